@@ -7,6 +7,9 @@
 
 use std::{fmt, str::FromStr};
 
+/// The namespace of the identities of hosts that have joined the mesh.
+pub const HOSTS_NAMESPACE: &str = "meshstore-hosts";
+
 /// Longest SPIFFE ID, bytes. Source: SPIFFE-ID, section 2.3.
 const SPIFFE_ID_BYTES_MAX: usize = 2048;
 /// Longest trust domain, bytes. Source: SPIFFE-ID, section 2.1.
@@ -137,6 +140,12 @@ impl SpiffeId {
             Path::Account(namespace, service_account) => Some((namespace, service_account)),
             Path::Other(_) => None,
         }
+    }
+
+    /// The name of the host, if this is the identity of one.
+    pub fn host(&self) -> Option<&str> {
+        let (namespace, name) = self.account()?;
+        (namespace.as_str() == HOSTS_NAMESPACE).then(|| name.as_str())
     }
 
     /// Whether this is an administrator of its cluster: the account `admin` or `admin-NAME` of the cluster's own namespace.

@@ -25,7 +25,7 @@ pub use bug::Bug;
 pub use date::DateTime;
 pub use duration::parse_duration;
 pub use durations::{Durations, DurationsCounted};
-pub use identity::{IdentityError, Namespace, ServiceAccount, SpiffeId, TrustDomain};
+pub use identity::{HOSTS_NAMESPACE, IdentityError, Namespace, ServiceAccount, SpiffeId, TrustDomain};
 pub use key_range::KeyRange;
 pub use limits::{Limit, LimitValue, Limits, limit_name};
 pub use network::host_network;
