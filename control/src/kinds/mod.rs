@@ -2,13 +2,13 @@
 //!
 //! Owns: the trait [`ConfigKind`], the table of kinds at the end of this file, and one module for each kind.
 //!
-//! - Every published field is either in a kind's structs or in its `NOT_SUPPORTED` list. No field is ignored silently.
+//! - Every published field is either in a kind's structs or in its `UNSUPPORTED` list, with a reason. No field is ignored silently.
 //! - A listener or route table is made of several kinds. Such code is in [`crate::compile`] and calls the kinds' modules.
 //!
 //! # Adding a kind
 //!
 //! 1. Create `kinds/NAME.rs`, or a folder if it gets long. Declare the fields of `spec` with `message!` and `choice!`.
-//! 2. Implement [`ConfigKind`] for the outermost struct: names, `NOT_SUPPORTED`, `validate`. Add `check_references` if
+//! 2. Implement [`ConfigKind`] for the outermost struct: names, `UNSUPPORTED`, `validate`. Add `check_references` if
 //!    its resources name others, and `hosts` if it declares hosts.
 //! 3. In this file, add its `mod` line and its line in the table, and delete it from [`NOT_SUPPORTED`].
 //! 4. Say in the first table of `docs/mesh.md` what it does. `UPDATE_DOCS=1 cargo test -p meshstore-control documentation`
@@ -44,6 +44,7 @@ pub(crate) mod workload_entry;
 mod documentation;
 mod names;
 mod table;
+mod unsupported;
 
 use std::sync::Arc;
 
@@ -56,6 +57,7 @@ use crate::{
 };
 
 pub(crate) use names::{KindFilter, Names};
+pub(crate) use unsupported::Unsupported;
 
 /// The fields of a struct, or the values of an enum, that are published but refused as not supported yet.
 /// The first part is the name of the Rust type.
@@ -67,6 +69,9 @@ pub(crate) trait ConfigKind: Typed + Default + Serialize + DeserializeOwned {
 
     /// Fields and values that are refused as not supported yet.
     const NOT_SUPPORTED: &'static [NotSupported] = &[];
+
+    /// Published fields and values that are refused or have no effect, with the reasons.
+    const UNSUPPORTED: &'static [Unsupported] = &[];
 
     /// Fields that a server fills in if people leave them out. They are dropped.
     const FILLED_IN: &'static [Ignored] = &[];

@@ -81,6 +81,11 @@ macro_rules! kinds {
                 match self { $(Self::$kind => documentation::fields::type_of::<$kind>(),)* }
             }
 
+            /// See [`ConfigKind::UNSUPPORTED`].
+            fn unsupported(self) -> &'static [Unsupported] {
+                match self { $(Self::$kind => $kind::UNSUPPORTED,)* }
+            }
+
             /// See [`ConfigKind::NOT_SUPPORTED`].
             fn not_supported(self) -> &'static [NotSupported] {
                 match self { $(Self::$kind => $kind::NOT_SUPPORTED,)* }

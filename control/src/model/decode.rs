@@ -18,7 +18,7 @@ use super::{
     node::{Entry, Node, Value},
     problem::closest,
 };
-use crate::kinds::NotSupported;
+use crate::kinds::{NotSupported, Unsupported};
 
 /// A mistake in a document.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -28,7 +28,7 @@ pub(crate) struct Finding {
     pub(crate) message: String,
     pub(crate) suggestion: String,
     /// The field is right, but has no effect here.
-    pub(crate) is_unsupported: bool,
+    pub(crate) is_warning: bool,
 }
 
 /// How the fields of a document are judged.
@@ -37,7 +37,9 @@ pub(super) struct Schema {
     /// Whether field names may also be written in `snake_case`.
     pub(super) allows_snake_case: bool,
     /// Fields and values that are refused as not supported yet.
-    pub(super) not_supported: [&'static [NotSupported]; 2],
+    pub(super) not_supported: &'static [NotSupported],
+    /// Fields and values that are refused or have no effect.
+    pub(super) unsupported: [&'static [Unsupported]; 2],
     /// Fields that a server fills in. They are dropped, so that the output of `kubectl get` can be applied.
     pub(super) ignored: [&'static [Ignored]; 2],
 }
@@ -52,7 +54,11 @@ const WRONG_TYPES_MAX: usize = 50;
 
 impl Schema {
     fn is_not_supported(&self, of: &str, name: &str) -> bool {
-        self.not_supported.into_iter().flatten().any(|(owner, names)| *owner == of && names.contains(&name))
+        self.not_supported.iter().any(|(owner, names)| *owner == of && names.contains(&name))
+    }
+
+    fn unsupported(&self, of: &str, name: &str) -> Option<&'static Unsupported> {
+        self.unsupported.into_iter().flatten().find(|row| row.of == of && row.names.contains(&name))
     }
 
     fn is_ignored(&self, of: &str, field: &str, value: &Node) -> bool {
@@ -149,7 +155,7 @@ struct Failure {
 impl Failure {
     fn finding(self, root: &Node) -> Finding {
         let (line, field) = self.at.unwrap_or((root.line, String::new()));
-        Finding { line, field, message: self.message, suggestion: self.suggestion, is_unsupported: false }
+        Finding { line, field, message: self.message, suggestion: self.suggestion, is_warning: false }
     }
 }
 
@@ -256,15 +262,18 @@ impl Decoder<'_> {
         if fields.contains(&&*key) {
             return Some((key, &entry.node));
         }
-        let is_unsupported = self.state.schema.is_not_supported(name, &key);
-        let (message, suggestion) = if is_unsupported {
+        let unsupported = self.state.schema.unsupported(name, &key);
+        let is_warning = unsupported.is_some_and(|row| row.is_ignored);
+        let (message, suggestion) = if let Some(row) = unsupported {
+            (row.message(&format!("field {key:?}")), if is_warning { String::new() } else { "remove it".to_owned() })
+        } else if self.state.schema.is_not_supported(name, &key) {
             (format!("field {key:?} is not supported yet"), "remove it".to_owned())
         } else {
             let meant = closest(&key, fields.iter().copied());
             let suggestion = meant.map(|meant| format!("did you mean {meant:?}?")).unwrap_or_default();
             (format!("unknown field {key:?}"), suggestion)
         };
-        self.report(&key, Finding { line: entry.line, message, suggestion, is_unsupported, ..Finding::default() });
+        self.report(&key, Finding { line: entry.line, message, suggestion, is_warning, ..Finding::default() });
         None
     }
 }
@@ -379,8 +388,22 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
         if variants.contains(&text) {
             return visitor.visit_enum(Variant(text)).map_err(|failure| self.locate(failure));
         }
+        let unsupported = self.state.schema.unsupported(name, text);
+        if let (Some(row), Some(first)) = (unsupported.filter(|row| row.is_ignored), variants.first()) {
+            let (line, field, message) = (self.node.line, self.path.to_string(), row.message(text));
+            self.state.findings.borrow_mut().push(Finding {
+                line,
+                field,
+                message,
+                is_warning: true,
+                ..Finding::default()
+            });
+            return visitor.visit_enum(Variant(first));
+        }
         let choice = if let [only] = named[..] { format!("use {only}") } else { format!("use {one_of}") };
-        let (message, suggestion) = if self.state.schema.is_not_supported(name, text) {
+        let (message, suggestion) = if let Some(row) = unsupported {
+            (row.message(text), choice)
+        } else if self.state.schema.is_not_supported(name, text) {
             (format!("{text} is not supported yet"), choice)
         } else {
             let meant = closest(text, named);

@@ -6,13 +6,13 @@ use super::{
     decode::{Finding, Schema, decode},
     node::{Node, Value},
 };
-use crate::kinds::NotSupported;
+use crate::kinds::Unsupported;
 
 /// Reads the document in `text`. Returns its value, unless a part of it has the wrong type, and all mistakes. An empty text
 /// has the default value.
 pub(crate) fn decode_text<T: DeserializeOwned + Default>(
     text: &str,
-    not_supported: &'static [NotSupported],
+    unsupported: &'static [Unsupported],
 ) -> (Option<T>, Vec<Finding>) {
     let mut findings = Vec::new();
     let refused = |message| (None, vec![Finding { message, ..Finding::default() }]);
@@ -20,7 +20,8 @@ pub(crate) fn decode_text<T: DeserializeOwned + Default>(
         Ok(documents) => documents,
         Err(error) => return refused(format!("line {} of the text is not valid YAML: {}", error.line, error.message)),
     };
-    let schema = Schema { allows_snake_case: true, not_supported: [not_supported, &[]], ignored: [&[], &[]] };
+    let schema =
+        Schema { allows_snake_case: true, not_supported: &[], unsupported: [unsupported, &[]], ignored: [&[], &[]] };
     match &documents[..] {
         [] => (Some(T::default()), findings),
         [document] if document.value == Value::Null => (Some(T::default()), findings),

@@ -24,7 +24,7 @@ pub(crate) use resource::{
 };
 
 #[cfg(test)]
-pub(crate) use resource::NOT_SUPPORTED;
+pub(crate) use resource::UNSUPPORTED;
 
 #[cfg(test)]
 mod tests;

@@ -44,6 +44,8 @@ impl Origin {
 pub(crate) struct Parsed {
     pub(crate) resource: Resource,
     pub(crate) origin: Origin,
+    /// About fields of the document that the resource lacks, since they have no effect.
+    pub(crate) warnings: Vec<Problem>,
 }
 
 /// Reads all documents of all sources. Returns the resources that could be read, and all problems.
@@ -106,25 +108,25 @@ impl Reader<'_> {
         let mut findings = Vec::new();
         let resource = Resource::decode(kind, &document, self.default_namespace, &mut findings);
         let label = label(kind, &document, self.default_namespace);
-        for finding in findings {
+        let (warnings, mistakes): (Vec<_>, Vec<_>) = findings.into_iter().partition(|finding| finding.is_warning);
+        for finding in mistakes {
             self.refuse(source, &label, finding);
         }
         if let Some(resource) = resource {
             let origin = Origin { source: source.clone(), document: Arc::new(document) };
-            self.parsed.push(Parsed { resource, origin });
+            let warnings = warnings.into_iter().map(|finding| problem(source, &label, finding)).collect();
+            self.parsed.push(Parsed { resource, origin, warnings });
         }
     }
 
     fn refuse(&mut self, source: &SourceText, resource: &str, finding: Finding) {
-        let Finding { line, field, message, suggestion, .. } = finding;
-        let (source, resource) = (source.name.clone(), resource.to_owned());
-        self.problems.push(Problem { source, line, field, message, suggestion, resource });
+        self.problems.push(problem(source, resource, finding));
     }
 
     /// A call must not contain the same resource twice.
     fn refuse_duplicates(&mut self) {
         let mut first = BTreeMap::<&Id, &Origin>::new();
-        for Parsed { resource, origin } in &self.parsed {
+        for Parsed { resource, origin, .. } in &self.parsed {
             let Some(earlier) = first.insert(&resource.id, origin) else { continue };
             let at = format!("{}, line {}", earlier.source.name, earlier.document.line);
             let message = format!("{} is also in {at}", resource.id);
@@ -132,6 +134,11 @@ impl Reader<'_> {
             self.problems.push(origin.problem(&resource.id, "metadata.name", message, suggestion));
         }
     }
+}
+
+fn problem(source: &SourceText, resource: &str, finding: Finding) -> Problem {
+    let Finding { line, field, message, suggestion, .. } = finding;
+    Problem { source: source.name.clone(), line, field, message, suggestion, resource: resource.to_owned() }
 }
 
 /// The kind and name of a document for error messages. The name may be missing.
@@ -165,6 +172,6 @@ fn kind_of(document: &Node) -> Result<Kind, Finding> {
         field: unknown.field.to_owned(),
         message: unknown.message,
         suggestion: unknown.suggestion,
-        is_unsupported: false,
+        is_warning: false,
     })
 }

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     cipher::CipherError,
-    kinds::{ConfigKind, Kind, NotSupported, Spec},
+    kinds::{ConfigKind, Kind, Spec, Unsupported},
 };
 
 /// The prefix of all configuration in the store. Keys are `/mesh/config/GROUP/KIND/NAMESPACE/NAME`.
@@ -98,11 +98,15 @@ const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// The content of a document: metadata and spec.
 pub(crate) type Content = (Metadata, Spec);
 
-/// Fields that are refused for every kind.
-pub(crate) const NOT_SUPPORTED: &[NotSupported] = &[(
-    "Metadata",
-    &["generateName", "finalizers", "ownerReferences", "deletionTimestamp", "deletionGracePeriodSeconds"],
-)];
+/// Fields that no kind supports.
+pub(crate) const UNSUPPORTED: &[Unsupported] = &[
+    Unsupported::refused("Metadata", &["generateName"], "applying a file twice must not create two resources"),
+    Unsupported::ignored(
+        "Metadata",
+        &["finalizers", "ownerReferences", "deletionTimestamp", "deletionGracePeriodSeconds"],
+        "only a command deletes a resource, and it does so at once",
+    ),
+];
 
 /// Fields that only a server writes.
 const WRITTEN_BY_SERVERS: &[Ignored] = &[
@@ -123,7 +127,8 @@ pub(crate) fn decode_document<S: ConfigKind>(
 ) -> Option<Content> {
     let schema = Schema {
         allows_snake_case: S::KIND.allows_snake_case(),
-        not_supported: [S::NOT_SUPPORTED, NOT_SUPPORTED],
+        not_supported: S::NOT_SUPPORTED,
+        unsupported: [S::UNSUPPORTED, UNSUPPORTED],
         ignored: [S::FILLED_IN, WRITTEN_BY_SERVERS],
     };
     if !S::FIELDS_AT_TOP {

@@ -74,7 +74,8 @@ pub(crate) fn validate(changed: &[Parsed], before: &Snapshot, after: &Snapshot, 
     }
     let mut seen = BTreeSet::new();
     problems.retain(|problem| seen.insert(problem.clone()));
-    let warnings = warnings.into_iter().map(|warning| problem(warning, &origins)).collect();
+    let dropped = changed.iter().flat_map(|parsed| parsed.warnings.iter().cloned());
+    let warnings = warnings.into_iter().map(|warning| problem(warning, &origins)).chain(dropped).collect();
     Verdict { problems, warnings, used }
 }
 

@@ -8,10 +8,11 @@ mod defaults;
 mod mesh_config;
 mod provider;
 mod telemetry;
+mod unsupported;
 
 use std::collections::BTreeMap;
 
-use super::{ConfigKind, Kind, Names, NotSupported};
+use super::{ConfigKind, Kind, Names, Unsupported};
 use crate::{
     mesh::{ROOT_NAMESPACE, Stored},
     model::{Finding, Id, decode_text, field::message},
@@ -42,7 +43,8 @@ impl ConfigKind for ConfigMap {
     const NAMES: Names =
         Names { kind: "ConfigMap", group: "", versions: &["v1"], plural: "configmaps", short: &["cm"] };
 
-    const NOT_SUPPORTED: &'static [NotSupported] = &[("ConfigMap", &["immutable"])];
+    const UNSUPPORTED: &'static [Unsupported] =
+        &[Unsupported::ignored("ConfigMap", &["immutable"], "administrators may change every resource")];
 
     const FIELDS_AT_TOP: bool = true;
 
@@ -63,16 +65,16 @@ impl ConfigKind for ConfigMap {
                 format!("it reads data.{MESH}"),
             );
         }
-        let (settings, findings) = decode_text::<MeshConfig>(self.mesh(), MeshConfig::NOT_SUPPORTED);
-        let (unused, mistakes): (Vec<_>, _) = findings.into_iter().partition(|finding| finding.is_unsupported);
+        let (settings, findings) = decode_text::<MeshConfig>(self.mesh(), MeshConfig::UNSUPPORTED);
+        let (unused, mistakes): (Vec<_>, _) = findings.into_iter().partition(|finding| finding.is_warning);
         for Finding { field, message, suggestion, .. } in mistakes {
             let separator = if field.is_empty() { "" } else { "." };
             check.issue(format_args!("data.{MESH}{separator}{field}"), message, suggestion);
         }
-        let unused: Vec<_> = unused.into_iter().map(|finding| finding.field).collect();
-        for field in &unused {
-            check.warn(format_args!("data.{MESH}.{field}"), "this setting has no effect here", "");
+        for Finding { field, message, .. } in &unused {
+            check.warn(format_args!("data.{MESH}.{field}"), message, "");
         }
+        let unused: Vec<_> = unused.into_iter().map(|finding| finding.field).collect();
         if let Some(settings) = settings {
             settings.validate(&unused, check);
         }
@@ -108,7 +110,7 @@ pub(crate) fn has_settings(id: &Id) -> bool {
 pub(crate) fn settings(stored: &Stored) -> Option<MeshConfig> {
     let map = stored.spec::<ConfigMap>().filter(|_| has_settings(stored.id()))?;
     // Validation refuses settings that cannot be read.
-    Some(decode_text(map.mesh(), MeshConfig::NOT_SUPPORTED).0.unwrap_or_default())
+    Some(decode_text(map.mesh(), MeshConfig::UNSUPPORTED).0.unwrap_or_default())
 }
 
 #[cfg(test)]

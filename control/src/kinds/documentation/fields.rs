@@ -10,7 +10,7 @@ use serde::{
     forward_to_deserialize_any,
 };
 
-use crate::kinds::NotSupported;
+use crate::kinds::{NotSupported, Unsupported};
 
 /// The longest line of an outline, in characters.
 const WIDTH: usize = 110;
@@ -33,47 +33,41 @@ pub(in crate::kinds) fn type_of<T: DeserializeOwned>() -> Type {
     found
 }
 
-/// An outline of the fields in the form of YAML, and a list of the refused ones.
-pub(super) fn describe(fields: &[(&str, Type)], not_supported: &[NotSupported]) -> String {
-    let (mut outline, mut refused) = (Outline::default(), Vec::new());
+/// An outline of the fields in the form of YAML, and a table of the unsupported ones.
+pub(super) fn describe(fields: &[(&str, Type)], not_supported: &[NotSupported], unsupported: &[Unsupported]) -> String {
+    let (mut outline, mut places) = (Outline::default(), BTreeMap::new());
     for (name, of) in fields {
         outline.field(name, name, of, 0);
-        of.refused(name, not_supported, &mut refused);
+        of.places(name, &mut places);
     }
     let mut text = format!("\n```text\n{}```\n", outline.text);
-    if !refused.is_empty() {
-        text.push_str("\nNot supported yet:\n\n");
+    let not_yet = not_supported.iter().map(|(of, names)| Unsupported::refused(of, names, "not supported yet"));
+    let unsupported: Vec<_> = unsupported.iter().copied().chain(not_yet).collect();
+    if !unsupported.is_empty() {
+        text.push_str("\n| in | field or value | outcome | reason |\n|---|---|---|---|\n");
     }
-    for Refused { path, names, .. } in refused {
-        let names: Vec<_> = names.iter().map(|name| format!("`{name}`")).collect();
-        writeln!(text, "- `{path}`: {}", names.join(", ")).expect("text can be written to");
+    for Unsupported { of, names, reason, is_ignored } in unsupported {
+        let place = places.get(of).map_or("the document".to_owned(), |path| format!("`{path}`"));
+        let outcome = if is_ignored { "warning" } else { "refused" };
+        writeln!(text, "| {place} | `{}` | {outcome} | {reason} |", names.join("`, `"))
+            .expect("text can be written to");
     }
     text
 }
 
-/// The names that are refused of a type, and the path at which the type comes first.
-struct Refused {
-    of: &'static str,
-    path: String,
-    names: &'static [&'static str],
-}
-
 impl Type {
-    /// Collects what is refused, each type once.
-    fn refused(&self, path: &str, not_supported: &[NotSupported], found: &mut Vec<Refused>) {
+    /// Collects the path at which each struct and enum comes first.
+    fn places(&self, path: &str, found: &mut BTreeMap<&'static str, String>) {
+        if let Self::Enum(name, _) | Self::Struct(name, _) = self {
+            found.entry(*name).or_insert_with(|| path.to_owned());
+        }
         match self {
-            Self::Plain(_) => {}
-            Self::List(item) => item.refused(&format!("{path}[]"), not_supported, found),
-            Self::Map(key, value) => value.refused(&format!("{path}.{key}"), not_supported, found),
-            Self::Enum(name, _) | Self::Struct(name, _) => {
-                let is_known = found.iter().any(|refused| refused.of == *name);
-                if let Some((of, names)) = not_supported.iter().find(|(owner, _)| owner == name).filter(|_| !is_known) {
-                    found.push(Refused { of, path: path.to_owned(), names });
-                }
-                if let Self::Struct(_, fields) = self {
-                    for (field, of) in fields {
-                        of.refused(&format!("{path}.{field}"), not_supported, found);
-                    }
+            Self::Plain(_) | Self::Enum(..) => {}
+            Self::List(item) => item.places(&format!("{path}[]"), found),
+            Self::Map(key, value) => value.places(&format!("{path}.{key}"), found),
+            Self::Struct(_, fields) => {
+                for (field, of) in fields {
+                    of.places(&format!("{path}.{field}"), found);
                 }
             }
         }

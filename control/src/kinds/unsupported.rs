@@ -1,0 +1,41 @@
+//! Published fields and values that the mesh does not honour, each with its reason.
+//!
+//! ```text
+//! const UNSUPPORTED: &'static [Unsupported] = &[
+//!     Unsupported::refused("Protocol", &["SCTP"], "proxies forward TCP only"),
+//!     Unsupported::ignored("ServicePort", &["nodePort"], "the mesh has no nodes"),
+//! ];
+//! ```
+//!
+//! The error or warning shows the reason, and so does `docs/mesh.md`.
+
+/// Fields of a struct, or values of an enum, that are left out of the Rust type for one reason.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Unsupported {
+    /// The name of the Rust type.
+    pub(crate) of: &'static str,
+    /// The published names.
+    pub(crate) names: &'static [&'static str],
+    /// Why, and what to use instead. It follows a colon: lower case, without a full stop.
+    pub(crate) reason: &'static str,
+    /// Whether the resource is accepted with a warning.
+    pub(crate) is_ignored: bool,
+}
+
+impl Unsupported {
+    /// A resource with one of `names` is refused.
+    pub(crate) const fn refused(of: &'static str, names: &'static [&'static str], reason: &'static str) -> Self {
+        Self { of, names, reason, is_ignored: false }
+    }
+
+    /// A resource with one of `names` gets a warning, and is stored without it. An enum gets its first value instead.
+    pub(crate) const fn ignored(of: &'static str, names: &'static [&'static str], reason: &'static str) -> Self {
+        Self { of, names, reason, is_ignored: true }
+    }
+
+    /// The error or warning about `subject`, which is one of the fields or values.
+    pub(crate) fn message(&self, subject: &str) -> String {
+        let verdict = if self.is_ignored { "has no effect here" } else { "is not supported" };
+        format!("{subject} {verdict}: {}", self.reason)
+    }
+}
