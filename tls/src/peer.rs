@@ -115,6 +115,13 @@ fn one_uri<'a>(certificate: &'a X509Certificate<'_>) -> Result<&'a str, PeerErro
     }
 }
 
+/// Whether `wanted` is among the URIs of a certificate.
+pub(crate) fn has_uri(certificate: &CertificateDer<'_>, wanted: &str) -> bool {
+    let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return false };
+    let names = parsed.subject_alternative_name().ok().flatten();
+    names.is_some_and(|names| names.value.general_names.iter().any(|name| uri(name) == Some(wanted)))
+}
+
 fn uri<'a>(name: &GeneralName<'a>) -> Option<&'a str> {
     match name {
         GeneralName::URI(uri) => Some(uri),

@@ -6,6 +6,7 @@ use std::{
 };
 
 use rustls::{
+    CertificateError::{NotValidForName, NotValidForNameContext},
     ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
     client::{
         WebPkiServerVerifier,
@@ -42,7 +43,7 @@ pub fn client_config(
 }
 
 /// As [`client_config`]. The server's certificate must be valid for one of `names`, if there are any, instead of the name
-/// that the client asks for.
+/// that the client asks for. A name is a host name, an address or a URI.
 pub fn client_config_for(
     names: &[String],
     trust: &Trust,
@@ -53,7 +54,8 @@ pub fn client_config_for(
         let parsed = ServerName::try_from(name.clone());
         parsed.map_err(|_| CredentialsError::Policy(format!("{name:?} is neither a host name nor an address")))
     };
-    let names: Vec<_> = names.iter().map(name).collect::<Result<_, _>>()?;
+    let (uris, hosts): (Vec<_>, Vec<_>) = names.iter().cloned().partition(|name| name.contains("://"));
+    let hosts = hosts.iter().map(name).collect::<Result<_, _>>()?;
     let builder = ClientConfig::builder_with_provider(config::provider())
         .with_protocol_versions(&[&TLS13, &TLS12])
         .expect("the provider has suites of both");
@@ -62,7 +64,7 @@ pub fn client_config_for(
         Trust::System => system()?,
         Trust::Unchecked => Arc::new(Unchecked),
     };
-    let verifier = if names.is_empty() { verifier } else { Arc::new(Named { names, verifier }) };
+    let verifier = if names.is_empty() { verifier } else { Arc::new(Named { hosts, uris, verifier }) };
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
     let config = match identity {
         None => builder.with_no_client_auth(),
@@ -93,7 +95,8 @@ fn system() -> Result<Arc<WebPkiServerVerifier>, CredentialsError> {
 /// Checks that a certificate is valid for one of some names.
 #[derive(Debug)]
 struct Named {
-    names: Vec<ServerName<'static>>,
+    hosts: Vec<ServerName<'static>>,
+    uris: Vec<String>,
     verifier: Arc<dyn ServerCertVerifier>,
 }
 
@@ -107,9 +110,18 @@ impl ServerCertVerifier for Named {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let check = |name: &ServerName<'_>| self.verifier.verify_server_cert(leaf, intermediates, name, ocsp, now);
-        let valid = self.names.iter().find_map(|name| check(name).ok());
+        if self.uris.iter().any(|uri| crate::peer::has_uri(leaf, uri)) {
+            // Verifiers know no URIs. They check the host name last, so with this error everything else is valid.
+            return match check(asked) {
+                Err(Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. })) => {
+                    Ok(ServerCertVerified::assertion())
+                }
+                other => other,
+            };
+        }
+        let valid = self.hosts.iter().find_map(|name| check(name).ok());
         // None is valid: the error for the first one says why.
-        valid.map_or_else(|| check(self.names.first().unwrap_or(asked)), Ok)
+        valid.map_or_else(|| self.hosts.first().map_or(Err(NotValidForName.into()), check), Ok)
     }
 
     fn verify_tls12_signature(

@@ -30,6 +30,9 @@ impl Ca {
     fn write_numbered(&self, dir: &Path, name: &str, host: &str, serial: u64) -> ServerFiles {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(vec![host.to_owned()]).unwrap();
+        if host.contains("://") {
+            params.subject_alt_names = vec![crate::testing::uri(host)];
+        }
         params.serial_number = Some(serial.into());
         params.distinguished_name.push(rcgen::DnType::CommonName, host);
         let files = ServerFiles::new(dir.join(format!("{name}.crt")), dir.join(format!("{name}.key")));
@@ -66,6 +69,22 @@ impl Ca {
 }
 
 type Handshake = Result<(ServerConnection, ClientConnection), Error>;
+
+#[test]
+fn a_server_is_checked_by_a_uri_and_its_authority() {
+    let (ca, stranger, dir) = (Ca::new(), Ca::new(), tempfile::tempdir().unwrap());
+    let client = client_config_for(&["spiffe://a/b".to_owned()], &Trust::File(ca.write_root(dir.path())), None, &[]);
+    let client = client.unwrap();
+    for (issuer, name, accepted) in [
+        (&ca, "spiffe://a/b", true),
+        (&ca, "spiffe://a/c", false),
+        (&ca, "not-checked.example", false),
+        (&stranger, "spiffe://a/b", false),
+    ] {
+        let server = server_config(issuer.write(dir.path(), "server", name), &Policy::default(), &[]).unwrap();
+        assert_eq!(handshake(server, client.clone()).is_ok(), accepted, "{name}");
+    }
+}
 
 #[test]
 fn a_server_is_checked_by_its_host_name() {

@@ -42,8 +42,9 @@ impl ServerCertVerifier for Trusted {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         if self.certificates.iter().any(|trusted| trusted == leaf) {
+            check_time(leaf, now)?;
             verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
-            return check_time(leaf, now).map(|()| ServerCertVerified::assertion());
+            return Ok(ServerCertVerified::assertion());
         }
         self.authorities.verify_server_cert(leaf, intermediates, name, ocsp, now)
     }
