@@ -103,6 +103,7 @@ pub(crate) fn proxy(role: Role) -> Proxy {
             Vec::new()
         },
         tcp_outbound: if is_sidecar { vec![outbound] } else { Vec::new() },
+        demand: None,
         is_envoy: false,
         tunnels: true,
         trusted_proxies: None,

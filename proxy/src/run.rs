@@ -30,7 +30,7 @@ use crate::{
     upstream::ClusterBuilder,
     worker::{Shared, Workers},
     workload_api::Programs,
-    xds::{self, Client, Snapshot, SnapshotBuilder},
+    xds::{self, AwaitedHosts, Client, Snapshot, SnapshotBuilder},
 };
 
 /// How often idle upstream connections are closed, and those that the endpoint has closed.
@@ -101,6 +101,7 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyErr
     let clusters = || ClusterBuilder::new(credentials.clone(), telemetry.clone(), config.limits.clone());
     let shared = Arc::new(Shared {
         snapshot: ArcSwap::from_pointee(Snapshot::default()),
+        awaited_hosts: AwaitedHosts::default(),
         telemetry: telemetry.clone(),
         requested_hosts: RequestedHosts::new(resolver.clone(), clusters(), config.limits.requested_hosts_max),
         credentials: credentials.clone(),

@@ -289,6 +289,12 @@ types::limits! {
         pub xds_message_bytes_max: usize = 64 << 20,
         /// A resource waits this long for the resources that it refers to, then applies without them.
         pub warming: Duration = Duration::from_secs(15),
+        /// While the mesh has at most this many hosts, the proxy gets all of them. In a larger mesh, it gets those that it uses.
+        pub preloaded_hosts_max: usize = 50,
+        /// Hosts that a sidecar has loaded on demand; of more, the least recently used one is dropped.
+        pub loaded_hosts_max: usize = 1_024,
+        /// The first call of a host waits this long for its configuration, then fails.
+        pub host_load_timeout: Duration = Duration::from_secs(5),
         /// Endpoints of one cluster found by DNS; more are ignored.
         pub dns_endpoints_max: usize = 1_024,
         /// Hosts outside of the mesh whose addresses and connections are kept.

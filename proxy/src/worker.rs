@@ -11,13 +11,18 @@ use tokio::{runtime, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    capture::Captured, listener::OpenConnections, resolve::RequestedHosts, settings::Limits, telemetry::Telemetry,
-    xds::Snapshot,
+    capture::Captured,
+    listener::OpenConnections,
+    resolve::RequestedHosts,
+    settings::Limits,
+    telemetry::Telemetry,
+    xds::{AwaitedHosts, Snapshot},
 };
 
 /// The state that all workers share.
 pub(crate) struct Shared {
     pub(crate) snapshot: ArcSwap<Snapshot>,
+    pub(crate) awaited_hosts: AwaitedHosts,
     pub(crate) telemetry: Arc<Telemetry>,
     pub(crate) credentials: Credentials,
     /// Client connections of all listeners.

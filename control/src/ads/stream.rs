@@ -13,10 +13,15 @@ use tonic::{Status, Streaming};
 use tracing::{debug, info, warn};
 use types::{RateLimiter, SpiffeId};
 
-use super::{Config, registry::Entry, session::Session, wire::Flavor};
+use super::{
+    Config,
+    registry::Entry,
+    session::{Names, Session},
+    wire::Flavor,
+};
 use crate::{
     callers::OpenStream,
-    compile::{Compiled, Proxy, ResourceType, with_secrets_from},
+    compile::{Compiled, Proxy, ResourceType, Role, with_secrets_from},
     directory::NO_LEADER,
     trust::Trust,
 };
@@ -32,6 +37,8 @@ const CLIENT_VERSION_LENGTH_MAX: usize = 100;
 /// Requests of a stream that are handled at once, and again within a second. A proxy answers each response, and responses
 /// wait for answers.
 const REQUESTS_MAX: u64 = 200;
+/// What a member needs for a name that a sidecar has asked for on demand and that leads to no host. An estimate.
+const BYTES_PER_UNKNOWN_NAME: usize = 4096;
 
 /// The responses of one stream.
 pub(super) fn responses<F: Flavor>(
@@ -50,6 +57,7 @@ pub(super) fn responses<F: Flavor>(
         leader_lost: Box::pin(config.directory.clone().leader_lost()),
         config,
         state: None,
+        unknown_names: 0,
         unsupported: VecDeque::new(),
         unsupported_count: 0,
     };
@@ -76,6 +84,8 @@ struct Connection<F: Flavor> {
     leader_lost: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// Set by the first request, which has the node.
     state: Option<(Proxy, Session)>,
+    /// The names that led to no host when the proxy last asked for some.
+    unknown_names: usize,
     /// Responses to requests for unsupported types.
     unsupported: VecDeque<F::Response>,
     unsupported_count: u64,
@@ -153,10 +163,31 @@ impl<F: Flavor> Connection<F> {
                 warn!(peer = %self.peer(), resource_type = ?resource_type, %reason, "a proxy rejected its configuration");
             }
         }
+        if resource_type == ResourceType::Route {
+            self.follow_demand(&request.names)?;
+        }
         if let Some((_, session)) = &mut self.state {
             session.request(resource_type, request);
-            self.open.keep(session.missing_bytes())?;
+            self.open.keep(session.missing_bytes() + self.unknown_names * BYTES_PER_UNKNOWN_NAME)?;
         }
+        Ok(())
+    }
+
+    /// Compiles the hosts whose route tables a sidecar subscribes to, before the session looks for these tables.
+    fn follow_demand(&mut self, tables: &Names) -> Result<(), Status> {
+        let Names::Change { subscribe, unsubscribe, .. } = tables else { return Ok(()) };
+        let Some((Proxy { role: Role::Sidecar, demand: Some(demand), .. }, _)) = &mut self.state else { return Ok(()) };
+        if !demand.change(subscribe, unsubscribe) {
+            return Ok(());
+        }
+        let (hosts, max) = (demand.hosts.len(), self.config.limits.proxy_hosts_max);
+        if hosts > max {
+            let text =
+                format!("the proxy subscribes to {hosts} hosts, and the server's limit proxy_hosts_max is {max}");
+            return Err(Status::resource_exhausted(text));
+        }
+        self.recompile();
+        self.unknown_names = self.state.as_ref().map_or(0, |(_, session)| session.config().unknown_names());
         Ok(())
     }
 

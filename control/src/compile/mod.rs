@@ -20,10 +20,13 @@ pub(crate) mod http_filters;
 mod inbound;
 mod listener;
 pub(crate) mod names;
+mod on_demand;
 mod outbound;
 pub(crate) mod proxy;
 mod resource;
 mod resource_type;
+mod selection;
+mod tables;
 mod telemetry;
 mod tls;
 pub(crate) mod tokens;
@@ -33,7 +36,10 @@ pub(crate) mod wire;
 use std::{
     collections::BTreeMap,
     ops::Deref,
-    sync::{Arc, Weak},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
 };
 
 use parking_lot::Mutex;
@@ -45,11 +51,14 @@ use crate::{
     mesh::{Changes, Mesh, Read, Reads, Snapshot, recording},
 };
 use gateway::Gateways;
+use on_demand::Used;
+use tables::{Part, TablePool, Tables};
 use view::{Pool, View};
 
 pub(crate) use authorization::Authorization;
 pub(crate) use endpoint::{TLS_MODE_LABEL, own_name};
 pub(crate) use inbound::connection_manager as inbound_manager;
+pub(crate) use on_demand::Demand;
 pub(crate) use proxy::{Proxy, Role};
 pub(crate) use resource::{Encoded, Named, Resources, named};
 pub(crate) use resource_type::{ResourceType, Stage};
@@ -65,8 +74,14 @@ pub(crate) struct ProxyConfig {
     resources: BTreeMap<ResourceType, Resources>,
     /// What its own resources were compiled from.
     own: Origin,
-    /// Keeps them for other proxies.
-    tables: Arc<Tables>,
+    extent: Extent,
+}
+
+/// How much of the mesh a proxy has. The value keeps what was compiled for other proxies, too.
+#[derive(Clone, Debug)]
+enum Extent {
+    Whole(Arc<Tables>),
+    OnDemand(Arc<Used>),
 }
 
 impl ProxyConfig {
@@ -74,7 +89,12 @@ impl ProxyConfig {
     pub(crate) fn with_shared_secrets(&self, shared: Arc<Named>) -> Self {
         let mut resources = self.resources.clone();
         resources.entry(ResourceType::Secret).or_default().shared = shared;
-        Self { revision: self.revision, resources, own: self.own.clone(), tables: self.tables.clone() }
+        Self { revision: self.revision, resources, own: self.own.clone(), extent: self.extent.clone() }
+    }
+
+    /// The number of names that the proxy has asked for on demand and that lead to no host.
+    pub(crate) fn unknown_names(&self) -> usize {
+        if let Extent::OnDemand(used) = &self.extent { used.unknown_names() } else { 0 }
     }
 
     pub(crate) fn resources(&self, resource_type: ResourceType) -> &Resources {
@@ -87,30 +107,23 @@ impl ProxyConfig {
 struct Origin {
     reads: Reads,
     at: u64,
+    /// The last state in which it was found current. So only the first of many proxies compares the reads.
+    confirmed: Arc<AtomicU64>,
 }
 
 impl Origin {
-    /// Whether compiling it again gives the same.
-    fn is_current(&self, changes: &Changes) -> bool {
-        changes.are_current(&self.reads, self.at)
+    fn new(reads: Reads, changes: &Changes) -> Self {
+        Self { reads, at: changes.now(), confirmed: Arc::new(changes.now().into()) }
     }
-}
 
-/// The properties of a proxy that its route tables depend on.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct RouteKey {
-    role: Role,
-    namespace: String,
-    /// For a sidecar: only the labels that some rule asks for.
-    labels: BTreeMap<String, String>,
-    tunnels: bool,
-}
-
-/// The route tables of equal proxies.
-#[derive(Debug)]
-struct Tables {
-    named: Arc<Named>,
-    origin: Origin,
+    /// Whether compiling it in this state gives the same. A slow stream may ask about a state before its own.
+    fn is_current(&self, changes: &Changes) -> bool {
+        let now = changes.now();
+        if now > self.confirmed.load(Relaxed) && changes.are_current(&self.reads, self.at) {
+            self.confirmed.fetch_max(now, Relaxed);
+        }
+        (self.at..=self.confirmed.load(Relaxed)).contains(&now)
+    }
 }
 
 /// The configuration at a revision, with everything that is compiled once for all proxies.
@@ -125,8 +138,7 @@ pub(crate) struct Compiled {
     pool: Arc<Pool>,
     /// Clusters and endpoints, by the namespace of the client.
     views: Mutex<BTreeMap<String, Arc<View>>>,
-    /// Route tables that proxies use. Proxies choose their labels, so unused ones are forgotten.
-    routes: Mutex<BTreeMap<RouteKey, Weak<Tables>>>,
+    table_pool: Arc<TablePool>,
     /// The labels of clients that some rule asks for. Routes depend on them.
     source_labels: Vec<String>,
 }
@@ -141,7 +153,7 @@ impl Deref for Compiled {
 
 impl Compiled {
     /// Prepares a snapshot. What did not change is taken from `earlier`. Clusters and endpoints that proxies use are compiled
-    /// at once.
+    /// at once. Revisions share what they compile, so each may be the `earlier` of only one other.
     pub(crate) fn new(snapshot: Snapshot, trust_domain: &TrustDomain, earlier: Option<&Self>) -> Self {
         let before = earlier.map(|earlier| &earlier.peer_authentications);
         let unchanged = earlier.is_some_and(|old| old.snapshot.shares(&snapshot, [Kind::PeerAuthentication]));
@@ -174,7 +186,7 @@ impl Compiled {
             trust_domain: trust_domain.clone(),
             peer_authentications,
             pool: earlier.map(|earlier| earlier.pool.clone()).unwrap_or_default(),
-            routes: Mutex::new(earlier.map(|earlier| earlier.routes.lock().clone()).unwrap_or_default()),
+            table_pool: earlier.map(|earlier| earlier.table_pool.clone()).unwrap_or_default(),
             views: Mutex::default(),
         };
         if let Some(earlier) = earlier {
@@ -197,29 +209,52 @@ impl Compiled {
 
     /// Compiles the configuration of `proxy`. Resources that did not change are taken from `last`, its last configuration.
     pub(crate) fn for_proxy(&self, proxy: &Proxy, last: Option<&ProxyConfig>) -> ProxyConfig {
-        let view = self.view(&proxy.namespace, None);
-        let routes = self.routes(proxy, last.map(|last| &last.resources(ResourceType::Route).shared));
-        let shared = |resource_type: ResourceType| match resource_type {
-            ResourceType::Cluster => view.clusters.clone(),
-            ResourceType::Endpoints => view.endpoints.clone(),
-            ResourceType::Route => routes.named.clone(),
-            // Empty maps are taken from `last`, too. Sessions compare pointers and would take a new map for a change.
-            other => last.map_or_else(Arc::default, |last| last.resources(other).shared.clone()),
-        };
-        let (own, origin) = match last.filter(|last| last.own.is_current(&self.changes)) {
+        let unchanged = last.filter(|last| last.own.is_current(&self.changes));
+        let (own, origin) = match unchanged {
             Some(last) => {
                 (last.resources.iter().map(|(kind, all)| (*kind, all.own.clone())).collect(), last.own.clone())
             }
             None => self.compile(|| self.own(proxy, last)),
         };
+        let demand = proxy.demand.as_ref().filter(|demand| self.catalog.len() > demand.preloaded_max);
+        let extent = match (demand, last.map(|last| &last.extent)) {
+            (None, Some(Extent::Whole(last))) => Extent::Whole(self.tables(proxy, Part::Whole, Some(last))),
+            (None, _) => Extent::Whole(self.tables(proxy, Part::Whole, None)),
+            (Some(demand), Some(Extent::OnDemand(last))) if unchanged.is_some() && self.still_uses(demand, last) => {
+                Extent::OnDemand(last.clone())
+            }
+            (Some(demand), Some(Extent::OnDemand(last))) => {
+                Extent::OnDemand(self.used(proxy, demand, &origin, last).into())
+            }
+            (Some(demand), _) => Extent::OnDemand(self.used(proxy, demand, &origin, &Used::default()).into()),
+        };
+        let [clusters, endpoints, routes] = self.shared(proxy, &extent);
+        let shared = |resource_type: ResourceType| match resource_type {
+            ResourceType::Cluster => clusters.clone(),
+            ResourceType::Endpoints => endpoints.clone(),
+            ResourceType::Route => routes.clone(),
+            // Empty maps are taken from `last`, too. Sessions compare pointers and would take a new map for a change.
+            other => last.map_or_else(Arc::default, |last| last.resources(other).shared.clone()),
+        };
         let resources = own.into_iter().map(|(kind, own)| (kind, Resources { shared: shared(kind), own })).collect();
-        ProxyConfig { revision: self.revision(), resources, own: origin, tables: routes }
+        ProxyConfig { revision: self.revision(), resources, own: origin, extent }
+    }
+
+    /// The clusters, endpoints and route tables that a proxy shares with others.
+    fn shared(&self, proxy: &Proxy, extent: &Extent) -> [Arc<Named>; 3] {
+        match extent {
+            Extent::Whole(tables) => {
+                let view = self.view(&proxy.namespace, None);
+                [&view.clusters, &view.endpoints, &tables.named].map(Arc::clone)
+            }
+            Extent::OnDemand(used) => [&used.clusters, &used.endpoints, &used.routes].map(Arc::clone),
+        }
     }
 
     /// Compiles something, and notes what it was compiled from.
     fn compile<T>(&self, compile: impl FnOnce() -> T) -> (T, Origin) {
         let (compiled, reads) = recording(compile);
-        (compiled, Origin { reads, at: self.changes.now() })
+        (compiled, Origin::new(reads, &self.changes))
     }
 
     /// The resources that only this proxy has.
@@ -275,47 +310,21 @@ impl Compiled {
         if let Some(view) = self.views.lock().get(namespace) {
             return view.clone();
         }
-        let inputs = view::Inputs {
-            mesh: &self.mesh,
-            peer_authentications: &self.peer_authentications,
-            trust_domain: &self.trust_domain,
-        };
-        let view = Arc::new(View::new(namespace, inputs, &self.pool, earlier));
+        let view = Arc::new(View::new(namespace, self.inputs(), &self.pool, earlier));
         self.views.lock().insert(namespace.to_owned(), view.clone());
         view
     }
 
-    fn routes(&self, proxy: &Proxy, earlier: Option<&Arc<Named>>) -> Arc<Tables> {
-        let key = self.route_key(proxy);
-        let known = self.routes.lock().get(&key).and_then(Weak::upgrade);
-        if let Some(tables) = known.filter(|tables| tables.origin.is_current(&self.changes)) {
-            return tables;
+    fn inputs(&self) -> view::Inputs<'_> {
+        view::Inputs {
+            mesh: &self.mesh,
+            peer_authentications: &self.peer_authentications,
+            trust_domain: &self.trust_domain,
         }
-        let (named, origin) = self.compile(|| {
-            let tables = match proxy.role {
-                Role::Sidecar => vec![outbound::http_proxy_routes(&self.mesh, proxy)],
-                Role::Gateway => self.gateways(proxy).route_tables(),
-            };
-            self.encode(&tables, |table| &table.name, earlier)
-        });
-        let tables = Arc::new(Tables { named, origin });
-        let mut known = self.routes.lock();
-        known.retain(|_, tables| tables.strong_count() > 0);
-        known.insert(key, Arc::downgrade(&tables));
-        drop(known);
-        tables
     }
 
     fn gateways<'a>(&'a self, proxy: &'a Proxy) -> Gateways<'a> {
         Gateways { snapshot: &self.snapshot, catalog: &self.catalog, trust_domain: &self.trust_domain, proxy }
-    }
-
-    fn route_key(&self, proxy: &Proxy) -> RouteKey {
-        let mut labels = proxy.labels.clone();
-        if proxy.role == Role::Sidecar {
-            labels.retain(|label, _| self.source_labels.contains(label));
-        }
-        RouteKey { role: proxy.role, namespace: proxy.namespace.clone(), labels, tunnels: proxy.tunnels }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Names of generated resources. They are the same as in Istio, because its tools and dashboards expect them.
 
-use crate::mesh::Port;
+use crate::mesh::{Port, Read, note};
 
 /// The route table of the outbound HTTP proxy.
 pub(crate) const HTTP_PROXY_ROUTES: &str = "http_proxy";
@@ -9,7 +9,10 @@ pub(crate) const HTTP_PROXY_ROUTES: &str = "http_proxy";
 pub(crate) const PASSTHROUGH: &str = "PassthroughCluster";
 
 /// `outbound|9080|v1|reviews.default.svc.cluster.local`
+///
+/// To name a cluster counts as reading its host. By that, a proxy that loads hosts on demand gets the cluster.
 pub(crate) fn outbound_cluster(port: u16, subset: &str, host: &str) -> String {
+    note(|| Read::Host(host.to_owned()));
     format!("outbound|{port}|{subset}|{host}")
 }
 

@@ -25,12 +25,13 @@ use super::{
     listener,
     names::{HTTP_PROXY_ROUTES, PASSTHROUGH, outbound_cluster},
     proxy::{Proxy, TcpOutbound},
+    selection::Selection,
     wire,
 };
 use crate::{
     kinds::{
         sidecar::{OutboundTrafficMode, outbound_mode},
-        virtual_service::{Bound, Context, bound_to, default_route, http_routes, tcp_clusters},
+        virtual_service::{Bound, Context, default_route, http_routes, tcp_clusters},
     },
     mesh::{Catalog, DOMAIN, Host, MESH, Mesh, Port, Protocol, full_name, more_specific},
 };
@@ -40,11 +41,12 @@ const BLOCKED: &str = "block_all";
 /// The port of HTTP requests whose host has none.
 const HTTP_PORT: u16 = 80;
 
-/// The route table of the HTTP proxy.
-pub(super) fn http_proxy_routes(mesh: &Mesh, proxy: &Proxy) -> RouteConfiguration {
+/// The route table of the HTTP proxy, with the selected hosts.
+pub(super) fn http_proxy_routes(mesh: &Mesh, proxy: &Proxy, selection: &Selection) -> RouteConfiguration {
     let Mesh { snapshot, catalog, virtual_services, .. } = mesh;
     let mut table = Table { taken: BTreeSet::new(), virtual_hosts: Vec::new() };
-    for host in catalog.seen_by(&proxy.namespace) {
+    let hosts = selection.hosts(mesh, &proxy.namespace);
+    for host in &hosts {
         let service = virtual_services.best_match(&host.name, MESH, &proxy.namespace);
         for port in &host.ports {
             let routes = if port.protocol.is_http() {
@@ -64,13 +66,13 @@ pub(super) fn http_proxy_routes(mesh: &Mesh, proxy: &Proxy) -> RouteConfiguratio
     }
     // A Service gets no requests for other ports, and they are not sent outside of the mesh either. Release 0.2.0 of our
     // proxy would need long for so many domains.
-    let services_seen = catalog.seen_by(&proxy.namespace).filter(|host| host.is_service() && proxy.tunnels);
+    let services_seen = hosts.iter().filter(|host| host.is_service() && proxy.tunnels);
     let other_ports = services_seen.flat_map(|host| names_of(host, &proxy.namespace)).map(|name| format!("{name}:*"));
     table.add("other_ports".to_owned(), other_ports.collect(), block(proxy.tunnels));
     // Hosts that only a virtual service names. Envoy allows one star in a domain, so the requests for a wildcard with a port
     // other than 80 take the routes behind all domains.
     let mut of_wildcards = Vec::new();
-    let services = bound_to(snapshot, MESH, &proxy.namespace);
+    let services = selection.virtual_services(mesh, &proxy.namespace);
     for service in &services {
         for host in service.hosts.iter().filter(|host| catalog.find(host, &proxy.namespace).is_none()) {
             let context = context(catalog, proxy, service, HTTP_PORT);

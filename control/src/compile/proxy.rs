@@ -10,6 +10,8 @@ use proto::{
     google::protobuf::{Struct, Value, value::Kind},
 };
 
+use super::Demand;
+
 /// The most inbound or outbound listeners that a proxy may ask for.
 const LISTENERS_MAX: usize = 256;
 
@@ -34,6 +36,8 @@ pub(crate) struct Proxy {
     pub(crate) http_proxy_port: Option<u16>,
     pub(crate) inbound: Vec<Inbound>,
     pub(crate) tcp_outbound: Vec<TcpOutbound>,
+    /// `None` if it needs all hosts of the mesh, as Envoy and release 0.2.0 of our proxy do.
+    pub(crate) demand: Option<Demand>,
     /// Whether it is an Envoy, which does not report its traffic by itself.
     pub(crate) is_envoy: bool,
     /// Whether it reads routes for CONNECT. Release 0.2.0 of our proxy would refuse them.
@@ -95,6 +99,7 @@ impl Proxy {
                 .transpose()?,
             inbound: listeners(metadata, "MESHSTORE_INBOUND", inbound)?,
             tcp_outbound: listeners(metadata, "MESHSTORE_TCP_OUTBOUND", tcp_outbound)?,
+            demand: text("MESHSTORE_PRELOADED_HOSTS").and_then(|count| count.parse().ok()).map(Demand::new),
             is_envoy: node.user_agent_name == "envoy",
             tunnels: node.user_agent_name != "meshstore-proxy" || metadata.fields.contains_key("MESHSTORE_TUNNELS"),
             trusted_proxies: trusted_proxies(metadata),

@@ -566,8 +566,10 @@ fn a_change_replaces_only_what_depends_on_it() {
     assert!(same(ResourceType::Listener, &after) && !same(ResourceType::Route, &after));
 
     let workload = "apiVersion: networking.istio.io/v1\nkind: WorkloadEntry\nmetadata: {name: reviews-v3}\nspec: {address: 127.0.0.1, ports: {http: 19084}, serviceAccount: bookinfo-reviews, labels: {app: reviews, version: v3, security.istio.io/tlsMode: istio}}\n";
-    let third = Compiled::new(with(&first.snapshot, workload), &trust_domain(), Some(&first));
+    let third = Compiled::new(with(&second.snapshot, workload), &trust_domain(), Some(&second));
+    let before = after;
     let after = third.for_proxy(&proxy, Some(&before));
+    let same = |kind, after: &ProxyConfig| is_same(before.resources(kind), after.resources(kind));
     assert!(
         same(ResourceType::Cluster, &after) && same(ResourceType::Route, &after),
         "its identity was expected already"
@@ -715,15 +717,4 @@ fn hosts_of_service_entries_are_resolved_by_dns() {
 
 fn is_same(before: &Resources, after: &Resources) -> bool {
     after.changed_since(before).is_some_and(|mut changed| changed.next().is_none())
-}
-
-#[test]
-fn unused_route_tables_are_forgotten() {
-    let by_label = "apiVersion: networking.istio.io/v1\nkind: VirtualService\nmetadata: {name: reviews}\nspec: {hosts: [reviews], http: [{match: [{sourceLabels: {tier: gold}}], route: [{destination: {host: reviews}}]}]}\n";
-    let compiled = Compiled::new(with(&bookinfo().snapshot, by_label), &trust_domain(), None);
-    for tier in 0..10 {
-        let proxy = Proxy { labels: crate::testing::labels(&[("tier", &tier.to_string())]), ..sidecar("productpage") };
-        compiled.for_proxy(&proxy, None);
-    }
-    assert_eq!(compiled.routes.lock().len(), 1);
 }

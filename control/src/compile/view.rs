@@ -200,7 +200,7 @@ fn add_common(common: &mut BTreeSet<Read>, host: &str, reads: &Reads) {
 fn compile_host(host: &Host, rules: [Vec<Arc<Stored>>; 3], inputs: Inputs<'_>) -> CompiledHost {
     let ((clusters, endpoints), reads) = recording(|| compile(host, &rules, inputs));
     let (declared, workloads) = (host.stored.clone(), host.workloads.clone());
-    let origin = Origin { reads, at: inputs.mesh.changes.now() };
+    let origin = Origin::new(reads, &inputs.mesh.changes);
     CompiledHost { declared, rules, workloads, origin, clusters, endpoints }
 }
 

@@ -350,8 +350,19 @@ impl Catalog {
 
     /// The host with this full name. Of several, the one that counts for namespaces that declare none themselves.
     pub(crate) fn first(&self, name: &str) -> Option<&Arc<Host>> {
+        self.named(name).first()
+    }
+
+    /// All hosts with this full name.
+    pub(crate) fn named(&self, name: &str) -> &[Arc<Host>] {
         note(|| Read::Host(name.to_owned()));
-        self.hosts.get(name)?.first()
+        self.hosts.get(name).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// The number of names.
+    pub(crate) fn len(&self) -> usize {
+        note(|| Read::Hosts);
+        self.hosts.len()
     }
 
     /// All hosts, also several with the same name.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Catalog, Changes, Read, Snapshot};
+use super::{Catalog, Changes, Read, Snapshot, host_names::HostNames};
 use crate::kinds::{destination_rule::DestinationRules, virtual_service::VirtualServices};
 
 /// The configuration at one revision, with its indexes. Clones share everything.
@@ -12,6 +12,7 @@ pub(crate) struct Mesh {
     pub(crate) catalog: Arc<Catalog>,
     pub(crate) destination_rules: Arc<DestinationRules>,
     pub(crate) virtual_services: Arc<VirtualServices>,
+    pub(crate) host_names: Arc<HostNames>,
     /// When each part has changed.
     pub(crate) changes: Arc<Changes>,
 }
@@ -24,6 +25,7 @@ impl Mesh {
             catalog: Arc::default(),
             destination_rules: Arc::default(),
             virtual_services: Arc::default(),
+            host_names: Arc::default(),
             changes: Arc::default(),
         };
         let before = earlier.unwrap_or(&nothing);
@@ -43,6 +45,7 @@ impl Mesh {
         }
         Arc::make_mut(&mut mesh.catalog).update(&mesh.snapshot, &changed);
         mesh.catalog.note_changes(&before.catalog, history);
+        Arc::make_mut(&mut mesh.host_names).update(&changed, history);
         Arc::make_mut(&mut mesh.destination_rules).update(&changed, history);
         Arc::make_mut(&mut mesh.virtual_services).update(&changed, history);
         mesh

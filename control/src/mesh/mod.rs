@@ -5,6 +5,7 @@
 
 mod catalog;
 mod host;
+mod host_names;
 mod indexed;
 mod ordered_map;
 mod reads;

@@ -30,6 +30,10 @@ pub(crate) enum Read {
     Hosts,
     /// A host by its full name, with its workloads, destination rules and virtual services.
     Host(String),
+    /// Which domains have hosts.
+    Domains,
+    /// Which wildcards are hosts.
+    Wildcards,
     /// The services that select workloads of a namespace by a label.
     Selector { namespace: String, label: String, value: String },
 }
@@ -80,6 +84,11 @@ impl Reads {
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Read> {
         self.0.iter()
+    }
+
+    /// The full names of the hosts that were looked up.
+    pub(crate) fn hosts(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().filter_map(|read| if let Read::Host(name) = read { Some(&**name) } else { None })
     }
 }
 

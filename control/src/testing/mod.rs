@@ -113,6 +113,7 @@ pub(crate) fn sidecar(app: &str) -> Proxy {
         http_proxy_port: Some(15001),
         inbound: Vec::new(),
         tcp_outbound: Vec::new(),
+        demand: None,
         is_envoy: false,
         tunnels: true,
         trusted_proxies: None,

@@ -44,6 +44,9 @@ fn declared<'a>(snapshot: &'a Snapshot, destination: &Destination) -> Option<&'a
 
 /// Waits for a while if nobody serves a host of the mesh yet. Its programs may have been started together with this one.
 pub(crate) async fn await_endpoint(shared: &Shared, destination: &Destination) {
+    if shared.load_host(&destination.to_string()).await.is_err() {
+        return;
+    }
     let is_unserved = || {
         let snapshot = shared.snapshot.load();
         declared(&snapshot, destination)
@@ -72,11 +75,8 @@ pub(crate) async fn speaks_http(
     let limit = {
         let snapshot = shared.snapshot.load();
         let has_routes = || {
-            let table = match routes {
-                Routes::Named(name) => snapshot.routes.get(name),
-                Routes::Inline(table) => Some(table),
-            };
-            table.is_some_and(|table| table.has_requests(&destination.to_string()))
+            let authority = destination.to_string();
+            snapshot.route_table(routes, &authority).is_some_and(|table| table.has_requests(&authority))
         };
         match declared(&snapshot, destination) {
             Some(_) if !has_routes() => return Ok(false),
@@ -117,7 +117,7 @@ pub(crate) async fn cluster(
     destination: &Destination,
     own: SocketAddr,
 ) -> Result<Arc<Cluster>, HostFailure> {
-    let snapshot = shared.snapshot.load_full();
+    let snapshot = shared.load_host(&destination.to_string()).await?;
     if let Some(cluster) = declared(&snapshot, destination) {
         return Ok(cluster.clone());
     }

@@ -12,7 +12,7 @@ use std::{
 };
 
 use hickory_resolver::proto::{
-    op::{Message, ResponseCode},
+    op::{Message, Query, ResponseCode},
     rr::{RData, Record, RecordType},
 };
 use tokio::{
@@ -82,7 +82,7 @@ impl DnsServer {
                     } else if let Ok(slot) = slots.clone().try_acquire_owned() {
                         let (this, udp, question) = (this.clone(), udp.clone(), question.to_vec());
                         tasks.spawn(async move {
-                            let answer = this.forward(&question, false).await;
+                            let answer = this.answer_later(&question, false).await;
                             let _lost = udp.send_to(&answer, client).await;
                             drop(slot);
                         });
@@ -109,18 +109,33 @@ impl DnsServer {
         while let Ok(Ok(question)) = timeout(IDLE_TIMEOUT, read(&mut stream)).await {
             let answer = match self.answer(&question) {
                 Some(answer) => answer,
-                None => self.forward(&question, true).await,
+                None => self.answer_later(&question, true).await,
             };
             write(&mut stream, &answer).await?;
         }
         Ok(())
     }
 
-    /// The answer about a name of the mesh; `None` for all other questions.
+    /// The answer for which a mesh server, or one of the host's DNS servers, has to be asked.
+    async fn answer_later(&self, question: &[u8], by_tcp: bool) -> Vec<u8> {
+        let name = Message::from_vec(question).ok().and_then(|message| message.queries.first().map(name_of));
+        if self.shared.load_host(&name.unwrap_or_default()).await.is_err() {
+            return failure(question);
+        }
+        match self.answer(question) {
+            Some(answer) => answer,
+            None => self.forward(question, by_tcp).await,
+        }
+    }
+
+    /// The answer about a name of the mesh that is loaded; `None` for all other questions.
     fn answer(&self, question: &[u8]) -> Option<Vec<u8>> {
         let message = Message::from_vec(question).ok()?;
         let query = message.queries.first()?.clone();
-        let name = query.name().to_ascii().trim_end_matches('.').to_ascii_lowercase();
+        let name = name_of(&query);
+        if self.shared.snapshot.load().lacks(&name) {
+            return None;
+        }
         let host = self.host(&name);
         if host.is_none() && !is_below(&name, DOMAIN) {
             return None;
@@ -164,6 +179,10 @@ impl DnsServer {
         }
         failure(question)
     }
+}
+
+fn name_of(query: &Query) -> String {
+    query.name().to_ascii().trim_end_matches('.').to_ascii_lowercase()
 }
 
 /// The hosts that a name may mean, in order.

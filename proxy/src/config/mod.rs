@@ -23,6 +23,7 @@ mod hosts;
 mod http_filters;
 mod listener;
 mod matcher;
+mod mesh_domains;
 mod metrics;
 mod mutation;
 mod network_filters;

@@ -25,6 +25,7 @@ use super::{
     hosts::HostIndex,
     http_filters::RouteFilters,
     matcher::{HeaderMatch, QueryMatch, RequestView, Share, whole_regex},
+    mesh_domains::MeshDomains,
     mutation::Mutations,
     wire::{Invalid, Within, flag, metadata_strings, number, reject_unread_fields},
 };
@@ -39,6 +40,8 @@ pub(crate) struct RouteTable {
     hosts: HostIndex,
     virtual_hosts: Vec<Arc<VirtualHost>>,
     ignore_port: bool,
+    /// The names whose routes are in tables of their own. `None` if this table is complete.
+    pub(crate) on_demand: Option<MeshDomains>,
     /// Every xDS cluster that a route names.
     pub(crate) clusters: BTreeSet<Arc<str>>,
     /// Why virtual hosts were refused.
@@ -111,6 +114,7 @@ impl RouteTable {
             hosts: HostIndex::default(),
             virtual_hosts: Vec::new(),
             ignore_port: mem::take(&mut wire.ignore_port_in_host_matching),
+            on_demand: MeshDomains::compile(wire.metadata.as_ref())?,
             clusters: BTreeSet::new(),
             refused: Vec::new(),
         };
@@ -153,6 +157,10 @@ impl RouteTable {
     pub(crate) fn has_requests(&self, authority: &str) -> bool {
         let is_request = |(matcher, _): &(RouteMatch, _)| !matches!(matcher.path, PathMatch::Connect);
         self.virtual_host(authority).is_some_and(|host| host.routes.iter().any(is_request))
+    }
+
+    pub(crate) fn has_virtual_host(&self, authority: &str) -> bool {
+        self.virtual_host(authority).is_some()
     }
 
     fn virtual_host(&self, authority: &str) -> Option<&Arc<VirtualHost>> {

@@ -18,10 +18,7 @@ use super::{
 };
 use crate::{
     capture,
-    config::{
-        Action, Direct, Flags, Forward, Redirect, RequestView, Route, RouteTable, Routes, Target, change_response,
-        is_grpc,
-    },
+    config::{Action, Direct, Flags, Forward, Redirect, RequestView, Route, Routes, Target, change_response, is_grpc},
     telemetry::peer_metadata,
     upstream::Cluster,
     xds::Snapshot,
@@ -130,10 +127,16 @@ async fn serve(
     if received.head.method == Method::CONNECT && !connection.config.upgrades.connect {
         return reply(&Failure::UpgradeRefused, grpc, report);
     }
-    let snapshot = connection.shared.snapshot.load_full();
-    let info = &connection.downstream.info;
-    let table = route_table(&connection.config.routes, &snapshot);
-    let route = table.and_then(|table| table.route(&RequestView::new(&received.head, info))).cloned();
+    let (routes, request) = (&connection.config.routes, RequestView::new(&received.head, &connection.downstream.info));
+    let snapshot = match routes {
+        Routes::Inline(_) => connection.shared.snapshot.load_full(),
+        Routes::Named(_) => match connection.shared.load_host(request.authority).await {
+            Ok(snapshot) => snapshot,
+            Err(failure) => return reply(&Failure::Host(failure), grpc, report),
+        },
+    };
+    let table = snapshot.route_table(routes, request.authority);
+    let route = table.and_then(|table| table.route(&request)).cloned();
     // The cluster is chosen first, as in Envoy, so that a request which a filter answers counts for its service.
     let destination = route.as_deref().and_then(|route| choose(route, &snapshot, report));
 
@@ -156,13 +159,6 @@ async fn serve(
         filter.response(&notes, response.headers_mut());
     }
     response
-}
-
-fn route_table<'a>(routes: &'a Routes, snapshot: &'a Snapshot) -> Option<&'a Arc<RouteTable>> {
-    match routes {
-        Routes::Named(name) => snapshot.routes.get(name),
-        Routes::Inline(table) => Some(table),
-    }
 }
 
 /// Chooses the cluster of a route that forwards.

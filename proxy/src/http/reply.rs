@@ -47,7 +47,7 @@ impl Failure {
             Self::Malformed(_) | Self::UpgradeRefused | Self::Body(_) => Flags::PROTOCOL,
             Self::BadResponse => Flags::UPSTREAM_PROTOCOL,
             Self::NoRoute => Flags::NO_ROUTE,
-            Self::NoCluster(_) => Flags::NO_CLUSTER,
+            Self::NoCluster(_) | Self::Host(HostFailure::NotLoaded(_)) => Flags::NO_CLUSTER,
             Self::Host(_) => Flags::DNS,
             Self::NoHealthy => Flags::NO_HEALTHY,
             Self::Overflow => Flags::OVERFLOW,

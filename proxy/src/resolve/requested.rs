@@ -39,6 +39,10 @@ pub(crate) enum HostFailure {
     Lookup(String, String),
     #[error("the request is for this proxy's own address {0}: name the service in the URL or the Host header")]
     Loop(SocketAddr),
+    #[error(
+        "the proxy has no configuration for {0:?} yet, and no mesh server has sent it in time: are the servers up?"
+    )]
+    NotLoaded(String),
 }
 
 /// The hosts that requests have named.

@@ -11,6 +11,7 @@
 
 mod disk;
 mod node;
+mod on_demand;
 mod resources;
 mod session;
 mod snapshot;
@@ -24,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use disk::keep_on_disk;
 pub(crate) use node::node;
+pub(crate) use on_demand::AwaitedHosts;
 pub(crate) use resources::{NamedResource, Resources};
 pub(crate) use snapshot::{Refused, Snapshot, SnapshotBuilder};
 pub(crate) use types::{RESOURCE_TYPES, ResourceType};
@@ -156,6 +158,7 @@ impl Client {
     fn apply(&mut self) {
         let built = self.builder.build(Instant::now());
         self.shared.snapshot.store(built.snapshot);
+        self.shared.awaited_hosts.snapshot_replaced.notify_waiters();
         let unused = |port| format!("no Service uses inbound port {port}: check its selector, --labels and --inbound");
         self.shared.telemetry.problems.set(Part::Service, self.builder.unserved_ports().map(unused));
         let bind_again = self.listeners.apply(&self.workers, &built.listeners);

@@ -41,6 +41,9 @@ fn metadata(config: &Config, address: IpAddr) -> Struct {
         // Earlier releases cannot read routes for CONNECT.
         fields.insert("MESHSTORE_TUNNELS".to_owned(), text("true"));
     }
+    if config.envoy.is_none() {
+        fields.insert("MESHSTORE_PRELOADED_HOSTS".to_owned(), text(&config.limits.preloaded_hosts_max.to_string()));
+    }
     if !config.inbound.is_empty() {
         fields.insert("MESHSTORE_INBOUND".to_owned(), list(config.inbound.iter().map(inbound)));
     }

@@ -6,9 +6,10 @@ use std::{
 };
 
 use futures_util::stream;
+use prost::Name;
 use proto::{
     envoy::{
-        config::core::v3::Node,
+        config::{core::v3::Node, route::v3::RouteConfiguration},
         service::discovery::v3::{
             DeltaDiscoveryRequest, DeltaDiscoveryResponse,
             aggregated_discovery_service_client::AggregatedDiscoveryServiceClient,
@@ -20,7 +21,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use super::{Client, NamedResource, RESOURCE_TYPES, ResourceType, node::node};
+use super::{Client, NamedResource, RESOURCE_TYPES, ResourceType, node::node, on_demand::host_of_table};
 use crate::servers::Link;
 
 /// Requests that wait to be sent. If the server does not read this many, the stream ends.
@@ -49,25 +50,28 @@ pub(super) async fn run(client: &mut Client, link: &Link, stop: &CancellationTok
         .max_decoding_message_size(client.shared.limits.xds_message_bytes_max);
     let node = node(&client.config, client.config.address_towards(link.address));
     let (requests, mut queue) = mpsc::channel(REQUESTS_QUEUE);
-    let mut session = Session { requests, node: Some(node), subscribed: HashMap::new() };
-    for resource_type in RESOURCE_TYPES.iter().filter(|known| known.names.is_none()) {
-        session.send(DeltaDiscoveryRequest {
-            type_url: resource_type.type_url.to_owned(),
-            initial_resource_versions: client.resources.versions(resource_type),
-            ..DeltaDiscoveryRequest::default()
-        })?;
-        session.subscribe(client, false)?;
-    }
+    let mut session = Session { requests, node: Some(node), subscribed: HashMap::new(), awaits_hosts: false };
+    session.open(client)?;
     let outgoing = stream::poll_fn(move |cx| queue.poll_recv(cx));
     let opened = unless_lost(link, api.delta_aggregated_resources(outgoing));
     let Some(opened) = client.apply_while(opened, stop).await else { return Ok(()) };
     let mut responses = opened?.into_inner();
     client.shared.telemetry.gauges.xds_connected.set(true);
     tracing::info!("configuration stream open");
-    while let Some(response) = client.apply_while(unless_lost(link, responses.message()), stop).await {
-        session.answer(client, response?.ok_or(SessionEnd::Closed)?)?;
+    let shared = client.shared.clone();
+    loop {
+        let next = async {
+            tokio::select! {
+                response = unless_lost(link, responses.message()) => Some(response),
+                () = shared.awaited_hosts.added.notified(), if !session.awaits_hosts => None,
+            }
+        };
+        match client.apply_while(next, stop).await {
+            Some(Some(response)) => session.answer(client, response?.ok_or(SessionEnd::Closed)?)?,
+            Some(None) => session.ask_for_hosts(client)?,
+            None => return Ok(()),
+        }
     }
-    Ok(())
 }
 
 async fn unless_lost<T>(link: &Link, work: impl Future<Output = Result<T, Status>>) -> Result<T, SessionEnd> {
@@ -83,9 +87,42 @@ struct Session {
     node: Option<Node>,
     /// The subscribed names by type URL, for types that are subscribed to by name.
     subscribed: HashMap<&'static str, HashSet<Arc<str>>>,
+    /// Whether a request for hosts is unanswered. Further hosts wait for the answer, and then share one request.
+    awaits_hosts: bool,
 }
 
 impl Session {
+    /// Sends the first requests, which say what the proxy has already.
+    fn open(&mut self, client: &mut Client) -> Result<(), SessionEnd> {
+        // The server has to know the loaded hosts first, or it would remove their clusters. New hosts come last, or their routes
+        // would arrive before their clusters: the calls that wait for them ask again.
+        client.builder.forget_unanswered_hosts();
+        client.shared.awaited_hosts.snapshot_replaced.notify_waiters();
+        if let Some(routes) = ResourceType::find(&RouteConfiguration::type_url())
+            && client.builder.hosts.tables().next().is_some()
+        {
+            self.subscribe_to(routes, client, false)?;
+        }
+        for resource_type in RESOURCE_TYPES.iter().filter(|known| known.names.is_none()) {
+            self.send(DeltaDiscoveryRequest {
+                type_url: resource_type.type_url.to_owned(),
+                initial_resource_versions: client.resources.versions(resource_type),
+                ..DeltaDiscoveryRequest::default()
+            })?;
+            self.subscribe(client, false)?;
+        }
+        Ok(())
+    }
+
+    /// Subscribes to the hosts that calls wait for.
+    fn ask_for_hosts(&mut self, client: &mut Client) -> Result<(), SessionEnd> {
+        for host in client.shared.awaited_hosts.take() {
+            self.awaits_hosts |= client.builder.hosts.add(&host);
+        }
+        client.builder.hosts.truncate(client.shared.limits.loaded_hosts_max);
+        self.subscribe(client, true)
+    }
+
     fn send(&mut self, mut request: DeltaDiscoveryRequest) -> Result<(), SessionEnd> {
         request.node = self.node.take();
         self.requests.try_send(request).map_err(|_| SessionEnd::Stuck)
@@ -94,6 +131,7 @@ impl Session {
     /// Applies a response, and acknowledges or rejects it.
     fn answer(&mut self, client: &mut Client, response: DeltaDiscoveryResponse) -> Result<(), SessionEnd> {
         let (type_url, nonce) = (response.type_url.clone(), response.nonce.clone());
+        self.awaits_hosts &= type_url != RouteConfiguration::type_url();
         let refused = match ResourceType::find(&type_url) {
             Some(resource_type) => accept(client, resource_type, response),
             None => vec![format!("the proxy did not subscribe to type {type_url:?}")],
@@ -117,33 +155,39 @@ impl Session {
     /// Subscribes to the names that accepted resources refer to, and unsubscribes from all others. `remove`: also drop
     /// the resources of those others.
     fn subscribe(&mut self, client: &mut Client, remove: bool) -> Result<(), SessionEnd> {
-        for resource_type in &RESOURCE_TYPES {
-            let Some(names) = resource_type.names else { continue };
-            let wanted = names(&client.builder);
-            let subscribed = self.subscribed.entry(resource_type.type_url).or_default();
-            let first = subscribed.is_empty();
-            let add: Vec<String> = wanted.difference(subscribed).map(ToString::to_string).collect();
-            let drop: Vec<String> = subscribed.difference(&wanted).map(ToString::to_string).collect();
-            *subscribed = wanted;
-            if add.is_empty() && drop.is_empty() {
-                continue;
-            }
-            if remove {
-                for name in &drop {
-                    client.remove(resource_type, name);
-                }
-            }
-            let mut versions = client.resources.versions(resource_type);
-            versions.retain(|name, _| first && add.contains(name));
-            self.send(DeltaDiscoveryRequest {
-                type_url: resource_type.type_url.to_owned(),
-                resource_names_subscribe: add,
-                resource_names_unsubscribe: drop,
-                initial_resource_versions: versions,
-                ..DeltaDiscoveryRequest::default()
-            })?;
+        RESOURCE_TYPES.iter().try_for_each(|resource_type| self.subscribe_to(resource_type, client, remove))
+    }
+
+    fn subscribe_to(
+        &mut self,
+        resource_type: &ResourceType,
+        client: &mut Client,
+        remove: bool,
+    ) -> Result<(), SessionEnd> {
+        let Some(names) = resource_type.names else { return Ok(()) };
+        let wanted = names(&client.builder);
+        let subscribed = self.subscribed.entry(resource_type.type_url).or_default();
+        let first = subscribed.is_empty();
+        let add: Vec<String> = wanted.difference(subscribed).map(ToString::to_string).collect();
+        let drop: Vec<String> = subscribed.difference(&wanted).map(ToString::to_string).collect();
+        *subscribed = wanted;
+        if add.is_empty() && drop.is_empty() {
+            return Ok(());
         }
-        Ok(())
+        if remove {
+            for name in &drop {
+                client.remove(resource_type, name);
+            }
+        }
+        let mut versions = if first { client.resources.versions(resource_type) } else { HashMap::new() };
+        versions.retain(|name, _| subscribed.contains(name.as_str()));
+        self.send(DeltaDiscoveryRequest {
+            type_url: resource_type.type_url.to_owned(),
+            resource_names_subscribe: add,
+            resource_names_unsubscribe: drop,
+            initial_resource_versions: versions,
+            ..DeltaDiscoveryRequest::default()
+        })
     }
 }
 
@@ -154,6 +198,10 @@ fn accept(client: &mut Client, resource_type: &'static ResourceType, response: D
     for wire in response.resources {
         // A resource without content is a heartbeat.
         let Some(any) = wire.resource else { continue };
+        // The table of a dropped host may have been on its way.
+        if host_of_table(&wire.name).is_some_and(|host| !client.builder.hosts.contains(host)) {
+            continue;
+        }
         let name = wire.name.clone();
         match client.accept(NamedResource { resource_type, name: wire.name, version: wire.version, any }) {
             Ok(()) => gauges.xds_accepted.add(),

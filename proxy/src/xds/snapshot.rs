@@ -14,7 +14,10 @@ use std::{
 use proto::{envoy::config::endpoint::v3::ClusterLoadAssignment, google::protobuf::Any};
 use tokio::sync::Notify;
 
-use super::ResourceType;
+use super::{
+    ResourceType,
+    on_demand::{LoadedHosts, SubscribedHosts, host_of_table},
+};
 use crate::{
     config::{
         ClusterConfig, Discovery, EndpointConfig, Invalid, ListenerConfig, MESH_ROOTS, RouteTable, Secret,
@@ -30,6 +33,8 @@ pub(crate) struct Snapshot {
     pub(crate) clusters: HashMap<Arc<str>, Arc<Cluster>>,
     pub(crate) routes: HashMap<Arc<str>, Arc<RouteTable>>,
     pub(crate) secrets: HashMap<Arc<str>, SecretContent>,
+    /// `None` if the proxy has all hosts that it can call.
+    pub(super) loaded: Option<LoadedHosts>,
 }
 
 /// Accepted resources of one type by name, and when each was accepted.
@@ -57,6 +62,7 @@ pub(crate) struct SnapshotBuilder {
     pub(super) routes: Accepted<RouteTable>,
     pub(super) listeners: Accepted<ListenerConfig>,
     pub(super) secrets: HashMap<Arc<str>, SecretContent>,
+    pub(super) hosts: SubscribedHosts,
     /// The last snapshot and its listeners.
     current: Arc<Snapshot>,
     current_listeners: BTreeMap<Arc<str>, Arc<ListenerConfig>>,
@@ -83,6 +89,7 @@ impl SnapshotBuilder {
             routes: BTreeMap::new(),
             listeners: BTreeMap::new(),
             secrets: HashMap::new(),
+            hosts: SubscribedHosts::default(),
             current: Arc::default(),
             current_listeners: BTreeMap::new(),
             given_up: HashSet::new(),
@@ -143,6 +150,10 @@ impl SnapshotBuilder {
         let mut table = RouteTable::compile(unpack(any)?, earlier)?;
         same_name(name, &table.name)?;
         let refused = std::mem::take(&mut table.refused);
+        // By this, the hosts of an earlier run are subscribed to again.
+        if let Some(host) = host_of_table(name) {
+            self.hosts.add(host);
+        }
         self.routes.insert(table.name.clone(), (Arc::new(table), now));
         if refused.is_empty() { Ok(()) } else { Err(Refused::Parts(refused)) }
     }
@@ -163,9 +174,14 @@ impl SnapshotBuilder {
         self.clusters.values().filter_map(|(config, _)| name(config)).collect()
     }
 
-    /// The route tables that accepted listeners refer to.
+    /// The route tables that accepted listeners refer to, and those of the hosts that the workload calls.
     pub(super) fn route_names(&self) -> HashSet<Arc<str>> {
-        self.listeners.values().flat_map(|(config, _)| config.route_names()).collect()
+        self.listeners.values().flat_map(|(config, _)| config.route_names()).chain(self.hosts.tables()).collect()
+    }
+
+    /// Ends the subscriptions to hosts whose routes have not arrived.
+    pub(super) fn forget_unanswered_hosts(&mut self) {
+        self.hosts.retain(|table| self.routes.contains_key(table));
     }
 
     /// The roots of the mesh, and the secrets that accepted listeners refer to.
@@ -196,7 +212,8 @@ impl SnapshotBuilder {
         }
         let sources = Sources { builder: &self.cluster_builder, endpoints: &self.endpoints, names: &self.names };
         let mut clusters = build_clusters(&sources, &self.clusters, &self.current, &mut may_wait);
-        let routes = choose_routes(&self.routes, &clusters, &self.current, &mut self.given_up, &mut may_wait);
+        let routes =
+            choose_routes(&self.routes, &self.clusters, &clusters, &self.current, &mut self.given_up, &mut may_wait);
         let complete = |listener: &ListenerConfig| {
             listener.route_names().iter().all(|name| routes.contains_key(name))
                 && listener.secret_names().iter().all(|name| self.secrets.contains_key(name))
@@ -214,7 +231,8 @@ impl SnapshotBuilder {
             let accepted = self.clusters.get(name).is_some_and(|(config, _)| uses_dns(config));
             accepted || clusters.get(name).is_some_and(|cluster| uses_dns(&cluster.config))
         });
-        self.current = Arc::new(Snapshot { clusters, routes, secrets: self.secrets.clone() });
+        let loaded = self.hosts.loaded(&routes);
+        self.current = Arc::new(Snapshot { clusters, routes, loaded, secrets: self.secrets.clone() });
         self.current_listeners = listeners;
         let listeners = self.current_listeners.values().cloned().collect();
         Built { snapshot: self.current.clone(), listeners, build_again }
@@ -270,6 +288,7 @@ fn build_clusters(
 
 fn choose_routes(
     accepted: &Accepted<RouteTable>,
+    accepted_clusters: &Accepted<ClusterConfig>,
     clusters: &HashMap<Arc<str>, Arc<Cluster>>,
     current: &Snapshot,
     given_up: &mut HashSet<Arc<str>>,
@@ -278,8 +297,12 @@ fn choose_routes(
     let mut routes = HashMap::with_capacity(accepted.len());
     for (name, (table, since)) in accepted {
         let exists = |name: &&Arc<str>| clusters.contains_key(*name) || current.clusters.contains_key(*name);
-        let missing: Vec<_> =
-            table.clusters.iter().filter(|name| !exists(name) && !given_up.contains(*name)).cloned().collect();
+        // A call waits for the first table of a host. The server has sent its clusters before it, so no others will come.
+        let is_awaited =
+            host_of_table(name).is_some() && current.routes.get(name).is_none_or(|old| Arc::ptr_eq(old, table));
+        let may_come =
+            |name: &&Arc<str>| !given_up.contains(*name) && (!is_awaited || accepted_clusters.contains_key(*name));
+        let missing: Vec<_> = table.clusters.iter().filter(|name| !exists(name) && may_come(name)).cloned().collect();
         let chosen = match (missing.is_empty(), current.routes.get(name)) {
             (true, _) => Some(table),
             (false, old) if may_wait(*since) => old,

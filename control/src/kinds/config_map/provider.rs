@@ -198,8 +198,8 @@ impl Service<'_> {
 /// The host that `HOST` or `NAMESPACE/HOST` means. The namespace may be left out, if only one declares the host.
 pub(super) fn find_host(service: &str, catalog: &Catalog) -> Option<Arc<Host>> {
     let (namespace, name) = parts(service);
-    let fits = |host: &&Arc<Host>| host.name == name && namespace.is_none_or(|wanted| host.namespace() == wanted);
-    catalog.all().find(fits).cloned()
+    let fits = |host: &&Arc<Host>| namespace.is_none_or(|wanted| host.namespace() == wanted);
+    catalog.named(name).iter().find(fits).cloned()
 }
 
 pub(super) fn parts(service: &str) -> (Option<&str>, &str) {

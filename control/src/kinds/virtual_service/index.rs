@@ -62,6 +62,13 @@ impl VirtualServices {
         })
     }
 
+    /// The virtual services at `gateway` that the namespace `viewer` sees, and that have exactly `host` among their hosts.
+    /// The oldest first.
+    pub(crate) fn naming(&self, host: &str, gateway: &str, viewer: &str) -> Vec<Bound<'_>> {
+        note(|| Read::Host(host.to_owned()));
+        self.services.get(host).into_iter().flatten().filter_map(|stored| bind(stored, gateway, viewer)).collect()
+    }
+
     /// A star comes before all letters.
     fn patterns(&self) -> impl Iterator<Item = (&String, &Vec<Arc<Stored>>)> {
         self.services.from(&"*".to_owned()).take_while(|(host, _)| host.starts_with('*'))

@@ -1,0 +1,92 @@
+//! The names by which workloads call the hosts of the mesh. Sidecars that load hosts on demand ask by these.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use super::{ChangedResource, Changes, DOMAIN, MESH, OrderedMap, Read, Stored, covers, full_name, note};
+use crate::kinds::virtual_service::VirtualService;
+
+/// The hosts of Services, service entries and virtual services, each with the number of times that resources name it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct HostNames {
+    /// See [`Self::domains`].
+    domains: OrderedMap<String, usize>,
+    wildcards: OrderedMap<String, usize>,
+}
+
+impl HostNames {
+    /// Follows a change of the configuration.
+    pub(super) fn update(&mut self, changed: &[ChangedResource], history: &mut Changes) {
+        // New names count first, so that a name which stays is never seen as gone.
+        let new = changed.iter().flat_map(|change| &change.after).map(|stored| (stored, 1));
+        let old = changed.iter().flat_map(|change| &change.before).map(|stored| (stored, -1));
+        for (stored, step) in new.chain(old) {
+            for host in hosts_of(stored) {
+                if host.starts_with('*') {
+                    if count(&mut self.wildcards, host, step) {
+                        history.change(Read::Wildcards);
+                    }
+                    continue;
+                }
+                for domain in domains_of(host) {
+                    if count(&mut self.domains, domain, step) {
+                        history.change(Read::Domains);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Every name with a dot that may mean a host other than a wildcard. A star stands for one label, so the list does not
+    /// grow with the Services of a namespace.
+    pub(crate) fn domains(&self) -> impl Iterator<Item = &String> {
+        note(|| Read::Domains);
+        self.domains.keys()
+    }
+
+    /// The hosts that stand for many names.
+    pub(crate) fn wildcards(&self) -> impl Iterator<Item = &String> {
+        note(|| Read::Wildcards);
+        self.wildcards.keys()
+    }
+
+    /// The full names of all hosts that `name` may mean for a workload of `namespace`. They need not exist.
+    pub(crate) fn candidates(&self, name: &str, namespace: &str) -> BTreeSet<String> {
+        let service = match name.split('.').count() {
+            1 => Some(full_name(name, namespace)),
+            2 => Some(format!("{name}.svc.{DOMAIN}")),
+            3 => Some(format!("{name}.{DOMAIN}")),
+            _ => None,
+        };
+        let wildcards = self.wildcards().filter(|pattern| covers(pattern, name)).cloned();
+        wildcards.chain(service).chain([name.to_owned()]).collect()
+    }
+}
+
+/// The full names of the hosts that a resource gives to sidecars.
+fn hosts_of(stored: &Arc<Stored>) -> Vec<String> {
+    let Some(service) = stored.spec::<VirtualService>() else {
+        return stored.id().kind.hosts(stored).into_iter().map(|host| host.name).collect();
+    };
+    let is_for_sidecars = service.gateways.is_empty() || service.gateways.iter().any(|gateway| gateway == MESH);
+    service.hosts.iter().filter(|_| is_for_sidecars).map(|host| full_name(host, &stored.id().namespace)).collect()
+}
+
+fn domains_of(host: String) -> Vec<String> {
+    let service = host.strip_suffix(DOMAIN).and_then(|name| name.strip_suffix(".svc.")?.split_once('.'));
+    match service {
+        Some((_, rest)) => vec![format!("*.{rest}"), format!("*.{rest}.svc"), format!("*.{rest}.svc.{DOMAIN}")],
+        None => vec![host],
+    }
+}
+
+/// Adds `step` to the count of `key`. Returns whether the key is new or gone.
+fn count<K: Ord + Clone>(counts: &mut OrderedMap<K, usize>, key: K, step: isize) -> bool {
+    let before = counts.get(&key).copied().unwrap_or_default();
+    let now = before.saturating_add_signed(step);
+    if now == 0 {
+        counts.remove(&key);
+    } else {
+        counts.insert(key, now);
+    }
+    before == 0 || now == 0
+}
