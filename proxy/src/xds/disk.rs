@@ -46,13 +46,15 @@ fn save(dir: &StateDir, resources: Vec<NamedResource>) -> io::Result<()> {
 pub(crate) async fn keep_on_disk(dir: StateDir, resources: Resources, stop: CancellationToken) {
     let mut changes = resources.changes();
     loop {
+        let mut is_unsaved = false;
         let waited = stop.run_until_cancelled(async {
             if changes.changed().await.is_ok() {
+                is_unsaved = true;
                 tokio::time::sleep(WRITE_DELAY).await;
             }
         });
         let stopped = waited.await.is_none();
-        if stopped && !changes.has_changed().unwrap_or(false) {
+        if stopped && !is_unsaved && !changes.has_changed().unwrap_or(false) {
             return;
         }
         changes.mark_unchanged();
