@@ -34,8 +34,6 @@ use end_to_end::envoy::{Envoy, Protocol, revocation::Workload};
 use http_body_util::{BodyExt, Empty};
 use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioExecutor};
 use proto::mesh::{ApplyRequest, Source};
-use tls::{Credentials, Expect, H2};
-use types::SpiffeId;
 
 /// Longest wait for one change.
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -61,7 +59,7 @@ async fn main() -> anyhow::Result<()> {
     mesh.apply_examples(&["services.yaml", "destination-rules.yaml", "peer-authentication.yaml"]).await;
     let sidecar = mesh.start_pod("ratings", "bookinfo-ratings").await;
     let envoy = Envoy::start(&mut mesh, Protocol::Delta).await;
-    let admin = administrator(&mesh)?;
+    let admin = mesh.administrator();
     let proxies = [("meshstore", sidecar.outbound), ("envoy", envoy.outbound)];
     flip(&admin, &proxies.map(|(_, outbound)| outbound), usize::MAX).await?;
 
@@ -161,15 +159,6 @@ fn route(answer: &str) -> String {
          metadata: {{name: flip, namespace: default}}\n\
          spec:\n  hosts: [ratings]\n  http:\n  - directResponse: {{status: 200, body: {{string: {answer}}}}}\n"
     )
-}
-
-fn administrator(mesh: &harness::Mesh) -> anyhow::Result<Client> {
-    let file = |name: &str| mesh.path(&format!("credentials/{name}"));
-    let [chain, key, roots] = ["admin.crt", "admin.key", "ca.crt"].map(file);
-    let credentials = Credentials::from_files(chain.as_ref(), key.as_ref(), roots.as_ref())?;
-    let server = SpiffeId::parse("spiffe://cluster.local/ns/meshstore-system/sa/server")?;
-    let tls = tls::client_config(&credentials, Expect::OneOf(vec![server]), H2);
-    Ok(Client::connect(&client::Config { tls: Some(tls), ..client::Config::new([mesh.address().to_string()]) })?)
 }
 
 fn percentile(samples: &[Sample], percent: usize, figure: impl Fn(&Sample) -> Duration) -> f64 {

@@ -82,7 +82,7 @@ types::limits! {
         pub node_bytes_max: usize = 64 << 10,
         /// Bytes of the names of missing resources that the proxies of one service account wait for.
         pub account_names_bytes_max: usize = 32 << 20,
-        /// Hosts that one sidecar loads on demand. It must not be below the sidecars' `loaded_hosts_max`.
+        /// Hosts that one sidecar loads on demand. It must not be below the sidecars' `loaded-hosts-max`.
         pub proxy_hosts_max: usize = 4096,
         /// Streams of each kind that the proxies of one service account have open. A proxy needs one of each kind.
         pub account_streams_max: usize = 2000,

@@ -32,6 +32,7 @@ mod hosts;
 mod http;
 mod identities_guide;
 mod identity;
+mod large_mesh;
 #[cfg(target_os = "linux")]
 mod memory;
 mod observe;

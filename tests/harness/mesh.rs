@@ -6,12 +6,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use client::{Client, Config};
 use tempfile::TempDir;
+use tls::{Credentials, Expect, H2};
 use tokio::process::Command;
 
-use super::{MESHSTORE, Process, eventually, free_port, listening};
+use super::{DEADLINE, MESHSTORE, Process, eventually, free_port, listening};
 
 pub(crate) struct Mesh {
+    /// The binary of all processes.
+    program: PathBuf,
     /// The server's command line.
     server: Vec<String>,
     processes: Vec<Process>,
@@ -39,9 +43,14 @@ impl Mesh {
 
     /// Like [`start`](Self::start), with more flags of the server.
     pub(crate) async fn start_with(service_accounts: &[&str], flags: &[&str]) -> Self {
+        Self::start_program(MESHSTORE.into(), service_accounts, flags).await
+    }
+
+    /// Like [`start_with`](Self::start_with), with another binary.
+    pub(crate) async fn start_program(program: PathBuf, service_accounts: &[&str], flags: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let (etcd, address) = (free_port(), free_port());
-        let mut mesh = Self { server: Vec::new(), processes: Vec::new(), folder, address, clients: etcd };
+        let mut mesh = Self { program, server: Vec::new(), processes: Vec::new(), folder, address, clients: etcd };
         let tokens =
             service_accounts.iter().flat_map(|account| ["--join-token".to_owned(), format!("default/{account}")]);
         let bootstrap = ["cluster", "bootstrap", "--trust-domain", "cluster.local"].map(str::to_owned).into_iter();
@@ -65,10 +74,28 @@ impl Mesh {
         eventually("the mesh API", || async { self.mesh(&["status"]).await.ok() }).await;
     }
 
+    pub(crate) fn program(&self) -> &Path {
+        &self.program
+    }
+
+    /// A client of the mesh API with the administrator's certificate.
+    pub(crate) fn administrator(&self) -> Client {
+        let [chain, key, roots] =
+            ["admin.crt", "admin.key", "ca.crt"].map(|name| self.path(&format!("credentials/{name}")));
+        let credentials = Credentials::from_files(chain.as_ref(), key.as_ref(), roots.as_ref()).unwrap();
+        let tls = Some(tls::client_config(&credentials, Expect::OwnTrustDomain, H2));
+        Client::connect(&Config { tls, request_timeout: 3 * DEADLINE, ..Config::new([self.address.to_string()]) })
+            .unwrap()
+    }
+
+    pub(crate) fn kill_server(&mut self) {
+        self.processes[0].kill();
+    }
+
     /// Kills the server and starts it again.
     pub(crate) async fn restart_server(&mut self) {
-        self.processes[0].kill();
-        self.processes[0] = Process::start("server-again", MESHSTORE, &self.server, self.folder.path());
+        self.kill_server();
+        self.processes[0] = Process::start("server-again", &self.program, &self.server, self.folder.path());
         self.answers().await;
     }
 
@@ -191,11 +218,12 @@ impl Mesh {
     }
 
     fn spawn<A: AsRef<std::ffi::OsStr>>(&mut self, name: &str, arguments: impl IntoIterator<Item = A>) {
-        self.processes.push(Process::start(name, MESHSTORE, arguments, self.folder.path()));
+        self.processes.push(Process::start(name, &self.program, arguments, self.folder.path()));
     }
 
     async fn run(&self, arguments: impl IntoIterator<Item = String>) -> Result<String, String> {
-        let output = Command::new(MESHSTORE).args(arguments).current_dir(self.folder.path()).output().await.unwrap();
+        let output =
+            Command::new(&self.program).args(arguments).current_dir(self.folder.path()).output().await.unwrap();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
     }

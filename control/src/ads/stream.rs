@@ -183,7 +183,7 @@ impl<F: Flavor> Connection<F> {
         let (hosts, max) = (demand.hosts.len(), self.config.limits.proxy_hosts_max);
         if hosts > max {
             let text =
-                format!("the proxy subscribes to {hosts} hosts, and the server's limit proxy_hosts_max is {max}");
+                format!("the proxy subscribes to {hosts} hosts, and the server's limit proxy-hosts-max is {max}");
             return Err(Status::resource_exhausted(text));
         }
         self.recompile();

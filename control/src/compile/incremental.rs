@@ -1,5 +1,7 @@
 //! Proof that following changes gives the same as compiling everything anew.
 
+mod on_demand;
+
 use proptest::prelude::*;
 
 use super::{
@@ -11,6 +13,8 @@ use crate::{
     testing::{gateway, labels, read, sidecar, trust_domain, with},
 };
 
+/// The most specs of a row.
+const SPECS_MAX: usize = 8;
 /// The specs that each resource may have.
 const RESOURCES: &[(&str, &str, &[&str])] = &[
     (
@@ -160,20 +164,25 @@ fn contents(config: &ProxyConfig) -> BTreeMap<(ResourceType, &str), &[u8]> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 60, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 30, ..ProptestConfig::default() })]
 
     /// Several changes may arrive at once. A slow proxy skips some states.
     #[test]
     fn changes_give_the_same_as_a_full_compilation(
         steps in prop::collection::vec(
-            (prop::collection::vec((0..RESOURCES.len(), prop::option::weighted(0.75, 0_usize..5)), 1..6), any::<u8>()),
+            (prop::collection::vec((0..RESOURCES.len(), prop::option::weighted(0.75, 0..SPECS_MAX)), 1..6), any::<(u32, Option<u32>)>()),
             1..16,
         ),
     ) {
-        let proxies = proxies();
+        let whole = proxies();
+        let calling = |bits| whole.iter().flat_map(move |proxy| [proxy.clone(), on_demand::calling(proxy, bits)]);
+        let mut proxies: Vec<_> = calling(0).collect();
         let mut compiled = Compiled::new(with(&crate::testing::mesh(""), ""), &trust_domain(), None);
         let mut last: Vec<_> = proxies.iter().map(|proxy| compiled.for_proxy(proxy, None)).collect();
-        for (changes, follows) in steps {
+        for (changes, (follows, called)) in steps {
+            if let Some(called) = called {
+                proxies = calling(called).collect();
+            }
             let mut snapshot = compiled.snapshot.clone();
             for (row, spec) in changes {
                 match spec {
@@ -189,6 +198,7 @@ proptest! {
                 let next = compiled.for_proxy(proxy, Some(&last[at]));
                 let expected = anew.for_proxy(proxy, None);
                 prop_assert_eq!(contents(&next), contents(&expected), "{}", proxy.id);
+                on_demand::assert_like_whole(&anew, proxy, &next);
                 // Sessions send what a configuration says to have changed.
                 for kind in ResourceType::all() {
                     let (before, now) = (last[at].resources(kind), next.resources(kind));

@@ -1,0 +1,94 @@
+//! In a large mesh, a sidecar has only the hosts that its workload calls.
+
+mod setup;
+
+use futures_util::future::join_all;
+
+use self::setup::{Sidecar, backend, get, route, services, workloads};
+use crate::harness::{Mesh, eventually};
+
+/// More than a proxy gets without asking.
+const SERVICES: usize = 60;
+
+async fn mesh_of(count: usize) -> Mesh {
+    let mesh = Mesh::start(&["caller"]).await;
+    mesh.apply_text("mesh.yaml", &(services(count) + &workloads(SERVICES).await)).await;
+    mesh
+}
+
+impl Sidecar {
+    /// Waits until it has the clusters of exactly these services.
+    async fn holds(&self, expected: &[usize]) {
+        eventually(&format!("the sidecar has the services {expected:?}"), || async {
+            let clusters = get(self.admin, "localhost", "/config_dump").await;
+            let held = (0..SERVICES).filter(|number| clusters.contains(&format!("|s{number}.default")));
+            held.eq(expected.iter().copied()).then_some(())
+        })
+        .await;
+    }
+
+    async fn answers(&self, host: &str, expected: &str) {
+        let answers = || async { (self.call(host).await == expected).then_some(()) };
+        eventually(&format!("{host} answers {expected}"), answers).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sidecar_keeps_the_hosts_that_were_called_last() {
+    let mesh = mesh_of(SERVICES).await;
+    let sidecar = Sidecar::start(&mesh, &["loaded-hosts-max=2", "host-load-timeout=1m"]).await;
+    sidecar.holds(&[]).await;
+    for host in ["s1", "s2.default:80"] {
+        assert_eq!(sidecar.call(host).await, "200 v1", "the first request for {host}");
+    }
+    sidecar.holds(&[1, 2]).await;
+    mesh.apply_text("route.yaml", &route(1, 0)).await;
+    sidecar.answers("s1", "200 v2").await;
+    assert_eq!(sidecar.call("s3.default.svc.cluster.local").await, "200 v1");
+    sidecar.holds(&[1, 3]).await;
+    assert_eq!(sidecar.call("s2.default:80").await, "200 v1", "a dropped host is loaded again");
+    assert!(sidecar.call("nobody.default.svc.cluster.local").await.starts_with("502 no service"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mesh_grows_and_shrinks_without_a_failed_request() {
+    let mesh = mesh_of(3).await;
+    let sidecar = Sidecar::start(&mesh, &["host-load-timeout=1m"]).await;
+    sidecar.holds(&[0, 1, 2]).await;
+    let traffic = async {
+        loop {
+            assert_eq!(sidecar.call("s1").await, "200 v1");
+        }
+    };
+    let changes = async {
+        mesh.apply_text("more.yaml", services(SERVICES).strip_prefix(&services(3)).unwrap()).await;
+        sidecar.holds(&[1]).await;
+        let hosts: Vec<_> = (0..SERVICES).map(|number| format!("s{number}")).collect();
+        assert_eq!(join_all(hosts[1..].iter().map(|host| sidecar.call(host))).await, ["200 v1"; SERVICES - 1]);
+        mesh.mesh(&["delete", "-f", &mesh.path("more.yaml")]).await.unwrap();
+        sidecar.holds(&[0, 1, 2]).await;
+    };
+    tokio::select! {
+        () = traffic => {}
+        () = changes => {}
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_servers_only_the_first_call_of_a_mesh_host_fails() {
+    let mut mesh = mesh_of(SERVICES).await;
+    let sidecar = Sidecar::start(&mesh, &[]).await;
+    sidecar.answers("s1", "200 v1").await;
+    mesh.kill_server();
+
+    let sidecar = sidecar.restart(&mesh, &["host-load-timeout=100ms"]).await;
+    assert_eq!(sidecar.call("s1").await, "200 v1", "a host from the disk");
+    assert_eq!(sidecar.call(&backend("outside").await.to_string()).await, "200 outside");
+    let refused = sidecar.call("s2.default").await;
+    assert!(refused.starts_with("503 the proxy has no configuration for \"s2.default\""), "{refused}");
+
+    mesh.restart_server().await;
+    sidecar.answers("s2.default", "200 v1").await;
+    mesh.apply_text("route.yaml", &route(1, 0)).await;
+    sidecar.answers("s1", "200 v2").await;
+}
