@@ -11,6 +11,7 @@
 
 mod access;
 mod ads;
+mod analyze;
 mod api;
 mod callers;
 mod cipher;
@@ -46,6 +47,7 @@ use types::TrustDomain;
 
 pub use access::{Callee, callees};
 pub use ads::Ads;
+pub use analyze::{Level, Message, analyze, declared_resources};
 pub use api::{ConnectedProxies, MeshApi};
 use callers::LogLimiter;
 pub use callers::{OpenStream, StreamLimiter};

@@ -11,7 +11,7 @@ use crate::{
     cipher::{Cipher, CipherError},
     kinds::Kind,
     mesh::{Snapshot, Stored},
-    model::{Id, KEY_PREFIX, Parsed, Problem},
+    model::{Id, KEY_PREFIX, Origin, Parsed, Problem},
     source,
     validate::{Verdict, did_you_mean, validate},
 };
@@ -23,14 +23,15 @@ const ATTEMPTS: usize = 16;
 #[derive(Clone, Debug)]
 pub(super) enum Change {
     Put(Box<Parsed>),
-    Delete(Id),
+    /// With the document of `mesh apply` that asks for it, if any.
+    Delete(Id, Option<Origin>),
 }
 
 impl Change {
     fn id(&self) -> &Id {
         match self {
             Self::Put(parsed) => &parsed.resource.id,
-            Self::Delete(id) => id,
+            Self::Delete(id, _) => id,
         }
     }
 }
@@ -99,16 +100,17 @@ impl<'a> Plan<'a> {
         cipher: &Cipher,
         trust_domain: &TrustDomain,
     ) -> Result<Self, Vec<Problem>> {
-        let missing: Vec<_> = changes.iter().filter_map(|change| missing(change, before)).collect();
-        if !missing.is_empty() {
-            return Err(missing);
+        let unexpected: Vec<_> =
+            changes.iter().filter_map(|change| missing(change, before).or_else(|| outdated(change, before))).collect();
+        if !unexpected.is_empty() {
+            return Err(unexpected);
         }
         let after = result(changes, before);
         let parsed: Vec<Parsed> = changes
             .iter()
             .filter_map(|change| match change {
                 Change::Put(parsed) => Some(Parsed::clone(parsed)),
-                Change::Delete(_) => None,
+                Change::Delete(..) => None,
             })
             .collect();
         let Verdict { problems, warnings, used } = validate(&parsed, before, &after, trust_domain);
@@ -136,13 +138,13 @@ impl<'a> Plan<'a> {
             (Change::Put(parsed), Some(stored)) if stored.resource == parsed.resource => Action::Unchanged,
             (Change::Put(_), Some(_)) => Action::Updated,
             (Change::Put(_), None) => Action::Created,
-            (Change::Delete(_), _) => Action::Deleted,
+            (Change::Delete(..), _) => Action::Deleted,
         };
         self.conditions.push(unchanged(id, stored));
         match (change, action) {
             (_, Action::Unchanged) => {}
             (Change::Put(parsed), _) => self.ops.push(Op::put(id.key(), cipher.write(&parsed.resource)?)),
-            (Change::Delete(_), _) => self.ops.push(Op::delete(id.key())),
+            (Change::Delete(..), _) => self.ops.push(Op::delete(id.key())),
         }
         self.actions.push((id, action, stored.cloned()));
         Ok(())
@@ -181,7 +183,7 @@ impl<'a> Plan<'a> {
 
 /// The problem of deleting a resource that does not exist.
 fn missing(change: &Change, before: &Snapshot) -> Option<Problem> {
-    let Change::Delete(id) = change else { return None };
+    let Change::Delete(id, _) = change else { return None };
     before.get(id).is_none().then(|| {
         let names = before.iter().filter(|stored| stored.id().kind == id.kind && stored.id().namespace == id.namespace);
         let names: Vec<_> = names.map(|stored| stored.id().name.as_str()).collect();
@@ -191,6 +193,23 @@ fn missing(change: &Change, before: &Snapshot) -> Option<Problem> {
             resource: id.to_string(),
             ..Problem::default()
         }
+    })
+}
+
+/// The problem of a document that was read from the mesh before the resource's last change.
+fn outdated(change: &Change, before: &Snapshot) -> Option<Problem> {
+    let (id, stored) = (change.id(), before.get(change.id())?);
+    let origin = match change {
+        // A call whose answer was lost may be repeated.
+        Change::Put(parsed) if parsed.resource == stored.resource => return None,
+        Change::Put(parsed) => &parsed.origin,
+        Change::Delete(_, origin) => origin.as_ref()?,
+    };
+    let (expected, current) = (origin.expected_version()?, stored.modified.get().to_string());
+    (expected != current).then(|| {
+        let message = format!("{id} has been modified: its resourceVersion is {current}, not {expected}");
+        let suggestion = "get it again and repeat the edit, or remove resourceVersion to overwrite it".to_owned();
+        origin.problem(id, "metadata.resourceVersion", message, suggestion)
     })
 }
 
@@ -205,7 +224,7 @@ fn result(changes: &[Change], before: &Snapshot) -> Snapshot {
                 let stored = Stored { resource: parsed.resource.clone(), created, modified: after.revision };
                 after.put(Arc::new(stored));
             }
-            Change::Delete(id) => after.remove(id),
+            Change::Delete(id, _) => after.remove(id),
         }
     }
     after

@@ -7,7 +7,7 @@
 mod change;
 mod connected;
 mod status;
-mod wire;
+pub(crate) mod wire;
 
 use client::{Client, Get};
 use proto::mesh::{
@@ -21,7 +21,7 @@ use crate::{
     cipher::Cipher,
     kinds::KindFilter,
     metrics::Metrics,
-    model::{Id, KEY_PREFIX, Problem, SourceText, parse},
+    model::{Documents, Id, KEY_PREFIX, Problem, SourceText, parse},
     peer,
     validate::validate_alone,
 };
@@ -60,21 +60,23 @@ impl Mesh for MeshApi {
     async fn apply(&self, request: Request<ApplyRequest>) -> Result<Response<ApplyResponse>, Status> {
         peer::require_admin(&request)?;
         let ApplyRequest { sources, dry_run, default_namespace } = request.into_inner();
-        let (parsed, mut problems) = parse(&wire::sources(sources), namespace(&default_namespace));
+        let Documents { parsed, deleted, passed_over, mut problems } =
+            Documents::read(&wire::sources(sources), namespace(&default_namespace));
         if !problems.is_empty() {
             self.metrics.validated(false);
             let alone = validate_alone(&parsed, &problems);
             problems.extend(alone);
             return Ok(Response::new(ApplyResponse { problems: wire::problems(problems), ..Default::default() }));
         }
-        let changes = parsed.into_iter().map(|parsed| Change::Put(Box::new(parsed))).collect();
+        let deletions = deleted.into_iter().map(|parsed| Change::Delete(parsed.resource.id, Some(parsed.origin)));
+        let changes = parsed.into_iter().map(|parsed| Change::Put(Box::new(parsed))).chain(deletions).collect();
         let outcome = self.editor.change(changes, dry_run).await.map_err(|error| status(&error))?;
         self.metrics.validated(outcome.problems.is_empty());
         Ok(Response::new(ApplyResponse {
             revision: outcome.revision.map_or(0, Revision::get),
             changes: outcome.changes,
             problems: wire::problems(outcome.problems),
-            warnings: wire::problems(outcome.warnings),
+            warnings: wire::problems([outcome.warnings, passed_over].concat()),
         }))
     }
 
@@ -106,7 +108,7 @@ impl Mesh for MeshApi {
         if !problems.is_empty() {
             return Ok(Response::new(DeleteResponse { problems: wire::problems(problems), ..Default::default() }));
         }
-        let changes = ids.into_iter().map(Change::Delete).collect();
+        let changes = ids.into_iter().map(|id| Change::Delete(id, None)).collect();
         let outcome = self.editor.change(changes, dry_run).await.map_err(|error| status(&error))?;
         Ok(Response::new(DeleteResponse {
             revision: outcome.revision.map_or(0, Revision::get),

@@ -146,13 +146,13 @@ async fn a_resource_that_others_refer_to_is_not_deleted() {
 }
 
 #[tokio::test]
-async fn concurrent_changes_never_break_a_reference() {
+async fn concurrent_changes_never_break_a_reference_unnoticed() {
     let text = "apiVersion: networking.istio.io/v1\nkind: VirtualService\nmetadata: {name: x}\nspec: {hosts: [x], http: [{route: [{destination: {host: details}}]}]}\n";
     for _ in 0..50 {
         let bench = Bench::new();
         bench.apply(BOOKINFO, false).await;
         let (applied, deleted) = tokio::join!(bench.apply(text, false), bench.delete("svc", "details"));
-        assert!((applied.revision == 0) != (deleted.revision == 0), "{applied:?} {deleted:?}");
+        assert!(applied.warnings.is_empty() == (deleted.revision == 0), "{applied:?} {deleted:?}");
     }
 }
 

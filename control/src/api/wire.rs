@@ -12,22 +12,23 @@ use crate::{
     model::{Id, Problem, SourceText},
 };
 
-pub(super) fn sources(sources: Vec<mesh::Source>) -> Vec<SourceText> {
+pub(crate) fn sources(sources: Vec<mesh::Source>) -> Vec<SourceText> {
     sources.into_iter().map(|source| SourceText { name: source.name, text: source.text }).collect()
 }
 
 /// Converts problems, in the order of files and lines.
 pub(super) fn problems(mut problems: Vec<Problem>) -> Vec<mesh::Problem> {
     problems.sort();
-    let one = |problem: Problem| {
-        let Problem { source, line, field, message, suggestion, resource } = problem;
-        mesh::Problem { source, line, field, message, suggestion, resource }
-    };
-    problems.into_iter().map(one).collect()
+    problems.into_iter().map(problem).collect()
+}
+
+pub(crate) fn problem(problem: Problem) -> mesh::Problem {
+    let Problem { source, line, field, message, suggestion, resource, .. } = problem;
+    mesh::Problem { source, line, field, message, suggestion, resource }
 }
 
 /// A resource without its content.
-pub(super) fn named(id: &Id, created: i64, modified: i64) -> mesh::Resource {
+pub(crate) fn named(id: &Id, created: i64, modified: i64) -> mesh::Resource {
     mesh::Resource {
         group: id.kind.group().to_owned(),
         kind: id.kind.name().to_owned(),

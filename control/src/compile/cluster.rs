@@ -88,14 +88,21 @@ pub(super) fn outbound(
 }
 
 /// The cluster of a port of the proxy's own workload. `hosts` are the hosts that the port serves.
-pub(super) fn inbound(name: String, app_port: u16, protocol: Protocol, hosts: &[&Host]) -> Cluster {
-    let assignment = super::listener::loopback_assignment(&name, app_port);
+pub(super) fn inbound(
+    name: String,
+    app: std::net::SocketAddr,
+    protocol: Protocol,
+    hosts: &[&Host],
+    pool: &ConnectionPool,
+) -> Cluster {
+    let assignment = super::listener::loopback_assignment(&name, app);
     Cluster {
         cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::Static.into())),
         load_assignment: Some(assignment),
-        connect_timeout: Some(duration(CONNECT_TIMEOUT)),
-        circuit_breakers: Some(limits(&ConnectionPool::default())),
-        typed_extension_protocol_options: http_options(protocol, &ConnectionPool::default()),
+        connect_timeout: Some(connect_timeout(pool)),
+        upstream_connection_options: keepalive(pool),
+        circuit_breakers: Some(limits(pool)),
+        typed_extension_protocol_options: http_options(protocol, pool),
         metadata: Some(service_metadata(hosts, "")),
         name,
         ..Default::default()
@@ -107,12 +114,6 @@ pub(super) fn inbound(name: String, app_port: u16, protocol: Protocol, hosts: &[
 pub(super) fn passthrough() -> Cluster {
     let name = text(names::PASSTHROUGH);
     let service = structure(fields([("host", name.clone()), ("name", name)]));
-    let config = PassthroughConfig {
-        // Envoy demands it for a cluster without TLS.
-        allow_insecure_cluster_options: true,
-        cluster_implementation_specifier: Some(ClusterImplementationSpecifier::DnsCacheConfig(dns_cache())),
-        ..Default::default()
-    };
     let options = HttpProtocolOptions {
         upstream_protocol_options: Some(UpstreamProtocolOptions::UseDownstreamProtocolConfig(
             UseDownstreamHttpConfig {
@@ -127,15 +128,26 @@ pub(super) fn passthrough() -> Cluster {
         name: names::PASSTHROUGH.to_owned(),
         connect_timeout: Some(duration(CONNECT_TIMEOUT)),
         lb_policy: LbPolicy::ClusterProvided.into(),
-        cluster_discovery_type: Some(ClusterDiscoveryType::ClusterType(CustomClusterType {
-            name: "envoy.clusters.dynamic_forward_proxy".to_owned(),
-            typed_config: Some(any(&config)),
-        })),
+        cluster_discovery_type: Some(by_request()),
         circuit_breakers: Some(limits(&ConnectionPool::default())),
         typed_extension_protocol_options: [(HTTP_OPTIONS.to_owned(), any(&options))].into(),
         metadata: Some(metadata([("istio", fields([("services", list(vec![service]))]))])),
         ..Default::default()
     }
+}
+
+/// The type of a cluster whose endpoints are the hosts that requests name.
+fn by_request() -> ClusterDiscoveryType {
+    let config = PassthroughConfig {
+        // Envoy demands it for a cluster without TLS.
+        allow_insecure_cluster_options: true,
+        cluster_implementation_specifier: Some(ClusterImplementationSpecifier::DnsCacheConfig(dns_cache())),
+        ..Default::default()
+    };
+    ClusterDiscoveryType::ClusterType(CustomClusterType {
+        name: "envoy.clusters.dynamic_forward_proxy".to_owned(),
+        typed_config: Some(any(&config)),
+    })
 }
 
 /// The DNS settings of the passthrough cluster. In Envoy, the cluster and the HTTP filter share one cache by its name.
@@ -156,6 +168,12 @@ fn set_discovery(
     subset: Option<&Subset>,
     peer_authentications: &Policies,
 ) {
+    if host.resolution == Resolution::Requested {
+        cluster.cluster_discovery_type = Some(by_request());
+        (cluster.lb_policy, cluster.lb_config, cluster.common_lb_config) =
+            (LbPolicy::ClusterProvided.into(), None, None);
+        return;
+    }
     if host.resolution == Resolution::Static {
         cluster.cluster_discovery_type = Some(ClusterDiscoveryType::Type(DiscoveryType::Eds.into()));
         let service_name = cluster.name.clone();
@@ -165,7 +183,7 @@ fn set_discovery(
     let labels = subset.map(|subset| subset.labels.clone()).unwrap_or_default();
     let mut assignment = endpoint::assignment(&cluster.name, host, port, &labels, peer_authentications);
     if host.endpoints().is_empty() {
-        assignment.endpoints = super::listener::single_endpoint(&host.name, target(port));
+        assignment.endpoints = super::listener::single_endpoint(host.alias_of().unwrap_or(&host.name), target(port));
     }
     // Envoy refuses a logical DNS cluster without an endpoint, but accepts a strict one.
     let logical = host.resolution == Resolution::DnsRoundRobin && !assignment.endpoints.is_empty();

@@ -26,7 +26,7 @@ type Configure = fn(Side) -> Option<Any>;
 /// All filters, in the order in which requests pass them. The router must be the last.
 const FILTERS: &[(&str, Configure)] = &[
     (FAULT, |side| (side != Side::Inbound).then(|| any(&HttpFault::default()))),
-    (FORWARD, |side| matches!(side, Side::Outbound { .. }).then(|| any(&forward()))),
+    (FORWARD, |side| (side != Side::Inbound).then(|| any(&forward()))),
     (ROUTER, |_| Some(any(&Router::default()))),
 ];
 

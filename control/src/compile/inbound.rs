@@ -1,5 +1,7 @@
 //! The inbound listeners of a sidecar, and the clusters of its workload's ports.
 
+use std::net::Ipv4Addr;
+
 use proto::envoy::{
     config::{cluster::v3::Cluster, listener::v3::Listener},
     extensions::filters::network::http_connection_manager::v3::HttpConnectionManager,
@@ -17,6 +19,7 @@ use super::{
 use crate::{
     kinds::{
         peer_authentication::{MutualTlsMode, PeerAuthentications, mode},
+        sidecar::{IngressListener, Sidecar},
         virtual_service::{default_route, inbound_retry_policy},
     },
     mesh::{Catalog, Host, Protocol, Snapshot, Target},
@@ -33,6 +36,24 @@ const SPOOFED_IDENTITY: [&str; 7] = [
     "x_forwarded_client-cert",
     "x_forwarded_client_cert",
 ];
+
+/// The proxy with the ports and protocols that the `ingress` of its `Sidecar` adds to those of its command line.
+pub(super) fn with_ingress(proxy: &Proxy, sidecar: Option<&Sidecar>) -> Proxy {
+    let mut proxy = proxy.clone();
+    for ingress in sidecar.into_iter().flat_map(|sidecar| &sidecar.ingress) {
+        let declared = ingress.port.clone().unwrap_or_default();
+        if let Some(address) = ingress.own_address().filter(|address| !proxy.uses_port(address.port())) {
+            // As in Istio, policies name the port of the listener.
+            let (bind, port) = (address.ip(), address.port());
+            proxy.inbound.push(Inbound { name: declared.name, protocol: String::new(), bind, port, app_port: port });
+        }
+        let undeclared = proxy.inbound.iter_mut().filter(|inbound| Protocol::parse(&inbound.protocol).is_none());
+        for inbound in undeclared.filter(|inbound| ingress.is_for([inbound.port, inbound.app_port])) {
+            inbound.protocol.clone_from(&declared.protocol);
+        }
+    }
+    proxy
+}
 
 /// The listeners in front of a workload's ports.
 pub(super) fn listeners(
@@ -72,11 +93,18 @@ pub(crate) fn connection_manager(
 }
 
 /// The clusters of the workload's ports.
-pub(super) fn clusters(catalog: &Catalog, proxy: &Proxy) -> Vec<Cluster> {
+pub(super) fn clusters(catalog: &Catalog, proxy: &Proxy, sidecar: Option<&Sidecar>) -> Vec<Cluster> {
     let one = |inbound: &Inbound| {
         let hosts: Vec<&Host> = serving(catalog, proxy, inbound).map(|(host, _)| host).collect();
         let name = inbound_cluster(inbound.app_port);
-        cluster::inbound(name, inbound.app_port, protocol(catalog, proxy, inbound), &hosts)
+        let ingress = sidecar.and_then(|sidecar| {
+            sidecar.ingress.iter().find(|ingress| ingress.is_for([inbound.port, inbound.app_port]))
+        });
+        let app = ingress.and_then(IngressListener::endpoint).unwrap_or((Ipv4Addr::LOCALHOST, inbound.app_port).into());
+        let pool = ingress
+            .and_then(|ingress| ingress.connection_pool.clone())
+            .or_else(|| sidecar?.inbound_connection_pool.clone());
+        cluster::inbound(name, app, protocol(catalog, proxy, inbound), &hosts, &pool.unwrap_or_default())
     };
     proxy.inbound.iter().map(one).collect()
 }

@@ -32,6 +32,8 @@ const RESOURCES: &[(&str, &str, &[&str])] = &[
         &[
             "ports: [{port: 80, name: http}], selector: {app: b}",
             "ports: [{port: 8080, name: tcp}], selector: {app: a}",
+            "ports: [{port: 80, name: http}], clusterIP: 10.9.0.1",
+            "type: ExternalName, externalName: web.example.com",
         ],
     ),
     (
@@ -70,6 +72,15 @@ const RESOURCES: &[(&str, &str, &[&str])] = &[
         &[
             "address: 10.0.0.2, labels: {app: a, version: v2}",
             "address: 10.0.0.3, labels: {app: a, version: v1, security.istio.io/tlsMode: istio}, serviceAccount: two",
+        ],
+    ),
+    (
+        "networking.istio.io/v1/ServiceEntry",
+        "default/more",
+        &[
+            "hosts: [web.example.com], ports: [{number: 81, name: tcp}], resolution: DNS",
+            "hosts: ['*.example.org'], ports: [{number: 443, name: tls}, {number: 8080, name: http}]",
+            "hosts: [www.example.com], addresses: [10.9.0.0/24, 10.9.0.1], ports: [{number: 81, name: tcp}]",
         ],
     ),
     ("networking.istio.io/v1/WorkloadEntry", "other/one", &["address: 10.0.0.9, labels: {app: a}"]),
@@ -123,6 +134,7 @@ const RESOURCES: &[(&str, &str, &[&str])] = &[
         &[
             "outboundTrafficPolicy: {mode: REGISTRY_ONLY}",
             "outboundTrafficPolicy: {mode: REGISTRY_ONLY}, workloadSelector: {labels: {app: a}}",
+            "egress: [{hosts: ['./*']}], outboundTrafficPolicy: {mode: ALLOW_ANY, egressProxy: {host: b, port: {number: 80}}}",
         ],
     ),
     ("security.istio.io/v1/PeerAuthentication", "default/own", &["mtls: {mode: STRICT}", "mtls: {mode: DISABLE}"]),

@@ -251,8 +251,8 @@ pub(super) fn single_route(name: String, virtual_host: String, route: Route) -> 
 }
 
 /// The endpoint of the proxy's own workload.
-pub(super) fn loopback_assignment(cluster: &str, port: u16) -> ClusterLoadAssignment {
-    let endpoints = single_endpoint("127.0.0.1", port);
+pub(super) fn loopback_assignment(cluster: &str, app: std::net::SocketAddr) -> ClusterLoadAssignment {
+    let endpoints = single_endpoint(&app.ip().to_string(), app.port());
     ClusterLoadAssignment { cluster_name: cluster.to_owned(), endpoints, ..Default::default() }
 }
 

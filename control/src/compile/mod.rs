@@ -47,7 +47,11 @@ use prost::Name;
 use types::{Revision, TrustDomain};
 
 use crate::{
-    kinds::{Kind, peer_authentication::PeerAuthentications, sidecar::selector_labels},
+    kinds::{
+        Kind,
+        peer_authentication::PeerAuthentications,
+        sidecar::{Sidecar, selector_labels},
+    },
     mesh::{Changes, Mesh, Read, Reads, Snapshot, recording},
 };
 use gateway::Gateways;
@@ -261,6 +265,10 @@ impl Compiled {
     fn own(&self, proxy: &Proxy, last: Option<&ProxyConfig>) -> BTreeMap<ResourceType, Arc<Named>> {
         let own = |resource_type: ResourceType| last.map(|last| &last.resources(resource_type).own);
         let Proxy { namespace, labels, role, .. } = proxy;
+        let sidecar = Sidecar::of_workload(&self.snapshot, namespace, labels)
+            .filter(|_| *role == Role::Sidecar)
+            .map(|(_, sidecar)| sidecar);
+        let proxy = &inbound::with_ingress(proxy, sidecar);
         let authorization =
             Authorization::of(&self.snapshot, &self.catalog, namespace, labels, &self.trust_domain, *role);
         let (clusters, mut listeners, secrets) = match proxy.role {
@@ -274,8 +282,9 @@ impl Compiled {
                     &authorization,
                     &self.snapshot,
                 ));
-                let mut clusters = inbound::clusters(&self.catalog, proxy);
-                clusters.extend(proxy.http_proxy_port.map(|_| cluster::passthrough()));
+                let mut clusters = inbound::clusters(&self.catalog, proxy, sidecar);
+                let routes_requests = proxy.http_proxy_port.is_some() || sidecar.is_some_and(Sidecar::has_http_egress);
+                clusters.extend(routes_requests.then(cluster::passthrough));
                 (clusters, listeners, Vec::new())
             }
             Role::Gateway => {

@@ -1,110 +1,72 @@
-//! The outbound listeners of a sidecar: its HTTP proxy with the route table, and TCP listeners.
+//! The route table of a sidecar's HTTP proxy. Its CONNECT routes also decide where captured connections go.
 //!
 //! - A request is routed by its host and port. The virtual service with the most specific host counts.
 //! - A request for a host that the mesh does not know goes to the address that the host names, unless a `Sidecar` with
 //!   `REGISTRY_ONLY` forbids it. It then gets status 502. So does a request for a Service that does not exist.
+//! - A host that the `Sidecar` does not import is unknown.
 
-use std::collections::BTreeSet;
+mod listeners;
+mod routes;
 
-use proto::envoy::{
-    config::{
-        core::v3::TrafficDirection,
-        listener::v3::Listener,
-        route::v3::{
-            DirectResponseAction, HeaderMatcher, Route, RouteAction, RouteConfiguration, RouteMatch, VirtualHost,
-            header_matcher::HeaderMatchSpecifier,
-            route,
-            route_action::{ClusterSpecifier, UpgradeConfig, upgrade_config::ConnectConfig},
-            route_match::{ConnectMatcher, PathSpecifier},
-        },
-    },
-    r#type::matcher::v3::{RegexMatcher, StringMatcher, string_matcher::MatchPattern},
-};
+use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
+use proto::envoy::config::route::v3::{Route, RouteConfiguration, VirtualHost};
+
+use self::routes::{answer, block, host_regex, only_for, tunnel, tunnels, with_any_port};
 use super::{
     listener,
     names::{HTTP_PROXY_ROUTES, PASSTHROUGH, outbound_cluster},
-    proxy::{Proxy, TcpOutbound},
+    proxy::Proxy,
     selection::Selection,
     wire,
 };
 use crate::{
     kinds::{
-        sidecar::{OutboundTrafficMode, outbound_mode},
-        virtual_service::{Bound, Context, default_route, http_routes, tcp_clusters},
+        sidecar::{OutboundTrafficMode, Scope},
+        virtual_service::{Bound, Context, default_route, http_routes},
     },
-    mesh::{Catalog, DOMAIN, Host, MESH, Mesh, Port, Protocol, full_name, more_specific},
+    mesh::{DOMAIN, Host, MESH, Mesh, Port, Protocol, Resolution, Subnet, covers, full_name, more_specific},
 };
 
-/// The route of requests for hosts that may not be reached. Our proxy answers them with a text that names the host.
-const BLOCKED: &str = "block_all";
+pub(super) use listeners::listeners;
+
 /// The port of HTTP requests whose host has none.
 const HTTP_PORT: u16 = 80;
 
 /// The route table of the HTTP proxy, with the selected hosts.
 pub(super) fn http_proxy_routes(mesh: &Mesh, proxy: &Proxy, selection: &Selection) -> RouteConfiguration {
-    let Mesh { snapshot, catalog, virtual_services, .. } = mesh;
-    let mut table = Table { taken: BTreeSet::new(), virtual_hosts: Vec::new() };
-    let hosts = selection.hosts(mesh, &proxy.namespace);
+    let (router, mut table) = (Router::new(mesh, proxy), Table::default());
+    let mut hosts = selection.hosts(mesh, &proxy.namespace);
+    hosts.retain(|host| router.ports(host).next().is_some());
     for host in &hosts {
-        let service = virtual_services.best_match(&host.name, MESH, &proxy.namespace);
-        for port in &host.ports {
-            let routes = if port.protocol.is_http() {
-                host_routes(catalog, proxy, service.as_ref(), host, port)
-            } else {
-                Vec::new()
-            };
-            // A tunnel leads to any port.
-            let tunnel = proxy.tunnels.then(|| tunnel(outbound_cluster(port.number, "", &host.name)));
-            let routes: Vec<_> = routes.into_iter().chain(tunnel).collect();
-            if routes.is_empty() {
-                continue;
-            }
-            let domains = domains(host, port, &proxy.namespace);
-            table.add(format!("{}:{}", host.name, port.number), domains, routes);
-        }
+        router.add_host(&mut table, host);
     }
     // A Service gets no requests for other ports, and they are not sent outside of the mesh either. Release 0.2.0 of our
     // proxy would need long for so many domains.
     let services_seen = hosts.iter().filter(|host| host.is_service() && proxy.tunnels);
     let other_ports = services_seen.flat_map(|host| names_of(host, &proxy.namespace)).map(|name| format!("{name}:*"));
     table.add("other_ports".to_owned(), other_ports.collect(), block(proxy.tunnels));
-    // Hosts that only a virtual service names. Envoy allows one star in a domain, so the requests for a wildcard with a port
-    // other than 80 take the routes behind all domains.
-    let mut of_wildcards = Vec::new();
+    let mut added: BTreeSet<_> = hosts.iter().map(|host| &host.name).collect();
+    hosts.retain(|host| host.name.starts_with('*'));
+    hosts.sort_by(|left, right| more_specific(&left.name, &right.name));
     let services = selection.virtual_services(mesh, &proxy.namespace);
     for service in &services {
-        for host in service.hosts.iter().filter(|host| catalog.find(host, &proxy.namespace).is_none()) {
-            let context = context(catalog, proxy, service, HTTP_PORT);
-            let domains = vec![host.clone(), with_any_port(host, HTTP_PORT)];
-            let routes = http_routes(&service.spec.http, context);
-            if let Some(suffix) = host.strip_prefix('*').filter(|suffix| !suffix.is_empty()) {
-                let routes = [&routes[..], &[answer("no_route", 404)]].concat();
-                of_wildcards.push((host, only_for(wire::regex(&format!(".*{}:[0-9]+", escaped(suffix))), routes)));
-            }
-            table.add(host.clone(), domains, routes);
+        let imported = service.hosts.iter().filter(|name| router.imports(service, name));
+        for name in imported.filter(|name| added.insert(name)) {
+            router.add_undeclared(&mut table, service, name, &hosts);
         }
     }
-    of_wildcards.sort_by(|(left, _), (right, _)| more_specific(left, right));
-    let mut others: Vec<_> = of_wildcards.into_iter().flat_map(|(_, routes)| routes).collect();
-    others.extend(unknown_hosts(outbound_mode(snapshot, &proxy.namespace, &proxy.labels), proxy.tunnels));
-    table.add("unknown_hosts".to_owned(), vec!["*".to_owned()], others);
-    // The port of a request selects the port of the service.
-    RouteConfiguration {
-        ignore_port_in_host_matching: false,
-        ..listener::route_table(HTTP_PROXY_ROUTES.to_owned(), table.virtual_hosts)
-    }
-}
-
-/// `HOST:*`. Envoy allows one star only, so a wildcard gets `port` instead.
-fn with_any_port(host: &str, port: u16) -> String {
-    if host.starts_with('*') { format!("{host}:{port}") } else { format!("{host}:*") }
+    table.finish(router.unknown_hosts())
 }
 
 /// The virtual hosts of a route table. A domain belongs to the first host that claims it.
+#[derive(Default)]
 struct Table {
     taken: BTreeSet<String>,
     virtual_hosts: Vec<VirtualHost>,
+    /// Routes for what no domain can name: a range of addresses, and a wildcard with any port. Each with the length of its
+    /// prefix or suffix.
+    by_pattern: Vec<(usize, Vec<Route>)>,
 }
 
 impl Table {
@@ -114,36 +76,188 @@ impl Table {
             self.virtual_hosts.push(VirtualHost { name, domains, routes, ..Default::default() });
         }
     }
-}
 
-fn host_routes(catalog: &Catalog, proxy: &Proxy, service: Option<&Bound<'_>>, host: &Host, port: &Port) -> Vec<Route> {
-    match service {
-        Some(service) if !service.spec.http.is_empty() => {
-            http_routes(&service.spec.http, context(catalog, proxy, service, port.number))
+    /// Adds a port of a host by its names. `is_default`: also by its names without a port.
+    fn add_port(&mut self, names: &[String], port: u16, is_default: bool, routes: Vec<Route>) {
+        let Some(first) = names.first().filter(|_| !routes.is_empty()) else { return };
+        let with_port = names.iter().map(|name| format!("{name}:{port}"));
+        self.add(
+            format!("{first}:{port}"),
+            with_port.chain(names.iter().filter(|_| is_default).cloned()).collect(),
+            routes,
+        );
+    }
+
+    fn add_range(&mut self, range: Subnet, port: u16, routes: Vec<Route>) {
+        let optional = if port == HTTP_PORT { "?" } else { "" };
+        let authority = wire::regex(&format!("{}(:{port}){optional}", range.regex()));
+        self.by_pattern.push((range.prefix_len().into(), only_for(authority, or_not_found(routes))));
+    }
+
+    fn finish(mut self, unknown_hosts: Vec<Route>) -> RouteConfiguration {
+        self.by_pattern.sort_by_key(|(length, _)| Reverse(*length));
+        let others = self.by_pattern.drain(..).flat_map(|(_, routes)| routes).chain(unknown_hosts).collect();
+        self.add("unknown_hosts".to_owned(), vec!["*".to_owned()], others);
+        // The port of a request selects the port of the service.
+        RouteConfiguration {
+            ignore_port_in_host_matching: false,
+            ..listener::route_table(HTTP_PROXY_ROUTES.to_owned(), self.virtual_hosts)
         }
-        _ => vec![default_route(outbound_cluster(port.number, "", &host.name))],
     }
 }
 
-fn context<'a>(catalog: &'a Catalog, proxy: &'a Proxy, service: &'a Bound<'_>, port: u16) -> Context<'a> {
-    Context {
-        catalog,
-        service: service.stored.id(),
-        gateway: MESH,
-        port,
-        namespace: &proxy.namespace,
-        labels: &proxy.labels,
+/// Keeps requests that none of `routes` takes from the routes that follow.
+fn or_not_found(mut routes: Vec<Route>) -> Vec<Route> {
+    routes.push(answer("no_route", 404));
+    routes
+}
+
+/// Finds the routes of one sidecar.
+struct Router<'a> {
+    mesh: &'a Mesh,
+    proxy: &'a Proxy,
+    scope: Scope<'a>,
+}
+
+impl<'a> Router<'a> {
+    fn new(mesh: &'a Mesh, proxy: &'a Proxy) -> Self {
+        Self { mesh, proxy, scope: Scope::of(&mesh.snapshot, &proxy.namespace, &proxy.labels) }
+    }
+
+    /// The host that gets the traffic of `host`: itself, unless it is another name of one.
+    fn target(&self, host: &'a Host) -> &'a Host {
+        self.mesh.catalog.resolve(&host.name, &self.proxy.namespace).map_or(host, |target| target)
+    }
+
+    /// The ports of a host that the sidecar imports.
+    fn ports(&self, host: &'a Host) -> impl Iterator<Item = &'a Port> {
+        self.target(host).ports.iter().filter(|port| self.scope.imports(host.namespace(), &host.name, port.number))
+    }
+
+    /// Whether the sidecar imports a host that only a virtual service names.
+    fn imports(&self, service: &Bound<'_>, name: &str) -> bool {
+        let mut ports = service.spec.connection_ports().chain([HTTP_PORT]);
+        ports.any(|port| self.scope.imports(&service.stored.id().namespace, name, port))
+    }
+
+    /// The virtual service that the sidecar follows for a port of a host.
+    fn service(&self, name: &str, port: u16) -> Option<Bound<'a>> {
+        let is_imported = |owner: &str| self.scope.imports(owner, name, port);
+        self.mesh.virtual_services.best_match(name, &self.proxy.namespace, is_imported)
+    }
+
+    fn context(&self, service: &Bound<'a>, port: u16) -> Context<'a> {
+        Context {
+            catalog: &self.mesh.catalog,
+            service: service.stored.id(),
+            gateway: MESH,
+            port,
+            namespace: &self.proxy.namespace,
+            labels: &self.proxy.labels,
+        }
+    }
+
+    fn add_host(&self, table: &mut Table, host: &'a Host) {
+        let (target, addresses) = (self.target(host), host.addresses());
+        let mut names = names_of(host, &self.proxy.namespace);
+        names.extend(addresses.iter().filter_map(|address| address.host()));
+        for port in self.ports(host) {
+            let has_own_routes = host.name != target.name && self.service(&host.name, port.number).is_some();
+            let routes = self.port_routes(if has_own_routes { &host.name } else { &target.name }, target, port);
+            for range in addresses.iter().filter(|address| address.host().is_none()) {
+                table.add_range(*range, port.number, routes.clone());
+            }
+            table.add_port(&names, port.number, is_default(target, port), routes);
+        }
+    }
+
+    /// The routes of `name` on a port. Traffic that no virtual service routes goes to `host`.
+    fn port_routes(&self, name: &str, host: &Host, port: &Port) -> Vec<Route> {
+        let (service, cluster) = (self.service(name, port.number), outbound_cluster(port.number, "", &host.name));
+        let mut routes = match &service {
+            _ if !port.protocol.is_http() => Vec::new(),
+            Some(service) if !service.spec.http.is_empty() => {
+                http_routes(&service.spec.http, self.context(service, port.number))
+            }
+            _ => vec![default_route(cluster.clone())],
+        };
+        // A tunnel leads to any port. As in Istio, `tls` and `tcp` entries do not count on a port for HTTP.
+        if let Some(service) = service.filter(|_| matches!(port.protocol, Protocol::Tcp | Protocol::Unknown)) {
+            routes.extend(self.tunnels(&service, name, &host.addresses(), port.number));
+        }
+        routes.extend(self.proxy.tunnels.then(|| tunnel(vec![(cluster, 1)])));
+        routes
+    }
+
+    fn tunnels(&self, service: &Bound<'a>, name: &str, addresses: &[Subnet], port: u16) -> Vec<Route> {
+        if !self.proxy.tunnels {
+            return Vec::new();
+        }
+        tunnels(service.spec.connection_routes(name, addresses, self.context(service, port)))
+    }
+
+    /// Adds a host that only a virtual service names. It has the ports of the `wildcards` that cover it. On other ports,
+    /// traffic that the virtual service does not route is that of an unknown host.
+    fn add_undeclared(&self, table: &mut Table, service: &Bound<'a>, name: &String, wildcards: &[&'a Arc<Host>]) {
+        for host in wildcards.iter().filter(|host| covers(&host.name, name)) {
+            for port in self.ports(host) {
+                table.add_port(
+                    std::slice::from_ref(name),
+                    port.number,
+                    is_default(host, port),
+                    self.port_routes(name, host, port),
+                );
+            }
+        }
+        let mut routes = http_routes(&service.spec.http, self.context(service, HTTP_PORT));
+        for port in service.spec.connection_ports().collect::<BTreeSet<_>>() {
+            routes.extend(only_for(wire::regex(&format!(".*:{port}")), self.tunnels(service, name, &[], port)));
+        }
+        // No match names port 0, which leaves the entries for all ports.
+        routes.extend(self.tunnels(service, name, &[], 0));
+        let has_requests = !service.spec.http.is_empty();
+        // Envoy allows one star in a domain.
+        let with_port = if name.starts_with('*') {
+            let routes = if has_requests { or_not_found(routes.clone()) } else { routes.clone() };
+            table.by_pattern.push((name.len(), only_for(with_any_port(&host_regex(name)), routes)));
+            format!("{name}:{HTTP_PORT}")
+        } else {
+            format!("{name}:*")
+        };
+        routes.extend(self.unknown_hosts().into_iter().filter(|route| !has_requests || routes::is_for_tunnels(route)));
+        table.add(name.clone(), vec![name.clone(), with_port], routes);
+    }
+
+    /// The routes of hosts that the mesh does not know.
+    fn unknown_hosts(&self) -> Vec<Route> {
+        let tunnels = self.proxy.tunnels;
+        if self.scope.mode == OutboundTrafficMode::RegistryOnly {
+            return block(tunnels);
+        }
+        // The names of Services are never looked up outside of the mesh.
+        let services = wire::short_regex(&format!(r".*\.svc\.{}(:[0-9]+)?", host_regex(DOMAIN)));
+        let mut routes = only_for(services, block(tunnels));
+        let cluster = self.egress_proxy().unwrap_or_else(|| PASSTHROUGH.to_owned());
+        let all = std::iter::once(default_route(cluster.clone())).chain(tunnels.then(|| tunnel(vec![(cluster, 1)])));
+        routes.extend(all.map(|route| Route { name: "allow_any".to_owned(), ..route }));
+        routes
+    }
+
+    /// The cluster of the `egressProxy`. If its host is missing, traffic fails rather than going around it.
+    fn egress_proxy(&self) -> Option<String> {
+        let (sidecar, destination) = self.scope.egress_proxy?;
+        let name = full_name(&destination.host, &sidecar.namespace);
+        let name = self.mesh.catalog.resolve(&name, &self.proxy.namespace).map_or(&name, |host| &host.name);
+        Some(outbound_cluster(u16::try_from(destination.port.as_ref()?.number).ok()?, &destination.subset, name))
     }
 }
 
-/// The domains of a port of a host: all its names with the port. One port of each host also has the names without a port.
-fn domains(host: &Host, port: &Port, viewer: &str) -> Vec<String> {
-    let names = names_of(host, viewer);
+/// Whether requests without a port go to this one: port 80, else the first for HTTP. Where the request decides the address,
+/// it also decides the port.
+fn is_default(host: &Host, port: &Port) -> bool {
     let http = || host.ports.iter().filter(|port| port.protocol.is_http());
-    let default = http().find(|port| port.number == HTTP_PORT).or_else(|| http().next());
-    let is_default = default.is_some_and(|default| default.number == port.number);
-    let with_port = names.iter().map(|name| format!("{name}:{}", port.number));
-    with_port.chain(names.iter().filter(|_| is_default).cloned()).collect()
+    let first = || http().next().filter(|_| host.resolution != Resolution::Requested);
+    http().find(|port| port.number == HTTP_PORT).or_else(first).is_some_and(|default| default.number == port.number)
 }
 
 /// The names of a host: `reviews.default.svc.cluster.local`, `reviews.default.svc`, `reviews.default`, and `reviews` for
@@ -156,111 +270,4 @@ fn names_of(host: &Host, viewer: &str) -> Vec<String> {
         names.extend((namespace == viewer).then(|| name.clone()));
     }
     names
-}
-
-/// The routes, for requests whose authority matches `regex` only.
-fn only_for(regex: RegexMatcher, mut routes: Vec<Route>) -> Vec<Route> {
-    let matcher = HeaderMatcher {
-        name: ":authority".to_owned(),
-        header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(StringMatcher {
-            match_pattern: Some(MatchPattern::SafeRegex(regex)),
-            ..Default::default()
-        })),
-        ..Default::default()
-    };
-    for matched in routes.iter_mut().filter_map(|route| route.r#match.as_mut()) {
-        matched.headers.push(matcher.clone());
-    }
-    routes
-}
-
-/// The regular expression for a host or a part of it.
-fn escaped(host: &str) -> String {
-    host.replace('.', r"\.")
-}
-
-/// The routes of hosts that the mesh does not know.
-fn unknown_hosts(mode: OutboundTrafficMode, tunnels: bool) -> Vec<Route> {
-    if mode == OutboundTrafficMode::RegistryOnly {
-        return block(tunnels);
-    }
-    // The names of Services are never looked up outside of the mesh.
-    let services = wire::short_regex(&format!(r".*\.svc\.{}(:[0-9]+)?", escaped(DOMAIN)));
-    let mut routes = only_for(services, block(tunnels));
-    let all =
-        std::iter::once(default_route(PASSTHROUGH.to_owned())).chain(tunnels.then(|| tunnel(PASSTHROUGH.to_owned())));
-    routes.extend(all.map(|route| Route { name: "allow_any".to_owned(), ..route }));
-    routes
-}
-
-/// The routes of hosts that may not be reached.
-fn block(tunnels: bool) -> Vec<Route> {
-    let requests = answer(BLOCKED, 502);
-    let connect = tunnels.then(|| Route { r#match: Some(connect()), ..requests.clone() });
-    std::iter::once(requests).chain(connect).collect()
-}
-
-/// The route of CONNECT requests. The proxy opens a connection to the cluster, and the client uses it as it likes.
-fn tunnel(cluster: String) -> Route {
-    let upgrade = UpgradeConfig {
-        upgrade_type: "CONNECT".to_owned(),
-        connect_config: Some(ConnectConfig::default()),
-        ..Default::default()
-    };
-    let action = RouteAction {
-        cluster_specifier: Some(ClusterSpecifier::Cluster(cluster)),
-        timeout: Some(proto::google::protobuf::Duration::default()),
-        upgrade_configs: vec![upgrade],
-        ..Default::default()
-    };
-    Route {
-        name: "tunnel".to_owned(),
-        r#match: Some(connect()),
-        action: Some(route::Action::Route(action)),
-        ..Default::default()
-    }
-}
-
-/// Matches all CONNECT requests.
-fn connect() -> RouteMatch {
-    let path_specifier = Some(PathSpecifier::ConnectMatcher(ConnectMatcher::default()));
-    RouteMatch { path_specifier, ..Default::default() }
-}
-
-/// Answers every request with a status.
-fn answer(name: &str, status: u32) -> Route {
-    let everything = RouteMatch { path_specifier: Some(PathSpecifier::Prefix("/".to_owned())), ..Default::default() };
-    let response = DirectResponseAction { status, ..Default::default() };
-    Route {
-        name: name.to_owned(),
-        r#match: Some(everything),
-        action: Some(route::Action::DirectResponse(response)),
-        ..Default::default()
-    }
-}
-
-/// The outbound listeners of a sidecar.
-pub(super) fn listeners(mesh: &Mesh, proxy: &Proxy) -> Vec<Listener> {
-    let loopback = std::net::IpAddr::from([127, 0, 0, 1]);
-    let http = proxy.http_proxy_port.map(|port| {
-        let stats = listener::stat_prefix("outbound", loopback, port, Protocol::Http);
-        let routes = listener::Routes::Named(HTTP_PROXY_ROUTES.to_owned());
-        let side = listener::Side::Outbound { tunnels: proxy.tunnels };
-        let filter = listener::http(&stats, routes, side, Vec::new(), &mesh.snapshot);
-        listener::listener(loopback, port, TrafficDirection::Outbound, vec![filter])
-    });
-    let tcp = proxy.tcp_outbound.iter().map(|outbound| tcp_listener(mesh, proxy, outbound));
-    http.into_iter().chain(tcp).collect()
-}
-
-fn tcp_listener(mesh: &Mesh, proxy: &Proxy, outbound: &TcpOutbound) -> Listener {
-    let host = full_name(&outbound.host, &proxy.namespace);
-    let default = || vec![(outbound_cluster(outbound.service_port, "", &host), 1)];
-    let service = mesh.virtual_services.best_match(&host, MESH, &proxy.namespace);
-    let clusters = service.as_ref().and_then(|service| {
-        tcp_clusters(&service.spec.tcp, context(&mesh.catalog, proxy, service, outbound.service_port))
-    });
-    let stats = listener::stat_prefix("outbound", outbound.bind, outbound.port, Protocol::Tcp);
-    let filter = listener::tcp(&stats, clusters.unwrap_or_else(default));
-    listener::listener(outbound.bind, outbound.port, TrafficDirection::Outbound, vec![filter])
 }

@@ -73,6 +73,13 @@ pub(crate) struct TcpOutbound {
 pub(crate) struct NodeError(String);
 
 impl Proxy {
+    /// Whether its command line names this port, for a listener or for the workload.
+    pub(super) fn uses_port(&self, port: u16) -> bool {
+        self.http_proxy_port == Some(port)
+            || self.tcp_outbound.iter().any(|outbound| outbound.port == port)
+            || self.inbound.iter().any(|inbound| [inbound.port, inbound.app_port].contains(&port))
+    }
+
     /// Reads Istio's node: `TYPE~IP~NAME.NAMESPACE~DOMAIN` and its metadata.
     pub(crate) fn of_node(node: &Node) -> Result<Self, NodeError> {
         let error = |text: &str| NodeError(text.to_owned());

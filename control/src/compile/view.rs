@@ -22,7 +22,7 @@ use crate::{
         destination_rule::{Merged, Subset},
         peer_authentication::PeerAuthentications,
     },
-    mesh::{Changes, Host, Mesh, OrderedMap, Read, Reads, Resolution, Stored, recording},
+    mesh::{Changes, Host, Mesh, OrderedMap, Port, Read, Reads, Resolution, Stored, recording},
 };
 
 /// All clusters and endpoints for the clients of one namespace.
@@ -49,6 +49,8 @@ pub(super) struct Inputs<'a> {
 #[derive(Debug)]
 pub(super) struct CompiledHost {
     declared: Arc<Stored>,
+    /// Other service entries may add to those of `declared`.
+    ports: Vec<Port>,
     /// The destination rules, and the policies for mutual TLS.
     rules: [Vec<Arc<Stored>>; 3],
     workloads: Vec<Arc<Stored>>,
@@ -65,6 +67,7 @@ impl CompiledHost {
             left.len() == right.len() && left.iter().zip(right).all(|(left, right)| Arc::ptr_eq(left, right))
         };
         Arc::ptr_eq(&self.declared, &host.stored)
+            && self.ports == host.ports
             && self.rules.iter().zip(rules).all(|(own, rules)| same(own, rules))
             && same(&self.workloads, &host.workloads)
     }
@@ -201,7 +204,7 @@ fn compile_host(host: &Host, rules: [Vec<Arc<Stored>>; 3], inputs: Inputs<'_>) -
     let ((clusters, endpoints), reads) = recording(|| compile(host, &rules, inputs));
     let (declared, workloads) = (host.stored.clone(), host.workloads.clone());
     let origin = Origin::new(reads, &inputs.mesh.changes);
-    CompiledHost { declared, rules, workloads, origin, clusters, endpoints }
+    CompiledHost { declared, ports: host.ports.clone(), rules, workloads, origin, clusters, endpoints }
 }
 
 /// The clusters and endpoints of a host.

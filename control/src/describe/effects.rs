@@ -164,7 +164,9 @@ impl<'a> Subject<'a> {
         let holds = (namespace == self.host.namespace() || namespace == ROOT_NAMESPACE) && selects_one;
         let does = match sidecar.outbound_traffic_policy.as_ref()?.mode {
             OutboundTrafficMode::RegistryOnly => "may call only hosts that the mesh knows",
-            OutboundTrafficMode::AllowAny => "may call hosts that the mesh does not know",
+            OutboundTrafficMode::AllowAny | OutboundTrafficMode::DynamicDns => {
+                "may call hosts that the mesh does not know"
+            }
         };
         holds.then(|| format!("Its workloads {does}."))
     }

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use types::Revision;
 
 use self::fields::Type;
-use super::{Kind, NOT_SUPPORTED, config_map::MeshConfig};
+use super::{Kind, config_map::MeshConfig, other_kinds::OTHER_KINDS};
 use crate::{
     mesh::Snapshot,
     model::{self, Metadata, Problem, SourceText, parse},
@@ -58,8 +58,17 @@ fn generate() -> String {
     let mut sections = vec![format!("\n## Fields\n\n### All kinds\n{metadata}")];
     sections.extend(Kind::ALL.iter().map(|kind| section(*kind)));
     sections.push(settings());
-    sections.push(format!("## Kinds that are not supported yet\n\n{}.\n", NOT_SUPPORTED.join(", ")));
+    sections.push(other_kinds());
     sections.join("\n")
+}
+
+fn other_kinds() -> String {
+    let rows = OTHER_KINDS.iter().map(|row| fields::row(if row.of.is_empty() { "core" } else { row.of }, row));
+    let others = "Kinds of groups that have nothing to do with a mesh get a warning, too.";
+    format!(
+        "## Other kinds\n\n| group | kind | outcome | reason |\n|---|---|---|---|\n{}\n{others}\n",
+        rows.collect::<String>()
+    )
 }
 
 fn section(kind: Kind) -> String {

@@ -7,7 +7,10 @@ use super::{
     names::{NETWORKING, NETWORKING_VERSIONS},
 };
 use crate::{
-    model::field::{choice, message},
+    model::{
+        Code,
+        field::{choice, message},
+    },
     validate::{Check, MeshIndex, References, is_dns_name},
 };
 
@@ -151,7 +154,13 @@ impl ConfigKind for Gateway {
                 for (other, earlier) in older.iter().copied().chain(own) {
                     let Some((field, message)) = conflict(server, earlier) else { continue };
                     let message = format!("{} already {message}", other.id());
-                    references.issue(stored.id(), format!("spec.servers[{index}].{field}"), message, "use another one");
+                    references.coded(
+                        Code::ConflictingGateways,
+                        stored.id(),
+                        format!("spec.servers[{index}].{field}"),
+                        message,
+                        "use another one",
+                    );
                 }
             }
         }

@@ -10,7 +10,7 @@
 //! 1. Create `kinds/NAME.rs`, or a folder if it gets long. Declare the fields of `spec` with `message!` and `choice!`.
 //! 2. Implement [`ConfigKind`] for the outermost struct: names, `UNSUPPORTED`, `validate`. Add `check_references` if
 //!    its resources name others, and `hosts` if it declares hosts.
-//! 3. In this file, add its `mod` line and its line in the table, and delete it from [`NOT_SUPPORTED`].
+//! 3. In this file, add its `mod` line and its line in the table, and delete it from `other_kinds.rs`.
 //! 4. Say in the first table of `docs/mesh.md` what it does. `UPDATE_DOCS=1 cargo test -p meshstore-control documentation`
 //!    adds its fields to that file.
 //!
@@ -43,6 +43,7 @@ pub(crate) mod workload_entry;
 #[cfg(test)]
 mod documentation;
 mod names;
+mod other_kinds;
 mod table;
 mod unsupported;
 
@@ -57,6 +58,7 @@ use crate::{
 };
 
 pub(crate) use names::{KindFilter, Names};
+pub(crate) use other_kinds::other_kind;
 pub(crate) use unsupported::Unsupported;
 
 /// The fields of a struct, or the values of an enum, that are published but refused as not supported yet.
@@ -129,27 +131,3 @@ table::kinds! {
     telemetry_backend::TelemetryBackend
     objective::Objective
 }
-
-/// Published kinds that are refused as not supported yet.
-pub(crate) const NOT_SUPPORTED: &[&str] = &[
-    "DaemonSet",
-    "Deployment",
-    "EndpointSlice",
-    "Endpoints",
-    "EnvoyFilter",
-    "GRPCRoute",
-    "GatewayClass",
-    "HTTPRoute",
-    "Ingress",
-    "Job",
-    "Namespace",
-    "Pod",
-    "ProxyConfig",
-    "ReferenceGrant",
-    "ServiceAccount",
-    "StatefulSet",
-    "TCPRoute",
-    "TLSRoute",
-    "WasmPlugin",
-    "WorkloadGroup",
-];

@@ -1,6 +1,6 @@
 //! The names of kinds: in documents, in keys of the store, and on the command line.
 
-use super::{Kind, NOT_SUPPORTED};
+use super::Kind;
 use crate::model::closest;
 
 /// The API group of Istio's traffic management.
@@ -107,14 +107,8 @@ impl KindFilter {
 fn unknown_kind(kind: &str) -> UnknownKind {
     let names = || Kind::ALL.iter().map(|kind| kind.name());
     let supported = format!("supported kinds are {}", names().collect::<Vec<_>>().join(", "));
-    let (message, suggestion) = if NOT_SUPPORTED.contains(&kind) {
-        (format!("kind {kind:?} is not supported yet"), supported)
-    } else {
-        let meant = closest(kind, names().chain(NOT_SUPPORTED.iter().copied()));
-        let suggestion = meant.map_or(supported, |meant| format!("did you mean {meant:?}?"));
-        (format!("unknown kind {kind:?}"), suggestion)
-    };
-    UnknownKind { field: "kind", message, suggestion }
+    let suggestion = closest(kind, names()).map_or(supported, |meant| format!("did you mean {meant:?}?"));
+    UnknownKind { field: "kind", message: format!("unknown kind {kind:?}"), suggestion }
 }
 
 #[cfg(test)]
@@ -154,12 +148,5 @@ mod tests {
         }
         let error = Kind::of_document("networking.istio.io/v2", "Gateway").expect_err("no such version");
         assert_eq!((error.field, &*error.suggestion), ("apiVersion", "use \"networking.istio.io/v1\""));
-        let error = Kind::of_document("gateway.networking.k8s.io/v1", "HTTPRoute").expect_err("not yet");
-        assert!(error.message.contains("not supported yet"));
-    }
-
-    #[test]
-    fn a_supported_kind_is_not_listed_as_unsupported() {
-        assert!(NOT_SUPPORTED.iter().all(|name| Kind::of_name(name).is_none()));
     }
 }

@@ -1,20 +1,20 @@
 //! Kubernetes' `v1 Service`.
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{collections::BTreeMap, fmt, net::IpAddr, sync::Arc};
 
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
     de::{self, Visitor},
 };
 
-use super::{ConfigKind, Names, NotSupported};
+use super::{ConfigKind, Names, Unsupported};
 use crate::{
     mesh::{Host, Port, Protocol, Resolution, Source, Stored, Target, full_name},
     model::{
         Ignored,
         field::{choice, message},
     },
-    validate::Check,
+    validate::{Check, is_dns_name},
 };
 
 message! {
@@ -24,11 +24,18 @@ message! {
         ports: Vec<ServicePort>,
         /// A workload must have all of these labels. An empty selector selects no workload.
         selector: BTreeMap<String, String>,
+        /// An address by which clients may call it instead of its name, or `None`. The mesh assigns none.
+        #[serde(rename = "clusterIP")]
+        cluster_ip: String,
+        #[serde(rename = "clusterIPs")]
+        cluster_ips: Vec<String>,
+        /// For the type `ExternalName`: the host that the Service is another name of.
+        external_name: String,
     }
 }
 
 choice! {
-    ServiceType { ClusterIp = "ClusterIP", }
+    ServiceType { ClusterIp = "ClusterIP", ExternalName = "ExternalName", }
 }
 
 message! {
@@ -45,65 +52,79 @@ message! {
 }
 
 choice! {
-    Transport { Tcp = "TCP", }
+    /// Only ports for TCP are a part of the mesh.
+    Transport { Tcp = "TCP", Udp = "UDP", Sctp = "SCTP", }
 }
 
 impl ConfigKind for Service {
     const NAMES: Names = Names { kind: "Service", group: "", versions: &["v1"], plural: "services", short: &["svc"] };
 
-    const NOT_SUPPORTED: &'static [NotSupported] = &[
-        (
+    const UNSUPPORTED: &'static [Unsupported] = &[
+        Unsupported::ignored("ServiceType", &["LoadBalancer", "NodePort"], FROM_OUTSIDE),
+        Unsupported::ignored("ServicePort", &["nodePort"], FROM_OUTSIDE),
+        Unsupported::ignored(
             "Service",
             &[
+                "allocateLoadBalancerNodePorts",
                 "externalIPs",
-                "sessionAffinity",
-                "loadBalancerIP",
-                "loadBalancerSourceRanges",
-                "externalName",
                 "externalTrafficPolicy",
                 "healthCheckNodePort",
-                "publishNotReadyAddresses",
-                "sessionAffinityConfig",
-                "allocateLoadBalancerNodePorts",
                 "loadBalancerClass",
-                "internalTrafficPolicy",
-                "trafficDistribution",
+                "loadBalancerIP",
+                "loadBalancerSourceRanges",
             ],
+            FROM_OUTSIDE,
         ),
-        ("ServiceType", &["NodePort", "LoadBalancer", "ExternalName"]),
-        ("ServicePort", &["nodePort"]),
-        ("Transport", &["UDP", "SCTP"]),
+        Unsupported::ignored(
+            "Service",
+            &["sessionAffinity", "sessionAffinityConfig"],
+            "Istio's sidecars ignore it, too: use consistentHash of a DestinationRule",
+        ),
+        Unsupported::ignored(
+            "Service",
+            &["internalTrafficPolicy", "trafficDistribution"],
+            "the mesh has no nodes: localityLbSetting of a DestinationRule keeps traffic near",
+        ),
+        Unsupported::ignored(
+            "Service",
+            &["publishNotReadyAddresses"],
+            "a workload is registered only while it is ready",
+        ),
     ];
 
-    // A Service has no address here: clients reach it by name.
     const FILLED_IN: &'static [Ignored] = &[
-        ("Service", "clusterIP", &[]),
-        ("Service", "clusterIPs", &[]),
         ("Service", "ipFamilies", &[]),
         ("Service", "ipFamilyPolicy", &[]),
+        ("Service", "externalTrafficPolicy", &["Cluster"]),
         ("Service", "internalTrafficPolicy", &["Cluster"]),
         ("Service", "sessionAffinity", &["None"]),
     ];
 
     fn validate(&self, check: &mut Check) {
         check.labels("spec.selector", &self.selector);
-        check.port_list(self.ports.iter().map(|port| (port.port, &*port.name)));
-        let several = self.ports.len() > 1;
+        if self.addresses().any(|address| address.parse::<IpAddr>().is_err()) {
+            check.issue("spec.clusterIP", "clusterIP and clusterIPs must be IP addresses, or None", "");
+        }
+        match self.alias_of() {
+            Some(name) if !is_dns_name(name) => {
+                check.issue("spec.externalName", format!("{name:?} is not a DNS name"), "");
+            }
+            None if !self.external_name.is_empty() => {
+                check.warn("spec.externalName", "this has no effect without the type ExternalName", "");
+            }
+            None if self.ports.is_empty() && self.cluster_ip != HEADLESS => {
+                check.issue("spec.ports", "at least one port is required", "");
+            }
+            _ => {}
+        }
+        check.port_list(self.ports.iter().map(|port| (port.is_tcp().then_some(port.port), &*port.name)));
         for (index, port) in self.ports.iter().enumerate() {
             let field = format!("spec.ports[{index}]");
-            check.port(format_args!("{field}.port"), port.port);
-            if several && port.name.is_empty() {
+            if self.ports.len() > 1 && port.name.is_empty() {
                 let message = "a Service with several ports needs a name for each";
                 check.issue(format_args!("{field}.name"), message, "for example \"http\"");
             }
-            match &port.target_port {
-                Some(TargetPort::Number(number)) => check.port(format_args!("{field}.targetPort"), *number),
-                Some(TargetPort::Name(name)) => check.port_name(format_args!("{field}.targetPort"), name),
-                None => {}
-            }
-            if !port.app_protocol.is_empty() {
-                check.protocol(format_args!("{field}.appProtocol"), &port.app_protocol);
-            }
+            port.validate(check, &field);
         }
     }
 
@@ -112,27 +133,78 @@ impl ConfigKind for Service {
     }
 }
 
+impl Service {
+    /// The addresses that clients may use instead of its name.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = &String> {
+        let all = std::iter::once(&self.cluster_ip).chain(self.cluster_ips.iter().filter(|ip| **ip != self.cluster_ip));
+        all.filter(|address| !matches!(address.as_str(), "" | HEADLESS))
+    }
+
+    /// The host that it is another name of.
+    pub(crate) fn alias_of(&self) -> Option<&str> {
+        (self.r#type == ServiceType::ExternalName).then(|| self.external_name.trim_end_matches('.'))
+    }
+}
+
+impl ServicePort {
+    pub(crate) fn is_tcp(&self) -> bool {
+        self.protocol == Transport::Tcp
+    }
+
+    /// The protocol that `app_protocol` or the name declares.
+    pub(crate) fn declared_protocol(&self) -> Option<Protocol> {
+        Protocol::parse(&self.app_protocol).or_else(|| Protocol::parse(&self.name))
+    }
+
+    fn validate(&self, check: &mut Check, field: &str) {
+        check.port(format_args!("{field}.port"), self.port);
+        match &self.target_port {
+            None | Some(TargetPort::Number(0)) => {}
+            Some(TargetPort::Number(number)) => check.port(format_args!("{field}.targetPort"), *number),
+            Some(TargetPort::Name(name)) => check.port_name(format_args!("{field}.targetPort"), name),
+        }
+        if !self.is_tcp() {
+            check.warn(format_args!("{field}.protocol"), TCP_ONLY, "");
+        } else if !self.app_protocol.is_empty() && self.declared_protocol().is_none() {
+            let message =
+                format!("the mesh does not know {:?}, so the port's protocol is undeclared", self.app_protocol);
+            check.warn(format_args!("{field}.appProtocol"), message, "use http, http2, grpc, tcp or tls");
+        }
+    }
+}
+
+/// The warning about a port for UDP or SCTP.
+pub(super) const TCP_ONLY: &str = "this port has no effect here: proxies forward TCP only";
+const FROM_OUTSIDE: &str = "only a Gateway lets clients from outside the mesh reach a Service";
+/// The `clusterIP` of a Service without an address.
+const HEADLESS: &str = "None";
+/// The ports of an `ExternalName` that lists none, if the mesh does not know the other host either.
+const WEB_PORTS: [(u16, Protocol); 2] = [(80, Protocol::Http), (443, Protocol::Tcp)];
 /// The annotation that says which namespaces see a `Service`. Other kinds have a field for it.
-const EXPORT_TO: &str = "networking.istio.io/exportTo";
+pub(crate) const EXPORT_TO: &str = "networking.istio.io/exportTo";
 
 fn host(stored: &Arc<Stored>, service: &Service) -> Host {
     let id = stored.id();
-    let ports = service.ports.iter().filter_map(|port| {
+    let ports = service.ports.iter().filter(|port| port.is_tcp()).filter_map(|port| {
         let number = u16::try_from(port.port).ok()?;
         let target = match &port.target_port {
-            None => Target::Number(number),
+            None | Some(TargetPort::Number(0)) => Target::Number(number),
             Some(TargetPort::Number(target)) => Target::Number(u16::try_from(*target).ok()?),
             Some(TargetPort::Name(name)) => Target::Name(name.clone()),
         };
-        let protocol = Protocol::parse(&port.app_protocol).or_else(|| Protocol::parse(&port.name));
+        let protocol = port.declared_protocol();
         Some(Port { number, name: port.name.clone(), protocol: protocol.unwrap_or(Protocol::Unknown), target })
     });
+    let is_alias = service.alias_of().is_some();
+    let web = WEB_PORTS.into_iter().filter(|_| is_alias && service.ports.is_empty());
+    let web =
+        web.map(|(number, protocol)| Port { number, name: String::new(), protocol, target: Target::Number(number) });
     let export_to = stored.resource.annotations.get(EXPORT_TO);
     Host {
         name: full_name(&id.name, &id.namespace),
-        ports: ports.collect(),
-        source: Source::Selector(service.selector.clone()),
-        resolution: Resolution::Static,
+        ports: ports.chain(web).collect(),
+        source: if is_alias { Source::Inline } else { Source::Selector(service.selector.clone()) },
+        resolution: if is_alias { Resolution::Dns } else { Resolution::Static },
         subject_alt_names: Vec::new(),
         export_to: export_to.into_iter().flat_map(|list| list.split(',')).map(|to| to.trim().to_owned()).collect(),
         workloads: Vec::new(),

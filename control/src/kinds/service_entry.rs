@@ -8,6 +8,7 @@ use std::{
 use super::{
     ConfigKind, Names, NotSupported,
     names::{NETWORKING, NETWORKING_VERSIONS},
+    service::TCP_ONLY,
     workload_entry::{FIELDS_NOT_SUPPORTED, WorkloadEntry, check_workload},
 };
 use crate::{
@@ -20,6 +21,8 @@ message! {
     /// Hosts that are not Services, and their endpoints.
     ServiceEntry {
         hosts: Vec<String>,
+        /// IP addresses, or ranges of them, by which clients may call the hosts.
+        addresses: Vec<String>,
         ports: Vec<EntryPort>,
         /// Has no effect: callers use mutual TLS with endpoints that have a proxy, and plain text with others.
         location: Location,
@@ -48,8 +51,8 @@ choice! {
 }
 
 choice! {
-    /// How the addresses of endpoints are found. `Unset` stands for the API's default `NONE`, which is not supported.
-    Resolution { Unset = "", Static = "STATIC", Dns = "DNS", DnsRoundRobin = "DNS_ROUND_ROBIN", }
+    /// How the addresses of endpoints are found. With `NONE` and `DYNAMIC_DNS`, traffic goes to the host that the client names.
+    Resolution { None = "NONE", Static = "STATIC", Dns = "DNS", DnsRoundRobin = "DNS_ROUND_ROBIN", DynamicDns = "DYNAMIC_DNS", }
 }
 
 message! {
@@ -68,29 +71,29 @@ impl ConfigKind for ServiceEntry {
         short: &["se"],
     };
 
-    const NOT_SUPPORTED: &'static [NotSupported] =
-        &[("ServiceEntry", &["addresses"]), ("Resolution", &["NONE", "DYNAMIC_DNS"]), FIELDS_NOT_SUPPORTED];
+    const NOT_SUPPORTED: &'static [NotSupported] = &[FIELDS_NOT_SUPPORTED];
 
     fn validate(&self, check: &mut Check) {
         check.hosts("spec.hosts", &self.hosts);
         check.export_to("spec.exportTo", &self.export_to);
         for (index, host) in self.hosts.iter().enumerate() {
-            if !host.contains('.') || host == "*" {
-                let message = format!("{host:?} is not a full name: it has no dot");
-                check.issue(format_args!("spec.hosts[{index}]"), message, "");
+            if host == "*" {
+                let suggestion = "the outboundTrafficPolicy ALLOW_ANY allows all hosts";
+                check.issue(format_args!("spec.hosts[{index}]"), "a wildcard needs a suffix", suggestion);
             }
         }
         check_ports(check, self);
-        if self.resolution == Resolution::Unset {
-            let message = "the default resolution, NONE, is not supported yet";
-            check.issue("spec.resolution", message, "use STATIC, DNS or DNS_ROUND_ROBIN");
+        check.subnets("spec.addresses", &self.addresses);
+        if matches!(self.resolution, Resolution::None | Resolution::DynamicDns) && !self.endpoints.is_empty() {
+            let message = "the resolutions NONE, which is the default, and DYNAMIC_DNS use no endpoints";
+            check.issue("spec.resolution", message, "use STATIC or DNS");
         }
         if self.workload_selector.is_some() && !self.endpoints.is_empty() {
             check.issue("spec.endpoints", "endpoints and workloadSelector exclude each other", "keep one of them");
         }
         if let Some(selector) = &self.workload_selector {
             check.labels("spec.workloadSelector.labels", &selector.labels);
-            if self.resolution != Resolution::Static {
+            if !matches!(self.resolution, Resolution::Static | Resolution::None) {
                 check.issue("spec.resolution", "workloadSelector needs resolution STATIC", "use STATIC");
             }
         }
@@ -110,9 +113,16 @@ impl ConfigKind for ServiceEntry {
             let id = stored.id();
             for (index, host) in entry.hosts.iter().enumerate() {
                 let Some(winner) = mesh.catalog.find(host, &id.namespace) else { continue };
-                if winner.namespace() == id.namespace && winner.stored.id() != id {
+                if winner.namespace() == id.namespace
+                    && !winner.stored.spec::<Self>().is_some_and(|other| other.differs_in_ports_only(entry))
+                {
                     let message = format!("{} already declares {host:?}", winner.stored.id());
-                    references.issue(id, format!("spec.hosts[{index}]"), message, "");
+                    references.issue(
+                        id,
+                        format!("spec.hosts[{index}]"),
+                        message,
+                        "entries for one host may differ in their ports only",
+                    );
                 }
             }
         }
@@ -124,16 +134,55 @@ impl ConfigKind for ServiceEntry {
     }
 }
 
+impl ServiceEntry {
+    /// How proxies find the endpoints of one of its hosts.
+    fn resolution_of(&self, host: &str) -> mesh::Resolution {
+        match self.resolution {
+            Resolution::Static => mesh::Resolution::Static,
+            Resolution::None if self.workload_selector.is_some() => mesh::Resolution::Static,
+            Resolution::None if !self.addresses.is_empty() => mesh::Resolution::Requested,
+            Resolution::None | Resolution::DynamicDns if host.starts_with('*') => mesh::Resolution::Requested,
+            // Clients leave the lookup to the proxy, and an exact host is known before they ask.
+            Resolution::None | Resolution::DynamicDns | Resolution::Dns => mesh::Resolution::Dns,
+            Resolution::DnsRoundRobin => mesh::Resolution::DnsRoundRobin,
+        }
+    }
+
+    /// Whether a host of both entries is one host with the ports of both.
+    fn differs_in_ports_only(&self, other: &Self) -> bool {
+        let rest = |entry: &Self| Self {
+            hosts: Vec::new(),
+            ports: Vec::new(),
+            location: Location::default(),
+            ..entry.clone()
+        };
+        rest(self) == rest(other)
+    }
+}
+
+impl EntryPort {
+    fn is_tcp(&self) -> bool {
+        !self.protocol.eq_ignore_ascii_case("UDP")
+    }
+}
+
 fn check_ports(check: &mut Check, entry: &ServiceEntry) {
-    check.port_list(entry.ports.iter().map(|port| (port.number, &*port.name)));
+    check.port_list(entry.ports.iter().map(|port| (port.is_tcp().then_some(port.number), &*port.name)));
     for (index, port) in entry.ports.iter().enumerate() {
         let field = format!("spec.ports[{index}]");
         check.port(format_args!("{field}.number"), port.number);
+        let is_requested = |host: &String| entry.resolution_of(host) == mesh::Resolution::Requested;
+        if ![0, port.number].contains(&port.target_port) && entry.hosts.iter().any(is_requested) {
+            let message = "this has no effect here: the proxy connects to the host and port that the client names";
+            check.warn(format_args!("{field}.targetPort"), message, "use exact hosts with the resolution DNS");
+        }
         if port.target_port != 0 {
             check.port(format_args!("{field}.targetPort"), port.target_port);
         }
         check.port_name(format_args!("{field}.name"), &port.name);
-        if !port.protocol.is_empty() {
+        if !port.is_tcp() {
+            check.warn(format_args!("{field}.protocol"), TCP_ONLY, "");
+        } else if !port.protocol.is_empty() {
             check.protocol(format_args!("{field}.protocol"), &port.protocol);
         }
     }
@@ -141,21 +190,38 @@ fn check_ports(check: &mut Check, entry: &ServiceEntry) {
 
 /// DNS can resolve exact names only, and with `DNS_ROUND_ROBIN` a single one.
 fn check_dns(check: &mut Check, entry: &ServiceEntry) {
-    if matches!(entry.resolution, Resolution::Unset | Resolution::Static) {
+    if !matches!(entry.resolution, Resolution::Dns | Resolution::DnsRoundRobin) {
         return;
     }
     let wildcard = entry.hosts.iter().position(|host| host.starts_with('*'));
     if let (Some(index), true) = (wildcard, entry.endpoints.is_empty()) {
         let message = "DNS cannot resolve a wildcard";
-        check.issue(format_args!("spec.hosts[{index}]"), message, "list endpoints, or use an exact host");
+        check.issue(format_args!("spec.hosts[{index}]"), message, "list endpoints, or use the resolution DYNAMIC_DNS");
     }
     if entry.resolution == Resolution::DnsRoundRobin && entry.endpoints.len() > 1 {
         check.issue("spec.endpoints", "DNS_ROUND_ROBIN allows one endpoint only", "use DNS");
     }
 }
 
-fn host(name: &str, stored: &Arc<Stored>, entry: &ServiceEntry) -> Host {
-    let ports = entry.ports.iter().filter_map(|port| {
+/// Gives the service entries of a host the ports of their namespace's other entries, as in Istio. The oldest comes first.
+pub(crate) fn join_ports(mut declared: Vec<Arc<Host>>) -> Vec<Arc<Host>> {
+    let resources: Vec<_> = declared.iter().map(|host| host.stored.clone()).collect();
+    for host in &mut declared {
+        let Some(own) = host.stored.spec::<ServiceEntry>() else { continue };
+        let near = resources.iter().filter(|stored| stored.id().namespace == host.namespace());
+        let alike =
+            near.filter_map(|stored| stored.spec::<ServiceEntry>()).filter(|other| own.differs_in_ports_only(other));
+        let mut numbers = BTreeSet::new();
+        let all: Vec<_> = alike.flat_map(ports).filter(|port| numbers.insert(port.number)).collect();
+        if all != host.ports {
+            Arc::make_mut(host).ports = all;
+        }
+    }
+    declared
+}
+
+fn ports(entry: &ServiceEntry) -> impl Iterator<Item = Port> {
+    entry.ports.iter().filter(|port| port.is_tcp()).filter_map(|port| {
         let number = u16::try_from(port.number).ok()?;
         let target = u16::try_from(port.target_port).ok().filter(|target| *target != 0);
         let protocol = Protocol::parse(&port.protocol).or_else(|| Protocol::parse(&port.name));
@@ -165,17 +231,16 @@ fn host(name: &str, stored: &Arc<Stored>, entry: &ServiceEntry) -> Host {
             protocol: protocol.unwrap_or(Protocol::Unknown),
             target: Target::Number(target.unwrap_or(number)),
         })
-    });
+    })
+}
+
+fn host(name: &str, stored: &Arc<Stored>, entry: &ServiceEntry) -> Host {
     let selector = entry.workload_selector.as_ref().map(|selector| &selector.labels);
     Host {
         name: name.to_owned(),
-        ports: ports.collect(),
+        ports: ports(entry).collect(),
         source: selector.map_or(Source::Inline, |labels| Source::Selector(labels.clone())),
-        resolution: match entry.resolution {
-            Resolution::Unset | Resolution::Static => mesh::Resolution::Static,
-            Resolution::Dns => mesh::Resolution::Dns,
-            Resolution::DnsRoundRobin => mesh::Resolution::DnsRoundRobin,
-        },
+        resolution: entry.resolution_of(name),
         subject_alt_names: entry.subject_alt_names.clone(),
         export_to: entry.export_to.clone(),
         workloads: Vec::new(),

@@ -8,13 +8,19 @@ use std::{
 };
 
 use super::{
+    Subnet,
     host::{selects, visible},
     ordered_map::OrderedMap,
     reads::{Changes, Read, note},
     snapshot::{ChangedResource, Snapshot, Stored},
 };
 use crate::{
-    kinds::{Kind, service_entry::ServiceEntry, workload_entry::WorkloadEntry},
+    kinds::{
+        Kind,
+        service::Service,
+        service_entry::{ServiceEntry, join_ports},
+        workload_entry::WorkloadEntry,
+    },
     model::Id,
 };
 
@@ -91,6 +97,8 @@ pub(crate) enum Resolution {
     Dns,
     /// By DNS. The first answer is used.
     DnsRoundRobin,
+    /// Traffic goes to the host and port that the client names.
+    Requested,
 }
 
 /// Which endpoints a host has.
@@ -128,6 +136,18 @@ impl Host {
     /// Whether it is a Service, which also has shorter names.
     pub(crate) fn is_service(&self) -> bool {
         self.stored.id().kind == Kind::Service
+    }
+
+    /// The addresses by which clients may call it instead of its name.
+    pub(crate) fn addresses(&self) -> Vec<Subnet> {
+        let of_service = self.stored.spec::<Service>().into_iter().flat_map(Service::addresses);
+        let of_entry = self.stored.spec::<ServiceEntry>().into_iter().flat_map(|entry| &entry.addresses);
+        of_service.chain(of_entry).filter_map(|address| address.parse().ok()).collect()
+    }
+
+    /// The host that it is another name of.
+    pub(crate) fn alias_of(&self) -> Option<&str> {
+        self.stored.spec::<Service>()?.alias_of()
     }
 
     /// Whether clients of the namespace `viewer` see it.
@@ -216,7 +236,7 @@ impl Catalog {
         if left.is_empty() {
             self.hosts.remove(&gone.name);
         } else {
-            self.hosts.insert(gone.name.clone(), left);
+            self.hosts.insert(gone.name.clone(), join_ports(left));
         }
     }
 
@@ -231,7 +251,7 @@ impl Catalog {
             let (left, right) = (&left.stored, &right.stored);
             (left.id().kind, left.age()).cmp(&(right.id().kind, right.age()))
         });
-        self.hosts.insert(name, declared);
+        self.hosts.insert(name, join_ports(declared));
     }
 
     /// Finds the workloads of new hosts. One pass over the workloads of their namespaces is enough for all of them.
@@ -335,6 +355,15 @@ impl Catalog {
     pub(crate) fn find(&self, name: &str, viewer: &str) -> Option<&Arc<Host>> {
         note(|| Read::Host(name.to_owned()));
         Self::seen(self.hosts.get(name)?, viewer)
+    }
+
+    /// Like [`Self::find`], but another name of a host of the mesh means that host.
+    pub(crate) fn resolve(&self, name: &str, viewer: &str) -> Option<&Arc<Host>> {
+        /// Aliases may form a circle.
+        const STEPS_MAX: usize = 8;
+        std::iter::successors(self.find(name, viewer), |host| self.find(host.alias_of()?, viewer))
+            .take(STEPS_MAX)
+            .last()
     }
 
     fn seen<'a>(declared: &'a [Arc<Host>], viewer: &str) -> Option<&'a Arc<Host>> {

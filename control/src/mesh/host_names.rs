@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::{ChangedResource, Changes, DOMAIN, MESH, OrderedMap, Read, Stored, covers, full_name, note};
+use super::{ChangedResource, Changes, DOMAIN, Host, MESH, OrderedMap, Read, Stored, covers, full_name, note};
 use crate::kinds::virtual_service::VirtualService;
 
 /// The hosts of Services, service entries and virtual services, each with the number of times that resources name it.
@@ -11,6 +11,8 @@ pub(crate) struct HostNames {
     /// See [`Self::domains`].
     domains: OrderedMap<String, usize>,
     wildcards: OrderedMap<String, usize>,
+    /// Single IP addresses, each with a host that has it.
+    addresses: OrderedMap<(String, String), usize>,
 }
 
 impl HostNames {
@@ -20,6 +22,9 @@ impl HostNames {
         let new = changed.iter().flat_map(|change| &change.after).map(|stored| (stored, 1));
         let old = changed.iter().flat_map(|change| &change.before).map(|stored| (stored, -1));
         for (stored, step) in new.chain(old) {
+            for host in stored.id().kind.hosts(stored) {
+                self.count_addresses(&host, step, history);
+            }
             for host in hosts_of(stored) {
                 if host.starts_with('*') {
                     if count(&mut self.wildcards, host, step) {
@@ -36,6 +41,20 @@ impl HostNames {
         }
     }
 
+    fn count_addresses(&mut self, host: &Host, step: isize, history: &mut Changes) {
+        for subnet in host.addresses() {
+            if let Some(address) = subnet.host() {
+                history.change_hosts(&address);
+                count(&mut self.addresses, (address.clone(), host.name.clone()), step);
+                if count(&mut self.domains, address, step) {
+                    history.change(Read::Domains);
+                }
+            } else if count(&mut self.wildcards, host.name.clone(), step) {
+                history.change(Read::Wildcards);
+            }
+        }
+    }
+
     /// Every name with a dot that may mean a host other than a wildcard. A star stands for one label, so the list does not
     /// grow with the Services of a namespace.
     pub(crate) fn domains(&self) -> impl Iterator<Item = &String> {
@@ -43,7 +62,7 @@ impl HostNames {
         self.domains.keys()
     }
 
-    /// The hosts that stand for many names.
+    /// The hosts that stand for many names, or for a range of addresses.
     pub(crate) fn wildcards(&self) -> impl Iterator<Item = &String> {
         note(|| Read::Wildcards);
         self.wildcards.keys()
@@ -58,7 +77,10 @@ impl HostNames {
             _ => None,
         };
         let wildcards = self.wildcards().filter(|pattern| covers(pattern, name)).cloned();
-        wildcards.chain(service).chain([name.to_owned()]).collect()
+        note(|| Read::Host(name.to_owned()));
+        let addresses = self.addresses.from(&(name.to_owned(), String::new()));
+        let by_address = addresses.take_while(|((address, _), _)| address == name).map(|((_, host), _)| host.clone());
+        wildcards.chain(service).chain(by_address).chain([name.to_owned()]).collect()
     }
 }
 

@@ -26,10 +26,12 @@ impl Mesh {
             destination_rules: Arc::default(),
             virtual_services: Arc::default(),
             host_names: Arc::default(),
-            changes: Arc::default(),
+            changes: earlier.map(|earlier| earlier.changes.clone()).unwrap_or_default(),
         };
+        let earlier = earlier.filter(|earlier| !snapshot.has_other_visibility(&earlier.snapshot));
         let before = earlier.unwrap_or(&nothing);
-        let changed = snapshot.differences(&before.snapshot);
+        let mut changed = snapshot.differences(&before.snapshot);
+        snapshot.apply_visibility(&mut changed);
         let mut mesh = Self { snapshot, ..before.clone() };
         let history = Arc::make_mut(&mut mesh.changes);
         *history = history.next();

@@ -10,6 +10,8 @@ mod indexed;
 mod ordered_map;
 mod reads;
 mod snapshot;
+mod subnet;
+mod visibility;
 
 pub(crate) use catalog::{Catalog, Host, Port, Protocol, Resolution, Source, Target};
 pub(crate) use host::{DOMAIN, MESH, ROOT_NAMESPACE, covers, full_name, gateway_id, more_specific, selects, visible};
@@ -17,3 +19,4 @@ pub(crate) use indexed::Mesh;
 pub(crate) use ordered_map::OrderedMap;
 pub(crate) use reads::{Changes, Read, Reads, note, recording};
 pub(crate) use snapshot::{ChangedResource, Snapshot, Stored};
+pub(crate) use subnet::Subnet;

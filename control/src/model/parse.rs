@@ -9,7 +9,7 @@ use super::{
     problem::Problem,
     resource::{Id, Resource},
 };
-use crate::kinds::Kind;
+use crate::kinds::{Kind, other_kind};
 
 /// The text of a file, and its name for error messages.
 #[derive(Clone, Debug)]
@@ -35,6 +35,18 @@ impl Origin {
             message,
             suggestion,
             resource: id.to_string(),
+            code: None,
+        }
+    }
+
+    /// The `resourceVersion` that the stored resource must still have. A document with a `uid` comes from Kubernetes, whose
+    /// versions mean nothing here.
+    pub(crate) fn expected_version(&self) -> Option<String> {
+        let metadata = &self.document.get("metadata")?.node;
+        match &metadata.get("resourceVersion").filter(|_| metadata.get("uid").is_none())?.node.value {
+            Value::Text(version) if !version.is_empty() => Some(version.clone()),
+            Value::Integer(version) => Some(version.to_string()),
+            _ => None,
         }
     }
 }
@@ -48,20 +60,39 @@ pub(crate) struct Parsed {
     pub(crate) warnings: Vec<Problem>,
 }
 
-/// Reads all documents of all sources. Returns the resources that could be read, and all problems.
-pub(crate) fn parse(sources: &[SourceText], default_namespace: &str) -> (Vec<Parsed>, Vec<Problem>) {
-    let mut reader = Reader { default_namespace, parsed: Vec::new(), problems: Vec::new() };
-    for source in sources {
-        reader.source(source);
+/// The documents of some sources.
+#[derive(Debug, Default)]
+pub(crate) struct Documents {
+    /// The resources that could be read.
+    pub(crate) parsed: Vec<Parsed>,
+    /// Those with Kustomize's `$patch: delete`. They need no more than a name.
+    pub(crate) deleted: Vec<Parsed>,
+    /// A warning for each document of a kind that the mesh does not need.
+    pub(crate) passed_over: Vec<Problem>,
+    pub(crate) problems: Vec<Problem>,
+}
+
+impl Documents {
+    /// Reads all documents of all sources.
+    pub(crate) fn read(sources: &[SourceText], default_namespace: &str) -> Self {
+        let mut reader = Reader { default_namespace, found: Self::default() };
+        for source in sources {
+            reader.source(source);
+        }
+        reader.refuse_duplicates();
+        reader.found
     }
-    reader.refuse_duplicates();
-    (reader.parsed, reader.problems)
+}
+
+/// The resources of all sources that could be read, and all problems.
+pub(crate) fn parse(sources: &[SourceText], default_namespace: &str) -> (Vec<Parsed>, Vec<Problem>) {
+    let Documents { parsed, problems, .. } = Documents::read(sources, default_namespace);
+    (parsed, problems)
 }
 
 struct Reader<'a> {
     default_namespace: &'a str,
-    parsed: Vec<Parsed>,
-    problems: Vec<Problem>,
+    found: Documents,
 }
 
 impl Reader<'_> {
@@ -75,7 +106,7 @@ impl Reader<'_> {
             }
             Err(error) => {
                 let (line, message) = (error.line, format!("the file is not valid YAML: {}", error.message));
-                self.problems.push(Problem { source: source.name.clone(), line, message, ..Problem::default() });
+                self.found.problems.push(Problem { source: source.name.clone(), line, message, ..Problem::default() });
             }
         }
     }
@@ -84,8 +115,16 @@ impl Reader<'_> {
         if document.value == Value::Null {
             return;
         }
-        if document.get("kind").and_then(|kind| kind.node.text()) == Some("List") {
+        let text = |field| document.get(field).and_then(|entry| entry.node.text()).unwrap_or_default();
+        if text("kind") == "List" {
             return self.list(source, &document);
+        }
+        if let Some(other) = other_kind(text("apiVersion"), text("kind")) {
+            let label = label(text("kind"), &document, self.default_namespace);
+            let (line, message) = (document.line_of("kind"), other.message(&label));
+            let finding = Finding { line, field: "kind".to_owned(), message, ..Finding::default() };
+            let list = if other.is_ignored { &mut self.found.passed_over } else { &mut self.found.problems };
+            return list.push(problem(source, &label, finding));
         }
         match kind_of(&document) {
             Ok(kind) => self.resource(source, kind, document),
@@ -104,10 +143,11 @@ impl Reader<'_> {
         self.refuse(source, "", finding);
     }
 
-    fn resource(&mut self, source: &Arc<SourceText>, kind: Kind, document: Node) {
+    fn resource(&mut self, source: &Arc<SourceText>, kind: Kind, mut document: Node) {
+        let is_deleted = take_deletion(&mut document);
         let mut findings = Vec::new();
         let resource = Resource::decode(kind, &document, self.default_namespace, &mut findings);
-        let label = label(kind, &document, self.default_namespace);
+        let label = label(kind.name(), &document, self.default_namespace);
         let (warnings, mistakes): (Vec<_>, Vec<_>) = findings.into_iter().partition(|finding| finding.is_warning);
         for finding in mistakes {
             self.refuse(source, &label, finding);
@@ -115,39 +155,47 @@ impl Reader<'_> {
         if let Some(resource) = resource {
             let origin = Origin { source: source.clone(), document: Arc::new(document) };
             let warnings = warnings.into_iter().map(|finding| problem(source, &label, finding)).collect();
-            self.parsed.push(Parsed { resource, origin, warnings });
+            let list = if is_deleted { &mut self.found.deleted } else { &mut self.found.parsed };
+            list.push(Parsed { resource, origin, warnings });
         }
     }
 
     fn refuse(&mut self, source: &SourceText, resource: &str, finding: Finding) {
-        self.problems.push(problem(source, resource, finding));
+        self.found.problems.push(problem(source, resource, finding));
     }
 
     /// A call must not contain the same resource twice.
     fn refuse_duplicates(&mut self) {
         let mut first = BTreeMap::<&Id, &Origin>::new();
-        for Parsed { resource, origin, .. } in &self.parsed {
+        for Parsed { resource, origin, .. } in self.found.parsed.iter().chain(&self.found.deleted) {
             let Some(earlier) = first.insert(&resource.id, origin) else { continue };
             let at = format!("{}, line {}", earlier.source.name, earlier.document.line);
             let message = format!("{} is also in {at}", resource.id);
             let suggestion = "keep one of them".to_owned();
-            self.problems.push(origin.problem(&resource.id, "metadata.name", message, suggestion));
+            self.found.problems.push(origin.problem(&resource.id, "metadata.name", message, suggestion));
         }
     }
 }
 
+/// Removes `$patch: delete`. Returns whether the document had it.
+fn take_deletion(document: &mut Node) -> bool {
+    let Value::Map(entries) = &mut document.value else { return false };
+    let found = entries.iter().position(|entry| entry.key == "$patch" && entry.node.text() == Some("delete"));
+    found.map(|index| entries.remove(index)).is_some()
+}
+
 fn problem(source: &SourceText, resource: &str, finding: Finding) -> Problem {
     let Finding { line, field, message, suggestion, .. } = finding;
-    Problem { source: source.name.clone(), line, field, message, suggestion, resource: resource.to_owned() }
+    Problem { source: source.name.clone(), line, field, message, suggestion, resource: resource.to_owned(), code: None }
 }
 
 /// The kind and name of a document for error messages. The name may be missing.
-fn label(kind: Kind, document: &Node, default_namespace: &str) -> String {
+fn label(kind: &str, document: &Node, default_namespace: &str) -> String {
     let metadata = document.get("metadata");
     let field = |name| metadata.and_then(|metadata| metadata.node.get(name)).and_then(|entry| entry.node.text());
     match field("name") {
-        Some(name) => format!("{} {}/{name}", kind.name(), field("namespace").unwrap_or(default_namespace)),
-        None => kind.name().to_owned(),
+        Some(name) => format!("{kind} {}/{name}", field("namespace").unwrap_or(default_namespace)),
+        None => kind.to_owned(),
     }
 }
 

@@ -1,5 +1,7 @@
 //! Mistakes in a configuration, as users see them.
 
+use super::Code;
+
 /// A mistake: its place, a message, and a suggestion.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Problem {
@@ -14,6 +16,8 @@ pub(crate) struct Problem {
     pub(crate) suggestion: String,
     /// For example `VirtualService default/reviews`; empty if the document has no valid kind.
     pub(crate) resource: String,
+    /// Its class, if Istio has a more specific one than "invalid" or "without effect".
+    pub(crate) code: Option<Code>,
 }
 
 /// The least similarity of two words, from 0 to 1, to suggest one for the other.

@@ -130,12 +130,18 @@ fn documents_that_are_not_resources_are_refused() {
     let cases: &[Case] = &[
         ("kind: Service\n", 1, "apiVersion", "needs the field", ""),
         ("apiVersion: v1\nkind: Servise\n", 2, "kind", "unknown kind", "\"Service\""),
-        ("---\napiVersion: apps/v1\nkind: Deployment\n", 3, "kind", "not supported yet", "Service"),
+        (
+            "---\napiVersion: networking.istio.io/v1alpha3\nkind: EnvoyFilter\n",
+            3,
+            "kind",
+            "not supported: it patches",
+            "",
+        ),
         ("apiVersion: v2\nkind: Service\n", 1, "apiVersion", "Service has no apiVersion", "\"v1\""),
         ("a: [\n", 2, "", "not valid YAML", ""),
         ("apiVersion: v1\nkind: Service\nkind: Service\n", 3, "", "not valid YAML", ""),
         ("- a\n", 1, "", "expected a resource", ""),
-        ("apiVersion: v1\nkind: Service\nspec:\n  type: NodePort\n", 4, "spec.type", "not supported yet", "ClusterIP"),
+        ("apiVersion: v1\nkind: Service\nspec:\n  type: ClusterIp\n", 4, "spec.type", "unknown value", "ClusterIP"),
         (
             "apiVersion: v1\nkind: Service\nspec:\n  ports:\n  - {port: 1, target_port: 2}\n",
             5,

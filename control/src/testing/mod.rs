@@ -99,6 +99,13 @@ pub(crate) fn secret(name: &str, host: &str) -> String {
     format!("{{apiVersion: v1, kind: Secret, metadata: {{name: {name}}}, stringData: {data}}}\n")
 }
 
+/// A document of Istio's traffic API. `name` may start with `NAMESPACE/`.
+pub(crate) fn istio(kind: &str, name: &str, spec: &str) -> String {
+    let (namespace, name) = name.split_once('/').unwrap_or(("default", name));
+    let metadata = format!("{{name: {name}, namespace: {namespace}}}");
+    format!("---\n{{apiVersion: networking.istio.io/v1, kind: {kind}, metadata: {metadata}, spec: {{{spec}}}}}\n")
+}
+
 pub(crate) fn labels(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }

@@ -6,7 +6,7 @@ use types::Namespace;
 
 use super::Issue;
 use crate::{
-    mesh::Protocol,
+    mesh::{Protocol, Subnet},
     model::{GoDuration, Id, Percent, Resource, StringMatch},
 };
 
@@ -45,14 +45,12 @@ impl Check {
 
     /// Notes a mistake in `field`. The suggestion says what to do; it may be empty.
     pub(crate) fn issue(&mut self, field: impl Display, message: impl Into<String>, suggestion: impl Into<String>) {
-        let (field, message, suggestion) = (field.to_string(), message.into(), suggestion.into());
-        self.issues.push(Issue { id: self.id.clone(), field, message, suggestion });
+        self.issues.push(Issue::new(&self.id, field, message, suggestion));
     }
 
     /// Notes that `field` is accepted, but has no effect, or another one than it seems.
     pub(crate) fn warn(&mut self, field: impl Display, message: impl Into<String>, suggestion: impl Into<String>) {
-        let (field, message, suggestion) = (field.to_string(), message.into(), suggestion.into());
-        self.warnings.push(Issue { id: self.id.clone(), field, message, suggestion });
+        self.warnings.push(Issue::new(&self.id, field, message, suggestion));
     }
 
     pub(super) fn metadata(&mut self, resource: &Resource) {
@@ -120,6 +118,15 @@ impl Check {
     pub(crate) fn ip(&mut self, field: impl Display, address: &str) {
         if address.parse::<IpAddr>().is_err() {
             self.issue(field, format!("{address:?} is not an IP address"), "");
+        }
+    }
+
+    /// IP addresses, or ranges of them.
+    pub(crate) fn subnets(&mut self, field: impl Display, subnets: &[String]) {
+        for (index, text) in subnets.iter().enumerate() {
+            if let Err(error) = text.parse::<Subnet>() {
+                self.issue(format_args!("{field}[{index}]"), format!("{text:?} {error}"), "");
+            }
         }
     }
 
@@ -210,21 +217,18 @@ impl Check {
         }
     }
 
-    /// A list of ports must not be empty. No number or name may appear twice.
-    pub(crate) fn port_list<'a>(&mut self, ports: impl ExactSizeIterator<Item = (u32, &'a str)>) {
-        if ports.len() == 0 {
-            self.issue("spec.ports", "at least one port is required", "");
-        }
+    /// No number or name of a port may appear twice. Ports that are not for TCP have no number here.
+    pub(crate) fn port_list<'a>(&mut self, ports: impl Iterator<Item = (Option<u32>, &'a str)>) {
         let (mut numbers, mut names) = (Vec::new(), Vec::new());
         for (index, (number, name)) in ports.enumerate() {
-            if numbers.contains(&number) {
+            if let Some(number) = number.filter(|number| numbers.contains(number)) {
                 self.issue(format_args!("spec.ports[{index}]"), format!("port {number} is given twice"), "keep one");
             }
             if !name.is_empty() && names.contains(&name) {
                 let message = format!("port name {name:?} is given twice");
                 self.issue(format_args!("spec.ports[{index}].name"), message, "");
             }
-            numbers.push(number);
+            numbers.extend(number);
             names.push(name);
         }
     }
@@ -238,7 +242,7 @@ impl Check {
     /// The name of a port's protocol.
     pub(crate) fn protocol(&mut self, field: impl Display, text: &str) {
         if Protocol::parse(text).is_none() {
-            let message = format!("protocol {text:?} is not supported yet");
+            let message = format!("unknown protocol {text:?}");
             self.issue(field, message, "use http, http2, grpc, tcp or tls");
         }
     }

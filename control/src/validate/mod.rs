@@ -15,7 +15,7 @@ use types::TrustDomain;
 
 use crate::{
     mesh::{Mesh, Snapshot},
-    model::{Id, Origin, Parsed, Problem, Resource, closest},
+    model::{Code, Id, Origin, Parsed, Problem, Resource, closest},
 };
 
 pub(crate) use check::{Check, is_dns_name};
@@ -28,9 +28,23 @@ struct Issue {
     field: String,
     message: String,
     suggestion: String,
+    code: Option<Code>,
+    /// Whether it is about a resource that may be applied later.
+    is_pending: bool,
 }
 
 impl Issue {
+    fn new(id: &Id, field: impl std::fmt::Display, message: impl Into<String>, suggestion: impl Into<String>) -> Self {
+        let (field, message, suggestion) = (field.to_string(), message.into(), suggestion.into());
+        Self { id: id.clone(), field, message, suggestion, code: None, is_pending: false }
+    }
+
+    /// Whether it was hidden by `earlier`, as a missing subset is by the missing host beside it.
+    fn follows(&self, earlier: &Self) -> bool {
+        let destination = earlier.field.strip_suffix(".host");
+        earlier.is_pending && earlier.id == self.id && destination.is_some_and(|field| self.field.starts_with(field))
+    }
+
     /// Identifies the mistake. The suggestion may change with other resources.
     fn key(&self) -> (&Id, &str, &str) {
         (&self.id, &self.field, &self.message)
@@ -62,7 +76,11 @@ pub(crate) fn validate(changed: &[Parsed], before: &Snapshot, after: &Snapshot, 
     warnings.extend(now.warnings.into_iter().filter(|warning| origins.contains_key(&warning.id)));
     let known: BTreeSet<_> = earlier.issues.iter().map(Issue::key).collect();
     let is_new = |issue: &Issue| origins.contains_key(&issue.id) || !known.contains(&issue.key());
-    issues.extend(now.issues.into_iter().filter(is_new));
+    for issue in now.issues.into_iter().filter(is_new) {
+        let is_written = origins.contains_key(&issue.id);
+        let may_wait = if is_written { issue.is_pending } else { earlier.issues.iter().any(|old| issue.follows(old)) };
+        if may_wait { warnings.push(issue) } else { issues.push(issue) }
+    }
     let used = now.used.into_iter().filter(|(id, _)| origins.contains_key(id)).map(|(_, used)| used).collect();
     let mut problems = Vec::new();
     for issue in issues {
@@ -125,9 +143,9 @@ fn check_resource(resource: &Resource) -> [Vec<Issue>; 2] {
 
 /// Adds the line of the source, if the resource is among the changed ones.
 fn problem(issue: Issue, origins: &BTreeMap<&Id, &Origin>) -> Problem {
-    let Issue { id, field, message, suggestion } = issue;
+    let Issue { id, field, message, suggestion, code, .. } = issue;
     match origins.get(&id) {
-        Some(origin) => origin.problem(&id, &field, message, suggestion),
+        Some(origin) => Problem { code, ..origin.problem(&id, &field, message, suggestion) },
         None => Problem { field, message, suggestion, resource: id.to_string(), ..Problem::default() },
     }
 }

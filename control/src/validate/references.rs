@@ -8,7 +8,7 @@ use super::Issue;
 use crate::{
     kinds::{Kind, destination_rule::DestinationRules},
     mesh::{Catalog, Mesh, Snapshot},
-    model::Id,
+    model::{Code, Id},
 };
 
 /// A configuration with its indexes.
@@ -53,8 +53,29 @@ impl References {
         message: impl Into<String>,
         suggestion: impl Into<String>,
     ) {
-        let (field, message, suggestion) = (field.to_string(), message.into(), suggestion.into());
-        self.issues.push(Issue { id: id.clone(), field, message, suggestion });
+        self.issues.push(Issue::new(id, field, message, suggestion));
+    }
+
+    /// Notes a mistake for which Istio has a code.
+    pub(crate) fn coded(
+        &mut self,
+        code: Code,
+        id: &Id,
+        field: impl Display,
+        message: String,
+        suggestion: impl Into<String>,
+    ) {
+        self.issues.push(Issue { code: Some(code), ..Issue::new(id, field, message, suggestion) });
+    }
+
+    /// Notes that `field` names a resource that does not exist. Writing such a field gets a warning, since the other resource
+    /// may follow. Deleting the other resource is refused.
+    pub(crate) fn missing(&mut self, id: &Id, field: impl Display, message: String, suggestion: impl Into<String>) {
+        self.issues.push(Issue {
+            code: Some(Code::NotFound),
+            is_pending: true,
+            ..Issue::new(id, field, message, suggestion)
+        });
     }
 
     /// Notes that `field` of resource `id` is accepted, but has no effect, or another one than it seems.
@@ -65,7 +86,6 @@ impl References {
         message: impl Into<String>,
         suggestion: impl Into<String>,
     ) {
-        let (field, message, suggestion) = (field.to_string(), message.into(), suggestion.into());
-        self.warnings.push(Issue { id: id.clone(), field, message, suggestion });
+        self.warnings.push(Issue::new(id, field, message, suggestion));
     }
 }

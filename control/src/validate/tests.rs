@@ -4,7 +4,7 @@ use crate::{
     kinds::Kind,
     mesh::Snapshot,
     model::Id,
-    testing::{BOOKINFO, mesh, problems, problems_without, read},
+    testing::{BOOKINFO, mesh, problems, problems_without, read, warnings},
 };
 use types::Revision;
 
@@ -139,7 +139,7 @@ fn other_kinds_are_checked_too() {
             "not an IP address",
         ),
         (
-            "apiVersion: networking.istio.io/v1\nkind: ServiceEntry\nmetadata: {name: a}\nspec: {hosts: [a.com], ports: [{number: 1, name: http}]}\n",
+            "apiVersion: networking.istio.io/v1\nkind: ServiceEntry\nmetadata: {name: a}\nspec: {hosts: [a.com], endpoints: [{address: 10.0.0.1}]}\n",
             "spec.resolution",
             "NONE",
         ),
@@ -168,7 +168,7 @@ fn other_kinds_are_checked_too() {
 }
 
 #[test]
-fn references_need_an_existing_resource() {
+fn a_missing_resource_gets_a_warning_and_a_missing_part_of_one_is_refused() {
     let bookinfo = mesh(BOOKINFO);
     let cases: &[(&str, u32, &str, &str, &str)] = &[
         (
@@ -215,13 +215,14 @@ fn references_need_an_existing_resource() {
         ),
     ];
     for (rest, line, field, message, suggestion) in cases {
-        let found = problems(&bookinfo, &format!("{VS}  http:\n{rest}"));
+        let check = if *message == "no Service" { warnings } else { problems };
+        let found = check(&bookinfo, &format!("{VS}  http:\n{rest}"));
         let [problem] = &found[..] else { panic!("{rest}: {found:?}") };
         assert_eq!((problem.line, &*problem.field), (*line, *field), "{problem:?}");
         assert!(problem.message.contains(message) && problem.suggestion.contains(suggestion), "{problem:?}");
     }
     let text = format!("{VS}  gateways: [bokinfo]\n  http: [{{route: [{{destination: {{host: details}}}}]}}]\n");
-    let found = problems(&bookinfo, &text);
+    let found = warnings(&bookinfo, &text);
     assert_eq!((found.len(), found[0].line, &*found[0].field), (1, 6, "spec.gateways[0]"), "{found:?}");
     assert!(found[0].suggestion.contains("default/bookinfo"));
 }
@@ -280,4 +281,11 @@ fn references_that_were_broken_before_do_not_block_a_change() {
     let broken = mesh(&format!("{VS}  http: [{{route: [{{destination: {{host: gone}}}}]}}]\n"));
     let service = SERVICE.trim_start_matches("---\n");
     assert_eq!(problems(&broken, service), []);
+}
+
+#[test]
+fn a_route_that_came_first_does_not_block_its_service() {
+    let waiting = mesh(&format!("{VS}  http: [{{route: [{{destination: {{host: a, subset: v1}}}}]}}]\n"));
+    let found = warnings(&waiting, SERVICE);
+    assert!(matches!(&found[..], [warning] if warning.message.contains("defines the subset")), "{found:?}");
 }

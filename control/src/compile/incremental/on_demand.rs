@@ -22,6 +22,8 @@ const CALLED: &[&str] = &[
     "www.example.com",
     "only.example.org",
     "outside.example.net",
+    "10.9.0.1",
+    "10.9.0.2",
 ];
 
 /// The same proxy, after its workload has called the names whose bits are set.

@@ -53,7 +53,7 @@ message! {
 }
 
 choice! {
-    /// Where a sidecar forwards requests for ports that no Service has: to the address that the caller used, or to the loopback.
+    /// Where a sidecar reaches its workload: at the address that the caller used, or on loopback. Here it is always the latter.
     InboundTrafficMode { Passthrough = "PASSTHROUGH", Localhost = "LOCALHOST", }
 }
 
@@ -94,14 +94,10 @@ choice! {
 /// Settings that are read, but that no part of the mesh uses yet.
 const WITHOUT_EFFECT: &[&str] = &[
     "connectTimeout",
-    "defaultDestinationRuleExportTo",
     "defaultHttpRetryPolicy",
-    "defaultServiceExportTo",
-    "defaultVirtualServiceExportTo",
     "discoverySelectors",
     "dnsRefreshRate",
     "h2UpgradePolicy",
-    "inboundTrafficPolicy",
     "localityLbSetting",
     "meshMTLS",
     "protocolDetectionTimeout",
@@ -118,6 +114,17 @@ pub(super) fn validate(settings: &MeshConfig, check: &mut Check) {
     check.span(field("connectTimeout"), settings.connect_timeout);
     check.span(field("dnsRefreshRate"), settings.dns_refresh_rate);
     check.span_or_zero(field("protocolDetectionTimeout"), settings.protocol_detection_timeout);
+    if settings.inbound_traffic_policy.as_ref().is_some_and(|policy| policy.mode == InboundTrafficMode::Passthrough) {
+        let message = "PASSTHROUGH has no effect here: the address that callers use is that of the sidecar itself";
+        check.warn(field("inboundTrafficPolicy.mode"), message, "let workloads listen on 127.0.0.1 or 0.0.0.0");
+    }
+    if settings.outbound_traffic_policy.as_ref().is_some_and(|policy| policy.egress_proxy.is_some()) {
+        check.issue(
+            field("outboundTrafficPolicy.egressProxy"),
+            "only a Sidecar has this field",
+            "use one in istio-system",
+        );
+    }
     for (name, export_to) in [
         ("defaultServiceExportTo", &settings.default_service_export_to),
         ("defaultVirtualServiceExportTo", &settings.default_virtual_service_export_to),

@@ -70,6 +70,11 @@ pub(super) const SETTINGS: &[Unsupported] = &[
     proxy(&["proxyHeaders"], "all proxies add the same headers: change them with `headers` of a VirtualService"),
     proxy(&["readinessProbe"], "a probe belongs to one application: use `probe` of a WorkloadGroup"),
     proxy(&["serviceCluster", "tracingServiceName"], "spans have the name of their workload"),
+    Unsupported::ignored(
+        "OutboundTrafficPolicy",
+        &["tls"],
+        "a sidecar starts TLS only for a host with a DestinationRule",
+    ),
     Unsupported::ignored("Topology", &["forwardClientCertDetails"], "gateways never trust this header of a client"),
     Unsupported::ignored("Topology", &["proxyProtocol"], "gateways take the client's address from x-forwarded-for"),
     Unsupported::ignored(

@@ -21,6 +21,7 @@ use crate::{
 
 pub(crate) use policy::{Merged, Policy};
 pub(crate) use rules::DestinationRules;
+pub(crate) use validate::check_pool;
 
 message! {
     /// How clients connect to a host, and the subsets of its workloads.

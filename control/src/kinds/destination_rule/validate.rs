@@ -48,7 +48,8 @@ fn check_policy(check: &mut Check, field: &str, policy: Option<&TrafficPolicy>) 
     }
 }
 
-fn check_pool(check: &mut Check, field: &str, pool: Option<&ConnectionPool>) {
+/// Checks the `connectionPool` at `field`.
+pub(crate) fn check_pool(check: &mut Check, field: &str, pool: Option<&ConnectionPool>) {
     let Some(ConnectionPool { tcp, http }) = pool else { return };
     if let Some(tcp) = tcp {
         check.span(format_args!("{field}.connectionPool.tcp.connectTimeout"), tcp.connect_timeout);

@@ -1,9 +1,6 @@
 //! Lists the fields of a type by deserializing it from nothing: serde asks for every field by its published name.
 
-use std::{
-    collections::BTreeMap,
-    fmt::{self, Write},
-};
+use std::{collections::BTreeMap, fmt};
 
 use serde::{
     de::{DeserializeOwned, DeserializeSeed, Deserializer, IntoDeserializer, MapAccess, SeqAccess, Visitor, value},
@@ -46,13 +43,16 @@ pub(super) fn describe(fields: &[(&str, Type)], not_supported: &[NotSupported], 
     if !unsupported.is_empty() {
         text.push_str("\n| in | field or value | outcome | reason |\n|---|---|---|---|\n");
     }
-    for Unsupported { of, names, reason, is_ignored } in unsupported {
-        let place = places.get(of).map_or("the document".to_owned(), |path| format!("`{path}`"));
-        let outcome = if is_ignored { "warning" } else { "refused" };
-        writeln!(text, "| {place} | `{}` | {outcome} | {reason} |", names.join("`, `"))
-            .expect("text can be written to");
+    for one in unsupported {
+        text.push_str(&row(&places.get(one.of).map_or("the document".to_owned(), |path| format!("`{path}`")), &one));
     }
     text
+}
+
+/// A line of a table of unsupported names.
+pub(super) fn row(place: &str, Unsupported { names, reason, is_ignored, .. }: &Unsupported) -> String {
+    let outcome = if *is_ignored { "warning" } else { "refused" };
+    format!("| {place} | `{}` | {outcome} | {reason} |\n", names.join("`, `"))
 }
 
 impl Type {

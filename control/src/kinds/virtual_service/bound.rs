@@ -17,6 +17,11 @@ pub(crate) fn bound_to<'a>(snapshot: &'a Snapshot, gateway: &str, viewer: &str) 
     snapshot
         .oldest_first::<VirtualService>()
         .into_iter()
+        .filter(|(stored, spec)| {
+            snapshot
+                .export_by_settings(stored, &spec.export_to)
+                .is_none_or(|to| visible(&to, &stored.id().namespace, viewer))
+        })
         .filter_map(|(stored, _)| bind(stored, gateway, viewer))
         .collect()
 }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{Bound, VirtualService, bound::bind};
-use crate::mesh::{ChangedResource, Changes, OrderedMap, Read, Stored, covers, full_name, more_specific, note};
+use crate::mesh::{ChangedResource, Changes, MESH, OrderedMap, Read, Stored, covers, full_name, more_specific, note};
 
 /// The virtual services of a snapshot.
 #[derive(Clone, Debug, Default)]
@@ -49,15 +49,25 @@ impl VirtualServices {
         self.source_labels.keys()
     }
 
-    /// The virtual service that clients in the namespace `viewer` follow at `gateway` for `host`: the one with the most specific
-    /// host, and of several the oldest.
-    pub(crate) fn best_match(&self, host: &str, gateway: &str, viewer: &str) -> Option<Bound<'_>> {
+    /// The virtual service that sidecars in the namespace `viewer` follow for `host`: the one with the most specific host, and
+    /// of several the oldest. `is_imported` says whether those of a namespace count.
+    pub(crate) fn best_match<'a>(
+        &'a self,
+        host: &str,
+        viewer: &str,
+        is_imported: impl Fn(&str) -> bool,
+    ) -> Option<Bound<'a>> {
         note(|| Read::Host(host.to_owned()));
-        let exact = self.services.get(host).and_then(|services| oldest(services, gateway, viewer));
+        let oldest = |services: &'a Vec<Arc<Stored>>| {
+            services
+                .iter()
+                .filter(|stored| is_imported(&stored.id().namespace))
+                .find_map(|stored| bind(stored, MESH, viewer))
+        };
+        let exact = self.services.get(host).and_then(oldest);
         exact.or_else(|| {
             let covering = self.patterns().filter(|(pattern, _)| covers(pattern, host));
-            let covering =
-                covering.filter_map(|(pattern, services)| Some((pattern, oldest(services, gateway, viewer)?)));
+            let covering = covering.filter_map(|(pattern, services)| Some((pattern, oldest(services)?)));
             covering.min_by(|(left, _), (right, _)| more_specific(left, right)).map(|(_, service)| service)
         })
     }
@@ -73,9 +83,4 @@ impl VirtualServices {
     fn patterns(&self) -> impl Iterator<Item = (&String, &Vec<Arc<Stored>>)> {
         self.services.from(&"*".to_owned()).take_while(|(host, _)| host.starts_with('*'))
     }
-}
-
-/// The first one that counts at a gateway for a namespace.
-fn oldest<'a>(services: &'a [Arc<Stored>], gateway: &str, viewer: &str) -> Option<Bound<'a>> {
-    services.iter().find_map(|stored| bind(stored, gateway, viewer))
 }

@@ -2,6 +2,7 @@
 
 mod bound;
 mod claims;
+mod connections;
 mod fault;
 mod index;
 mod references;
@@ -12,7 +13,7 @@ mod validate;
 use std::collections::BTreeMap;
 
 use super::{
-    ConfigKind, Names, NotSupported,
+    ConfigKind, Names, NotSupported, Unsupported,
     names::{NETWORKING, NETWORKING_VERSIONS},
 };
 use crate::{
@@ -21,6 +22,7 @@ use crate::{
 };
 
 pub(crate) use bound::{Bound, bound_to};
+pub(crate) use connections::{Called, ConnectionRoute};
 pub(crate) use fault::fault_filter;
 pub(crate) use index::VirtualServices;
 pub(crate) use retries::inbound_retry_policy;
@@ -35,7 +37,7 @@ message! {
         gateways: Vec<String>,
         http: Vec<HttpRoute>,
         tcp: Vec<TcpRoute>,
-        /// For gateways that let TLS pass through.
+        /// For TLS connections that the proxy does not end.
         tls: Vec<TlsRoute>,
         export_to: Vec<String>,
     }
@@ -205,6 +207,8 @@ message! {
 
 message! {
     L4Match {
+        /// At sidecars: some of the addresses of the host. Gateways ignore it, as in Istio.
+        destination_subnets: Vec<String>,
         port: u32,
         source_labels: BTreeMap<String, String>,
         source_namespace: String,
@@ -223,7 +227,11 @@ message! {
 message! {
     TlsMatch {
         sni_hosts: Vec<String>,
+        /// At sidecars: some of the addresses of the host. Gateways ignore it, as in Istio.
+        destination_subnets: Vec<String>,
         port: u32,
+        source_labels: BTreeMap<String, String>,
+        source_namespace: String,
         gateways: Vec<String>,
     }
 }
@@ -252,9 +260,10 @@ impl ConfigKind for VirtualService {
         ("HttpRetry", &["retryRemoteLocalities"]),
         ("FaultDelay", &["exponentialDelay"]),
         ("FaultAbort", &["http2Error"]),
-        ("TlsMatch", &["destinationSubnets", "sourceLabels", "sourceNamespace"]),
-        ("L4Match", &["destinationSubnets", "sourceSubnet"]),
     ];
+
+    const UNSUPPORTED: &'static [Unsupported] =
+        &[Unsupported::ignored("L4Match", &["sourceSubnet"], "Istio ignores it, too")];
 
     fn validate(&self, check: &mut Check) {
         validate::virtual_service(check, self);
@@ -269,7 +278,9 @@ impl VirtualService {
     /// The labels of clients that its rules ask for. Route tables differ between workloads with other values of these.
     fn source_labels(&self) -> impl Iterator<Item = &String> {
         let matches = self.http.iter().flat_map(|route| &route.r#match);
-        matches.flat_map(|matched| matched.source_labels.keys())
+        let tls = self.tls.iter().flat_map(|route| &route.r#match).map(|matched| &matched.source_labels);
+        let tcp = self.tcp.iter().flat_map(|route| &route.r#match).map(|matched| &matched.source_labels);
+        matches.map(|matched| &matched.source_labels).chain(tls).chain(tcp).flat_map(BTreeMap::keys)
     }
 }
 

@@ -6,7 +6,7 @@ use super::{Destination, VirtualService, bound::gateway_name};
 use crate::{
     kinds::{destination_rule::DestinationRule, gateway::Gateway},
     mesh::{DOMAIN, Host, MESH, Stored, full_name, gateway_id},
-    model::{Id, closest},
+    model::{Code, Id, closest},
     validate::{MeshIndex, References, did_you_mean},
 };
 
@@ -59,8 +59,8 @@ impl Checker<'_> {
         }
     }
 
-    fn issue(&mut self, field: String, message: String, suggestion: String) {
-        self.references.issue(self.id, field, message, suggestion);
+    fn issue(&mut self, code: Code, field: String, message: String, suggestion: String) {
+        self.references.coded(code, self.id, field, message, suggestion);
     }
 
     fn gateways(&mut self) {
@@ -74,7 +74,12 @@ impl Checker<'_> {
             let known: Vec<_> = self.mesh.snapshot.all::<Gateway>().map(|(stored, _)| name(stored.id())).collect();
             let wanted = name(&gateway);
             let suggestion = did_you_mean(&wanted, known.iter().map(String::as_str));
-            self.issue(format!("spec.gateways[{index}]"), format!("there is no Gateway {wanted}"), suggestion);
+            self.references.missing(
+                self.id,
+                format!("spec.gateways[{index}]"),
+                format!("there is no Gateway {wanted}"),
+                suggestion,
+            );
         }
     }
 
@@ -86,7 +91,12 @@ impl Checker<'_> {
             let is_bound = own.contains(&full(name)) || own.is_empty() && name == MESH;
             if !is_bound {
                 let message = format!("gateway {name:?} is not among spec.gateways");
-                self.issue(format!("{field}[{index}]"), message, format!("add {name:?} to spec.gateways"));
+                self.issue(
+                    Code::Invalid,
+                    format!("{field}[{index}]"),
+                    message,
+                    format!("add {name:?} to spec.gateways"),
+                );
             }
         }
     }
@@ -98,9 +108,10 @@ impl Checker<'_> {
         let Some(host) = mesh.catalog.find(&name, &self.id.namespace) else {
             let message = format!("there is no Service or ServiceEntry with host {name:?}");
             let suggestion = self.suggest_host(&destination.host, &name);
-            return self.issue(format!("{field}.host"), message, suggestion);
+            return self.references.missing(self.id, format!("{field}.host"), message, suggestion);
         };
         self.references.uses(self.id, host.stored.id());
+        let host = mesh.catalog.resolve(&name, &self.id.namespace).unwrap_or(host);
         self.destination_port(field, destination, host);
         if !destination.subset.is_empty() {
             self.subset(field, destination, host);
@@ -122,12 +133,12 @@ impl Checker<'_> {
         match &destination.port {
             Some(port) if host.ports.iter().all(|known| u32::from(known.number) != port.number) => {
                 let message = format!("{} has no port {}", host.name, port.number);
-                self.issue(format!("{field}.port.number"), message, ports);
+                self.issue(Code::NotFound, format!("{field}.port.number"), message, ports);
             }
             // At a sidecar, the request's own port decides. At a gateway it has nothing to do with the service's ports.
             None if host.ports.len() > 1 && self.service.gateways.iter().any(|gateway| gateway != MESH) => {
                 let message = format!("{} has several ports: add port.number", host.name);
-                self.issue(field.to_owned(), message, ports);
+                self.issue(Code::PortRequired, field.to_owned(), message, ports);
             }
             _ => {}
         }
@@ -150,7 +161,7 @@ impl Checker<'_> {
         } else {
             (format!("{} has no subset {subset:?}", names(&rules)), suggest_subset(subset, &known))
         };
-        self.issue(format!("{field}.subset"), message, suggestion);
+        self.issue(Code::NotFound, format!("{field}.subset"), message, suggestion);
     }
 }
 
@@ -180,7 +191,7 @@ fn check_duplicate_hosts(mesh: &MeshIndex<'_>, references: &mut References) {
                 Some(earlier) if *earlier != id => {
                     let message = format!("{earlier} already routes {host:?}, and the older resource wins");
                     let suggestion = "put both into one resource";
-                    references.issue(id, format!("spec.hosts[{index}]"), message, suggestion);
+                    references.coded(Code::ConflictingHosts, id, format!("spec.hosts[{index}]"), message, suggestion);
                 }
                 _ => drop(first.insert((&id.namespace, host), id)),
             }

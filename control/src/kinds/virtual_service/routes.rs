@@ -103,7 +103,7 @@ fn applies(matched: &HttpMatch, context: Context<'_>) -> bool {
 }
 
 /// Whether `gateways` is empty or names the gateway of the context.
-fn is_for_gateway(gateways: &[String], context: Context<'_>) -> bool {
+pub(super) fn is_for_gateway(gateways: &[String], context: Context<'_>) -> bool {
     gateways.is_empty() || gateways.iter().any(|name| gateway_name(name, &context.service.namespace) == context.gateway)
 }
 
@@ -267,13 +267,14 @@ fn weighted(to: &HttpDestination, weight: u32, context: Context<'_>) -> ClusterW
 fn destination_cluster(destination: Option<&Destination>, context: Context<'_>) -> String {
     let Some(destination) = destination else { return String::new() };
     let name = full_name(&destination.host, &context.service.namespace);
-    let ports = context.catalog.find(&name, &context.service.namespace).map(|host| &host.ports[..]).unwrap_or_default();
+    let host = context.catalog.resolve(&name, &context.service.namespace);
+    let (name, ports) = host.map_or((&name, &[][..]), |host| (&host.name, &host.ports));
     let named = destination.port.as_ref().and_then(|port| u16::try_from(port.number).ok());
     let port = named.unwrap_or(match ports {
         [only] => only.number,
         _ => context.port,
     });
-    outbound_cluster(port, &destination.subset, &name)
+    outbound_cluster(port, &destination.subset, name)
 }
 
 fn redirect_action(redirect: &HttpRedirect) -> RedirectAction {
@@ -347,23 +348,14 @@ fn set_authority(headers: Option<&Headers>) -> Option<String> {
 
 /// The weighted clusters of the first TCP entry that fits.
 pub(crate) fn tcp_clusters(entries: &[TcpRoute], context: Context<'_>) -> Option<WeightedClusters> {
-    let fits = |entry: &&TcpRoute| {
-        entry.r#match.is_empty()
-            || entry.r#match.iter().any(|matched| {
-                (matched.port == 0 || matched.port == u32::from(context.port))
-                    && is_for_gateway(&matched.gateways, context)
-                    && (matched.source_namespace.is_empty() || matched.source_namespace == context.namespace)
-                    && selects(&matched.source_labels, context.labels)
-            })
-    };
+    let fits =
+        |entry: &&TcpRoute| entry.r#match.is_empty() || entry.r#match.iter().any(|matched| matched.applies(context));
     entries.iter().find(fits).map(|entry| weighted_clusters(&entry.route, context))
 }
 
 /// The server names of each entry for passing TLS through, and the weighted clusters that it leads to.
 pub(crate) fn tls_clusters<'a>(entries: &'a [TlsRoute], context: Context<'_>) -> Vec<(Vec<&'a str>, WeightedClusters)> {
-    let fits = |matched: &&TlsMatch| {
-        (matched.port == 0 || matched.port == u32::from(context.port)) && is_for_gateway(&matched.gateways, context)
-    };
+    let fits = |matched: &&TlsMatch| matched.applies(context);
     let names = |entry: &'a TlsRoute| {
         let matches = entry.r#match.iter().filter(fits);
         matches.flat_map(|matched| &matched.sni_hosts).map(String::as_str).collect::<Vec<_>>()
@@ -372,7 +364,7 @@ pub(crate) fn tls_clusters<'a>(entries: &'a [TlsRoute], context: Context<'_>) ->
     all.filter(|(names, _)| !names.is_empty()).collect()
 }
 
-fn weighted_clusters(route: &[TcpDestination], context: Context<'_>) -> WeightedClusters {
+pub(super) fn weighted_clusters(route: &[TcpDestination], context: Context<'_>) -> WeightedClusters {
     let single = route.len() == 1;
     let weighted = route.iter().filter(|to| single || to.weight > 0);
     weighted.map(|to| (destination_cluster(to.destination.as_ref(), context), to.weight.max(1))).collect()

@@ -7,7 +7,7 @@ use super::{
     TcpDestination, TcpRoute, TlsRoute, VirtualService, claims, grpc_status, is_authority, routes::ignoring_case,
 };
 use crate::{
-    mesh::{MESH, covers},
+    mesh::covers,
     model::StringMatch,
     validate::{Check, did_you_mean},
 };
@@ -52,9 +52,6 @@ pub(super) fn virtual_service(check: &mut Check, service: &VirtualService) {
     for (index, route) in service.tls.iter().enumerate() {
         tls_route(check, &format!("spec.tls[{index}]"), route, service);
     }
-    if !service.tls.is_empty() && (service.gateways.is_empty() || service.gateways.iter().any(|name| name == MESH)) {
-        check.issue("spec.tls", "tls entries are supported only at gateways yet", "name a Gateway in spec.gateways");
-    }
 }
 
 fn tls_route(check: &mut Check, field: &str, route: &TlsRoute, service: &VirtualService) {
@@ -66,6 +63,8 @@ fn tls_route(check: &mut Check, field: &str, route: &TlsRoute, service: &Virtual
         if matched.port != 0 {
             check.port(format_args!("{field}.port"), matched.port);
         }
+        check.labels(format_args!("{field}.sourceLabels"), &matched.source_labels);
+        check.subnets(format_args!("{field}.destinationSubnets"), &matched.destination_subnets);
         check.hosts(&format!("{field}.sniHosts"), &matched.sni_hosts);
         for (at, name) in matched.sni_hosts.iter().enumerate() {
             if !service.hosts.iter().any(|host| covers(host, name)) {
@@ -212,8 +211,12 @@ fn weights(check: &mut Check, field: &str, weights: &[u32]) {
 
 fn destination(check: &mut Check, field: &str, destination: Option<&Destination>) {
     let Some(destination) = destination else { return check.issue(field, "the entry needs a destination", "") };
-    if destination.host.starts_with('*') {
-        check.issue(format_args!("{field}.host"), "a destination cannot be a wildcard", "");
+    if destination.host == "*" {
+        check.issue(
+            format_args!("{field}.host"),
+            "a destination cannot be all hosts",
+            "name the host of a Service or ServiceEntry",
+        );
     } else {
         check.host(format_args!("{field}.host"), &destination.host);
     }
@@ -335,6 +338,7 @@ fn tcp_route(check: &mut Check, field: &str, route: &TcpRoute) {
         if matched.port != 0 {
             check.port(format_args!("{field}.match[{index}].port"), matched.port);
         }
+        check.subnets(format_args!("{field}.match[{index}].destinationSubnets"), &matched.destination_subnets);
         check.labels(format_args!("{field}.match[{index}].sourceLabels"), &matched.source_labels);
     }
     tcp_destinations(check, field, &route.route);
