@@ -1,10 +1,12 @@
 //! `mesh`: the configuration of the mesh, its proxies, and who calls whom.
 
+mod analyze;
 mod check;
 mod files;
 mod graph;
 mod objectives;
 mod outcome;
+mod prune;
 mod render;
 mod status;
 mod tap;
@@ -21,7 +23,7 @@ use super::{
 };
 use client::{
     Client, ClientError, Config,
-    mesh::{ApplyRequest, ApplyResponse, DeleteRequest, DeleteResponse, GetRequest, ResourceName},
+    mesh::{ApplyRequest, ApplyResponse, DeleteRequest, DeleteResponse, GetRequest, Resource, ResourceName},
 };
 use std::{
     io::{self, Write},
@@ -144,6 +146,7 @@ pub(crate) enum Mesh {
     #[command(after_help = "Examples:
   meshstore mesh apply -f examples/bookinfo/
   meshstore mesh apply -f services.yaml -f routes.yaml --dry-run
+  meshstore mesh apply -R -f deploy/ --prune -l team=shop
   generate-routes | meshstore mesh apply -f -")]
     Apply(ApplyArgs),
     /// Prints resources
@@ -158,6 +161,7 @@ pub(crate) enum Mesh {
   meshstore mesh delete virtualservice reviews
   meshstore mesh delete -f examples/bookinfo/")]
     Delete(DeleteArgs),
+    Analyze(analyze::AnalyzeArgs),
     Status(status::StatusArgs),
     Graph(graph::GraphArgs),
     Top(top::TopArgs),
@@ -171,6 +175,11 @@ pub(crate) struct ApplyArgs {
     /// YAML or JSON file, folder of such files, or - for standard input; repeatable
     #[arg(short, long = "filename", value_name = "FILE|DIR|-", required = true)]
     filenames: Vec<PathBuf>,
+    /// Also read the subfolders of folders
+    #[arg(short = 'R', long)]
+    recursive: bool,
+    #[command(flatten)]
+    prune: prune::PruneArgs,
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
@@ -214,6 +223,9 @@ pub(crate) struct DeleteArgs {
     /// Delete the resources of these files
     #[arg(short, long = "filename", value_name = "FILE|DIR|-")]
     filenames: Vec<PathBuf>,
+    /// Also read the subfolders of folders
+    #[arg(short = 'R', long)]
+    recursive: bool,
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
@@ -246,6 +258,7 @@ impl Mesh {
             Self::Apply(arguments) => arguments.run().await,
             Self::Get(arguments) => arguments.run().await,
             Self::Delete(arguments) => arguments.run().await,
+            Self::Analyze(arguments) => arguments.run(),
             Self::Status(arguments) => arguments.run().await,
             Self::Graph(arguments) => arguments.run().await,
             Self::Top(arguments) => arguments.run().await,
@@ -269,9 +282,12 @@ pub(crate) fn failed(error: ClientError) -> Failure {
 
 impl ApplyArgs {
     async fn run(self) -> Result<(), Failure> {
-        let sources = files::collect(&self.filenames)?;
+        let mut sources = files::collect(&self.filenames, self.recursive)?;
+        let client = self.administration.client().await?;
+        let deletions = self.prune.deletions(&client, &sources, &self.namespace).await?;
+        sources.extend(deletions);
         let request = ApplyRequest { sources, dry_run: self.dry_run, default_namespace: self.namespace };
-        let response = self.administration.client().await?.mesh_apply(request).await.map_err(failed)?;
+        let response = client.mesh_apply(request).await.map_err(failed)?;
         let ApplyResponse { changes, problems, warnings, revision } = response;
         let verb = ["apply", "applied"];
         let outcome = Outcome { verb, changes, problems, warnings, revision, dry_run: self.dry_run };
@@ -281,7 +297,7 @@ impl ApplyArgs {
 
 impl DeleteArgs {
     async fn run(self) -> Result<(), Failure> {
-        let sources = files::collect(&self.filenames)?;
+        let sources = files::collect(&self.filenames, self.recursive)?;
         let names = named_resources(&self.names, &self.namespace)?;
         let (default_namespace, dry_run) = (self.namespace.clone(), self.dry_run);
         let request = DeleteRequest { names, sources, default_namespace, dry_run };
@@ -307,7 +323,7 @@ impl GetArgs {
         };
         let name = request.name.clone();
         let place = if self.all_namespaces { String::new() } else { format!(" in namespace {}", request.namespace) };
-        let response = self.administration.client().await?.mesh_get(request).await.map_err(failed)?;
+        let mut response = self.administration.client().await?.mesh_get(request).await.map_err(failed)?;
         if response.resources.is_empty() {
             if one {
                 let failure = Failure::new(Exit::Error, format!("{name} not found{place}"));
@@ -315,7 +331,20 @@ impl GetArgs {
             }
             writeln!(io::stderr(), "No resources found{place}")?;
         }
+        // An earlier version is printed to be applied again, which its `resourceVersion` would forbid.
+        if self.rev == 0 {
+            response.resources.iter_mut().for_each(add_version);
+        }
         render::resources(&response.resources, self.output, one, &mut io::stdout().lock())
+    }
+}
+
+/// Adds `metadata.resourceVersion`, by which an edited copy cannot overwrite a later change.
+fn add_version(resource: &mut Resource) {
+    let mut document: serde_json::Value = serde_json::from_str(&resource.json).unwrap_or_default();
+    if let Some(serde_json::Value::Object(metadata)) = document.get_mut("metadata") {
+        metadata.insert("resourceVersion".to_owned(), resource.mod_revision.to_string().into());
+        resource.json = document.to_string();
     }
 }
 

@@ -1,6 +1,7 @@
 //! Reads the files of `-f`.
 //!
-//! - Of a folder, it reads the `*.yaml`, `*.yml` and `*.json` files, sorted by name, but no subfolders.
+//! - Of a folder, it reads the `*.yaml`, `*.yml` and `*.json` files, sorted by name.
+//! - With `-R` it reads subfolders, too, but neither hidden ones nor links to folders.
 
 use super::shown;
 use crate::cli::failure::{Exit, Failure};
@@ -12,7 +13,7 @@ use std::{
 };
 
 /// Reads all files, in order.
-pub(super) fn collect(names: &[PathBuf]) -> Result<Vec<Source>, Failure> {
+pub(super) fn collect(names: &[PathBuf], recursive: bool) -> Result<Vec<Source>, Failure> {
     let mut sources = Vec::new();
     for name in names {
         if name.as_os_str() == "-" {
@@ -20,7 +21,7 @@ pub(super) fn collect(names: &[PathBuf]) -> Result<Vec<Source>, Failure> {
             io::stdin().lock().read_to_string(&mut text).map_err(|error| unreadable(Path::new("stdin"), &error))?;
             sources.push(Source { name: "stdin".to_owned(), text });
         } else if name.is_dir() {
-            for file in folder(name)? {
+            for file in folder(name, recursive)? {
                 sources.push(read(&file)?);
             }
         } else {
@@ -30,14 +31,23 @@ pub(super) fn collect(names: &[PathBuf]) -> Result<Vec<Source>, Failure> {
     Ok(sources)
 }
 
-fn folder(path: &Path) -> Result<Vec<PathBuf>, Failure> {
-    let entries = fs::read_dir(path).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
-    let mut files: Vec<PathBuf> = entries.map_err(|error| unreadable(path, &error))?;
-    files.retain(|file| is_document(file) && file.is_file());
+fn folder(path: &Path, recursive: bool) -> Result<Vec<PathBuf>, Failure> {
+    let (mut files, mut folders) = (Vec::new(), vec![path.to_owned()]);
+    while let Some(folder) = folders.pop() {
+        let entries = fs::read_dir(&folder).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+        for entry in entries.map_err(|error| unreadable(&folder, &error))? {
+            let (path, is_hidden) = (entry.path(), entry.file_name().as_encoded_bytes().starts_with(b"."));
+            if is_document(&path) && path.is_file() {
+                files.push(path);
+            } else if recursive && !is_hidden && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                folders.push(path);
+            }
+        }
+    }
     files.sort();
     if files.is_empty() {
         let failure = Failure::new(Exit::InvalidInput, format!("-f: {}: no *.yaml, *.yml or *.json file", shown(path)));
-        return Err(failure.hint("subfolders are not read: give each by -f"));
+        return Err(failure.hint("subfolders are read with -R"));
     }
     Ok(files)
 }
@@ -67,10 +77,23 @@ mod tests {
         }
         fs::create_dir(folder.path().join("inner.yaml")).unwrap();
         let one = folder.path().join("notes.md");
-        let sources = collect(&[folder.path().to_owned(), one]).unwrap();
+        let sources = collect(&[folder.path().to_owned(), one], false).unwrap();
         let texts: Vec<_> = sources.iter().map(|source| source.text.as_str()).collect();
         assert_eq!(texts, ["a.yml", "b.yaml", "c.json", "notes.md"]);
         assert!(sources[0].name.ends_with("/a.yml"), "{}", sources[0].name);
+    }
+
+    #[test]
+    fn subfolders_are_read_on_request() {
+        let folder = tempfile::tempdir().unwrap();
+        for name in ["a.yaml", "b/c/d.yaml", ".github/ci.yaml"] {
+            let path = folder.path().join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, name).unwrap();
+        }
+        std::os::unix::fs::symlink(folder.path(), folder.path().join("loop")).unwrap();
+        let count = |recursive| collect(&[folder.path().to_owned()], recursive).unwrap().len();
+        assert_eq!((count(false), count(true)), (1, 2));
     }
 
     #[test]
@@ -78,7 +101,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let missing = folder.path().join("missing.yaml");
         for path in [[missing], [folder.path().to_owned()]] {
-            let failure = collect(&path).unwrap_err();
+            let failure = collect(&path, true).unwrap_err();
             assert!(failure.text.contains(&shown(&path[0])), "{failure}");
         }
     }

@@ -29,7 +29,7 @@ impl Outcome {
             Output::Table | Output::Wide => self.print_lines()?,
         }
         match self.problems.len() {
-            0 if self.changes.is_empty() => {
+            0 if self.changes.is_empty() && self.warnings.is_empty() => {
                 // Empty input is an error: probably the program that should have written it failed.
                 Err(Failure::new(Exit::InvalidInput, format!("-f: the files have no resources to {verb}")))
             }

@@ -1,0 +1,107 @@
+//! `mesh analyze`: checks files without a server.
+
+use std::{
+    io::{self, Write},
+    path::PathBuf,
+};
+
+use control::{Level, Message};
+use serde_json::{Value, json};
+
+use super::{Output, files, pretty, render, yaml};
+use crate::cli::failure::{Exit, Failure};
+
+/// The exit code of `istioctl analyze` if it finds something.
+const FOUND: u8 = 79;
+
+/// Checks files without a server, as if they were the whole configuration
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Messages have the codes of 'istioctl analyze'. The exit code is 79 if one reaches --failure-threshold.
+
+Examples:
+  meshstore mesh analyze examples/bookinfo/
+  meshstore mesh analyze -R deploy/ --failure-threshold warning -o json
+  meshstore mesh analyze routes.yaml -S 'IST0101=VirtualService default/*'"
+)]
+pub(crate) struct AnalyzeArgs {
+    /// YAML or JSON files, folders of such files, or - for standard input
+    #[arg(value_name = "FILE|DIR|-", required = true)]
+    filenames: Vec<PathBuf>,
+    /// Also read the subfolders of folders
+    #[arg(short = 'R', long)]
+    recursive: bool,
+    /// Namespace of resources without one
+    #[arg(short, long, default_value = "default")]
+    namespace: String,
+    /// The lowest level that fails the command: info, warning or error
+    #[arg(long, value_name = "LEVEL", value_parser = level, default_value = "error")]
+    failure_threshold: Level,
+    /// Leave out the messages with a code, of all resources or of some; repeatable
+    #[arg(short = 'S', long, value_name = "CODE[=RESOURCE]")]
+    suppress: Vec<String>,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+}
+
+impl AnalyzeArgs {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        let mut messages = control::analyze(files::collect(&self.filenames, self.recursive)?, &self.namespace);
+        messages.retain(|message| !self.suppress.iter().any(|rule| suppresses(rule, message)));
+        print(&messages, self.output, &mut io::stdout().lock())?;
+        let threshold = self.failure_threshold;
+        if messages.iter().any(|message| message.level >= threshold) {
+            return Err(Failure::new(
+                Exit::Command(FOUND),
+                format!("the files have messages of the level {threshold:?} or above"),
+            ));
+        }
+        Ok(())
+    }
+}
+
+fn level(text: &str) -> Result<Level, &'static str> {
+    match text.to_ascii_lowercase().as_str() {
+        "info" => Ok(Level::Info),
+        "warning" => Ok(Level::Warning),
+        "error" => Ok(Level::Error),
+        _ => Err("use info, warning or error"),
+    }
+}
+
+/// Whether `CODE[=RESOURCE]` means the message. One `*` in the resource stands for any text.
+fn suppresses(rule: &str, message: &Message) -> bool {
+    let ((code, pattern), resource) = (rule.split_once('=').unwrap_or((rule, "*")), &message.problem.resource);
+    let fits = |(start, end)| resource.strip_prefix(start).is_some_and(|rest| rest.ends_with(end));
+    code == message.code && pattern.split_once('*').map_or(pattern == resource, fits)
+}
+
+fn print(messages: &[Message], output: Output, out: &mut dyn Write) -> Result<(), Failure> {
+    match output {
+        Output::Json => pretty(&messages.iter().map(document).collect(), out),
+        Output::Yaml => yaml(&[messages.iter().map(document).collect()], out),
+        Output::Table | Output::Wide if messages.is_empty() => Ok(writeln!(out, "No problems found")?),
+        Output::Table | Output::Wide => {
+            for Message { code, level, problem } in messages {
+                let resource =
+                    if problem.resource.is_empty() { String::new() } else { format!(" ({})", problem.resource) };
+                writeln!(out, "{level:?} [{code}]{resource} {}", render::problem(problem))?;
+            }
+            Ok(())
+        }
+    }
+}
+
+/// The fields of `istioctl analyze -o json`, and two more.
+fn document(Message { code, level, problem }: &Message) -> Value {
+    json!({
+        "code": code,
+        "level": format!("{level:?}"),
+        "origin": problem.resource,
+        "reference": format!("{}:{}", problem.source, problem.line),
+        "message": problem.message,
+        "field": problem.field,
+        "suggestion": problem.suggestion,
+    })
+}

@@ -1,0 +1,78 @@
+//! `mesh apply --prune`: deletes the resources that are no longer in the files.
+//!
+//! - The deletions are documents of the same call, so the server validates and stores the whole change at once.
+//! - Each names the version that was listed. If somebody changes the resource meanwhile, nothing is applied.
+
+use std::collections::BTreeSet;
+
+use client::{
+    Client,
+    mesh::{GetRequest, Resource, Source},
+};
+use serde_json::{Value, json};
+
+use super::failed;
+use crate::cli::failure::Failure;
+
+#[derive(Debug, clap::Args)]
+pub(super) struct PruneArgs {
+    /// Also delete the resources of the files' namespaces that are not in the files; needs --selector or --all
+    #[arg(long, requires = "pruned")]
+    prune: bool,
+    /// Prune only resources with these labels
+    #[arg(short = 'l', long, value_name = "NAME=VALUE,…", value_delimiter = ',', value_parser = label, group = "pruned", requires = "prune")]
+    selector: Vec<(String, String)>,
+    /// Prune resources with any labels
+    #[arg(long, group = "pruned", requires = "prune")]
+    all: bool,
+}
+
+impl PruneArgs {
+    /// The documents that delete what `sources` lack. `None` without `--prune`.
+    pub(super) async fn deletions(
+        &self,
+        client: &Client,
+        sources: &[Source],
+        namespace: &str,
+    ) -> Result<Option<Source>, Failure> {
+        if !self.prune {
+            return Ok(None);
+        }
+        let declared = control::declared_resources(sources.to_vec(), namespace);
+        let kept: BTreeSet<_> = declared.iter().map(name).collect();
+        let mut documents = Vec::new();
+        for namespace in declared.iter().map(|resource| &resource.namespace).collect::<BTreeSet<_>>() {
+            let request = GetRequest { namespace: namespace.clone(), ..GetRequest::default() };
+            let stored = client.mesh_get(request).await.map_err(failed)?.resources;
+            let gone =
+                stored.iter().filter(|resource| resource.namespace == *namespace && !kept.contains(&name(resource)));
+            documents.extend(gone.filter_map(|resource| self.deletion(resource)));
+        }
+        Ok(Some(Source { name: "--prune".to_owned(), text: documents.join("\n---\n") }))
+    }
+
+    /// The document that deletes a resource, if the flags select it.
+    fn deletion(&self, resource: &Resource) -> Option<String> {
+        let Resource { kind, namespace, name, json, mod_revision, .. } = resource;
+        let stored: Value = serde_json::from_str(json).ok()?;
+        let has_labels = self.selector.iter().all(|(label, value)| stored["metadata"]["labels"][label] == **value);
+        // No file has the entries that sidecars register, which are named `NAME.ACCOUNT`.
+        let account = stored["spec"]["serviceAccount"].as_str().filter(|_| kind == "WorkloadEntry");
+        let is_registered = account.is_some_and(|account| name.ends_with(&format!(".{account}")));
+        let is_selected = (self.all || has_labels) && !is_registered;
+        let metadata = json!({"name": name, "namespace": namespace, "resourceVersion": mod_revision.to_string()});
+        let document =
+            json!({"$patch": "delete", "apiVersion": stored.get("apiVersion")?, "kind": kind, "metadata": metadata});
+        is_selected.then(|| document.to_string())
+    }
+}
+
+fn name(resource: &Resource) -> [&str; 4] {
+    [&resource.group, &resource.kind, &resource.namespace, &resource.name]
+}
+
+fn label(text: &str) -> Result<(String, String), &'static str> {
+    let pair = text.split_once("==").or_else(|| text.split_once('='));
+    let (name, value) = pair.filter(|(name, _)| !name.is_empty() && !name.ends_with('!')).ok_or("use NAME=VALUE")?;
+    Ok((name.to_owned(), value.to_owned()))
+}

@@ -1,0 +1,65 @@
+//! Files as people have them: exports, folders under version control, and checks in CI.
+
+use std::{fs, process::Command};
+
+use serde_json::Value;
+
+use crate::harness::{MESHSTORE, Mesh};
+
+fn service(metadata: &str, port: u16) -> String {
+    format!(
+        "---\n{{apiVersion: v1, kind: Service, metadata: {{{metadata}}}, spec: {{ports: [{{name: http, port: {port}}}]}}}}\n"
+    )
+}
+
+fn route(name: &str) -> String {
+    let spec = "{hosts: [web], http: [{route: [{destination: {host: web}}]}]}";
+    let metadata = format!("{{name: {name}, labels: {{team: a}}}}");
+    format!("---\n{{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {metadata}, spec: {spec}}}\n")
+}
+
+#[tokio::test]
+async fn an_edited_copy_does_not_overwrite_a_later_change() {
+    let mesh = Mesh::start(&[]).await;
+    let of_kubernetes = "name: web, uid: 6c2f1f0e, resourceVersion: '461248'";
+    mesh.apply_text("web.yaml", &service(of_kubernetes, 79)).await;
+    mesh.apply_text("web.yaml", &service(of_kubernetes, 80)).await;
+    let copy = mesh.mesh(&["get", "service", "web", "-o", "yaml"]).await.unwrap();
+    for _repeated in 0..2 {
+        mesh.apply_text("first.yaml", &copy.replace("port: 80", "port: 81")).await;
+    }
+    let second = mesh.path("second.yaml");
+    fs::write(&second, copy.replace("port: 80", "port: 82")).unwrap();
+    let refused = mesh.mesh(&["apply", "-f", &second]).await.unwrap_err();
+    assert!(refused.contains("Service default/web has been modified"), "{refused}");
+}
+
+#[tokio::test]
+async fn pruning_deletes_what_left_the_files_in_the_same_change() {
+    let mesh = Mesh::start(&[]).await;
+    let others = service("name: web", 80) + &service("name: far, namespace: other, labels: {team: a}", 80);
+    mesh.apply_text("before.yaml", &(others + &route("old"))).await;
+    let folder = mesh.path("deploy");
+    fs::create_dir_all(format!("{folder}/routes")).unwrap();
+    // Both routes at once would be refused.
+    fs::write(format!("{folder}/routes/new.yaml"), route("new")).unwrap();
+    mesh.mesh(&["apply", "-R", "-f", &folder, "--prune"]).await.unwrap_err();
+    let output = mesh.mesh(&["apply", "-R", "-f", &folder, "--prune", "-l", "team=a"]).await.unwrap();
+    assert!(output.starts_with("virtualservice/new created\nvirtualservice/old deleted\nrevision"), "{output}");
+    let output = mesh.mesh(&["apply", "-R", "-f", &folder, "--prune", "-l", "team=a"]).await.unwrap();
+    assert_eq!(output.trim(), "virtualservice/new unchanged");
+}
+
+#[test]
+fn analyze_needs_no_server() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, route("web")).unwrap();
+    let analyze = |flags: &[&str]| {
+        Command::new(MESHSTORE).args(["mesh", "analyze"]).arg(file.path()).args(flags).output().unwrap()
+    };
+    let output = analyze(&["-o", "json"]);
+    let messages: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!((output.status.code(), messages[0]["code"].as_str()), (Some(79), Some("IST0101")), "{messages}");
+    assert!(analyze(&["-S", "IST0101=VirtualService default/*"]).status.success());
+    assert!(!analyze(&["-S", "IST0101=VirtualService other/*"]).status.success());
+}
