@@ -19,6 +19,7 @@ use crate::{
     config::Workload,
     envoy,
     health::HealthChecker,
+    http::MirrorBudget,
     identity::{Identity, IdentityError},
     listener::OpenConnections,
     register::Registration,
@@ -107,6 +108,7 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyErr
         credentials: credentials.clone(),
         connections: OpenConnections::new(config.limits.client_connections()),
         limits: config.limits.clone(),
+        mirrors: MirrorBudget::new(&config.limits),
         own_id,
         captured: Captured::new(&config),
     });

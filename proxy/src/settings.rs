@@ -38,7 +38,7 @@ pub struct InboundPort {
 
 impl InboundPort {
     /// The protocols that a port may have.
-    pub const PROTOCOLS: [&'static str; 4] = ["http", "http2", "grpc", "tcp"];
+    pub const PROTOCOLS: [&'static str; 5] = ["http", "http2", "grpc", "grpc-web", "tcp"];
 }
 
 /// A listener that forwards TCP connections to one service.
@@ -283,6 +283,12 @@ types::limits! {
         pub upstream_h2_streams_max: u32 = 100,
         /// Bytes of a request body that are kept for a retry. A request with a longer body is not retried.
         pub replay_bytes_max: usize = 64 << 10,
+        /// Copies of requests that wait for a mirror's answer. Further requests are not mirrored.
+        pub mirrored_requests_max: usize = 512,
+        /// Bytes of all copies that mirrors have not read yet. A copy that needs more is broken off.
+        pub mirrored_bytes_max: usize = 32 << 20,
+        /// How long a copy may take if its route has no timeout.
+        pub mirror_timeout: Duration = Duration::from_mins(1),
         /// Bytes of the answer of a service that decides about requests.
         pub authorization_bytes_max: usize = 1 << 20,
         /// Bytes of one xDS message.

@@ -43,6 +43,7 @@ pub fn verdict(
         peer_address: address,
         local_address: address,
         peer_identity: caller.map(Arc::from),
+        certificate: None,
         tls: caller.is_some(),
         server_name: None,
     };

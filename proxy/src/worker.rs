@@ -12,6 +12,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     capture::Captured,
+    http::MirrorBudget,
     listener::OpenConnections,
     resolve::RequestedHosts,
     settings::Limits,
@@ -28,6 +29,7 @@ pub(crate) struct Shared {
     /// Client connections of all listeners.
     pub(crate) connections: Arc<OpenConnections>,
     pub(crate) limits: Limits,
+    pub(crate) mirrors: MirrorBudget,
     /// Hosts outside of the mesh.
     pub(crate) requested_hosts: RequestedHosts,
     /// This proxy's SPIFFE ID.

@@ -39,7 +39,7 @@ pub(crate) enum Proxy {
 pub(crate) struct SidecarArgs {
     #[command(flatten)]
     proxy: ProxyArgs,
-    /// Inbound port of the workload, repeatable; PROTOCOL is http (default), http2, grpc or tcp
+    /// Inbound port of the workload, repeatable; PROTOCOL is http (default), http2, grpc, grpc-web or tcp
     #[arg(long, value_name = "NAME=BIND:PORT:APP_PORT[:PROTOCOL]", value_parser = inbound)]
     inbound: Vec<InboundPort>,
     /// How the sidecar checks the app, which gets requests only while it answers: none, tcp, tcp:PORT, `http:/PATH`,

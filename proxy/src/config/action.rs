@@ -20,6 +20,7 @@ use regex::bytes::Regex;
 use super::{
     cluster::route_timeout,
     matcher::part_regex,
+    mirror::Mirror,
     mutation::Mutations,
     retry::RetryPolicy,
     route::PathMatch,
@@ -43,6 +44,9 @@ pub(crate) struct Forward {
     pub(crate) retry: Option<Arc<RetryPolicy>>,
     pub(crate) path: Option<PathRewrite>,
     pub(crate) host: Option<HeaderValue>,
+    /// Whether `x-forwarded-host` gets the host that is rewritten.
+    pub(crate) tells_forwarded_host: bool,
+    pub(crate) mirrors: Vec<Mirror>,
     /// The response's status if the cluster does not exist.
     pub(crate) no_cluster: StatusCode,
 }
@@ -108,6 +112,12 @@ pub(crate) struct Direct {
 impl Action {
     /// Every cluster that the action names.
     pub(crate) fn clusters(&self) -> impl Iterator<Item = &Arc<str>> {
+        let mirrors = if let Self::Forward(forward) = self { &forward.mirrors[..] } else { &[] };
+        self.targets().map(|target| &target.cluster).chain(mirrors.iter().map(|mirror| &mirror.cluster))
+    }
+
+    /// Every target that the action may choose.
+    pub(super) fn targets(&self) -> impl Iterator<Item = &Target> {
         let (one, many) = match self {
             Self::Forward(forward) => match &forward.targets {
                 Targets::One(target) => (Some(target), &[][..]),
@@ -115,7 +125,7 @@ impl Action {
             },
             Self::Redirect(_) | Self::Direct(_) => (None, &[][..]),
         };
-        one.into_iter().chain(many.iter().map(|(_, target)| target)).map(|target| &target.cluster)
+        one.into_iter().chain(many.iter().map(|(_, target)| target))
     }
 }
 
@@ -204,6 +214,8 @@ pub(crate) fn forward(
         retry: retry.map(RetryPolicy::compile).transpose()?.filter(|policy| policy.retries > 0).map(Arc::new),
         path: path_rewrite(mem::take(&mut wire.prefix_rewrite), wire.regex_rewrite.take(), matched)?,
         host,
+        tells_forwarded_host: mem::take(&mut wire.append_x_forwarded_host),
+        mirrors: wire.request_mirror_policies.drain(..).map(Mirror::compile).collect::<Result<_, _>>()?,
         no_cluster,
     };
     reject_unread_fields(&wire)?;

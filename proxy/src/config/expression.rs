@@ -202,6 +202,7 @@ mod tests {
             peer_address: address,
             local_address: address,
             peer_identity: Some("spiffe://cluster.local/ns/a/sa/b".into()),
+            certificate: None,
             tls: true,
             server_name: None,
         };

@@ -17,10 +17,7 @@ use proto::{
             network::{
                 http_connection_manager::v3::{
                     HttpConnectionManager,
-                    http_connection_manager::{
-                        CodecType, ForwardClientCertDetails, PathWithEscapedSlashesAction, RouteSpecifier,
-                        ServerHeaderTransformation,
-                    },
+                    http_connection_manager::{CodecType, PathWithEscapedSlashesAction, RouteSpecifier},
                 },
                 tcp_proxy::v3::{TcpProxy, tcp_proxy::ClusterSpecifier},
             },
@@ -33,6 +30,7 @@ use super::{
     LogConfig, MetricOverrides, Tracing, access_log, action,
     http_filters::HttpFilters,
     network_filters::{self, NetworkFilter},
+    proxy_headers::ProxyHeaders,
     route::RouteTable,
     tls_context::{self, Certificate, DownstreamTls},
     wire::{Invalid, Within, flag, number, optional_duration, reject_unread_fields, socket_address, unpack},
@@ -106,7 +104,7 @@ pub(crate) struct HttpConfig {
     pub(crate) filters: HttpFilters,
     pub(crate) codec: Codec,
     pub(crate) upgrades: Upgrades,
-    pub(crate) client_cert: ClientCert,
+    pub(crate) headers: ProxyHeaders,
     /// Requests come from outside of the mesh: the proxy tells endpoints the address of its peer.
     pub(crate) edge: bool,
     /// The number of proxies in front of this one whose `x-forwarded-for` entries are true.
@@ -151,15 +149,6 @@ pub(crate) enum Codec {
     Detect,
     Http1,
     Http2,
-}
-
-/// What happens to the `x-forwarded-client-cert` header.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ClientCert {
-    /// The client's header is removed.
-    Sanitize,
-    /// The client's header is replaced by the identity that the peer proved.
-    Set,
 }
 
 /// A TCP proxy.
@@ -395,7 +384,7 @@ impl HttpConfig {
                 _ => return Err(Invalid::Unsupported("HTTP/3".to_owned())),
             },
             upgrades: upgrades(&mut wire)?,
-            client_cert: client_cert(&mut wire)?,
+            headers: ProxyHeaders::compile(&mut wire)?,
             edge: flag(wire.use_remote_address.take()),
             trusted_proxies: mem::take(&mut wire.xff_num_trusted_hops),
             paths: PathRules {
@@ -410,15 +399,8 @@ impl HttpConfig {
             logs: access_log::compile(mem::take(&mut wire.access_log))?,
             metrics: None,
         };
-        // The proxy always adds a missing request ID.
-        wire.generate_request_id = None;
         if optional_duration("stream_idle_timeout", wire.stream_idle_timeout.take())?.is_some() {
             return Err(Invalid::Unsupported("HttpConnectionManager.stream_idle_timeout other than 0s".to_owned()));
-        }
-        // The proxy never changes an endpoint's `server` header.
-        match ServerHeaderTransformation::try_from(mem::take(&mut wire.server_header_transformation)) {
-            Ok(ServerHeaderTransformation::PassThrough | ServerHeaderTransformation::Overwrite) => {}
-            other => return Err(Invalid::Unsupported(format!("server_header_transformation {other:?}"))),
         }
         wire.stat_prefix.clear();
         (wire.http_protocol_options, wire.http2_protocol_options) = (None, None);
@@ -460,20 +442,6 @@ fn upgrades(wire: &mut HttpConnectionManager) -> Result<Upgrades, Invalid> {
         *kind = action::enabled(upgrade.enabled);
     }
     Ok(allowed)
-}
-
-fn client_cert(wire: &mut HttpConnectionManager) -> Result<ClientCert, Invalid> {
-    // The proxy sets the URI only. These details ask for the certificate itself.
-    let details = wire.set_current_client_cert_details.take().unwrap_or_default();
-    if details.cert || details.chain {
-        return Err(Invalid::Unsupported("the certificate in x-forwarded-client-cert".to_owned()));
-    }
-    match ForwardClientCertDetails::try_from(mem::take(&mut wire.forward_client_cert_details)) {
-        Ok(ForwardClientCertDetails::Sanitize) => Ok(ClientCert::Sanitize),
-        // The proxy never forwards the peer's own header, so appending is the same as setting.
-        Ok(ForwardClientCertDetails::SanitizeSet | ForwardClientCertDetails::AppendForward) => Ok(ClientCert::Set),
-        other => Err(Invalid::Unsupported(format!("forward_client_cert_details {other:?}"))),
-    }
 }
 
 fn escaped_slashes(wire: &mut HttpConnectionManager) -> Result<EscapedSlashes, Invalid> {

@@ -6,6 +6,7 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header::HOST, request::Parts};
 use proto::envoy::{
+    config::core::v3::RuntimeFractionalPercent,
     config::route::v3::{
         HeaderMatcher, QueryParameterMatcher, header_matcher::HeaderMatchSpecifier,
         query_parameter_matcher::QueryParameterMatchSpecifier,
@@ -264,6 +265,11 @@ impl Share {
             other => return Err(Invalid::bad("denominator", other)),
         };
         Ok(Self(percent.numerator.saturating_mul(unit).min(Self::WHOLE)))
+    }
+
+    /// Reads a share that means all requests if it is absent.
+    pub(crate) fn or_all(wire: Option<RuntimeFractionalPercent>) -> Result<Self, Invalid> {
+        wire.map_or(Ok(Self(Self::WHOLE)), |share| Self::compile(share.default_value.unwrap_or_default()))
     }
 
     /// A percentage, with up to four decimal places.

@@ -12,6 +12,7 @@
 mod access_log;
 mod action;
 mod claims;
+mod client_certificate;
 mod cluster;
 mod dns;
 mod expression;
@@ -25,9 +26,11 @@ mod listener;
 mod matcher;
 mod mesh_domains;
 mod metrics;
+mod mirror;
 mod mutation;
 mod network_filters;
 mod peer;
+mod proxy_headers;
 mod query;
 mod rbac;
 mod record;
@@ -40,6 +43,7 @@ mod wire;
 
 pub(crate) use access_log::{LogConfig, LogTarget};
 pub(crate) use action::{Action, Direct, Forward, Redirect, Target};
+pub(crate) use client_certificate::ClientCertificate;
 pub(crate) use cluster::{
     Balance, ClusterConfig, Discovery, EndpointConfig, Keepalive, Outlier, Protocol, Service, Thresholds, Workload,
     endpoints,
@@ -49,10 +53,12 @@ pub(crate) use dns::HostPort;
 pub(crate) use dns::{Dns, DnsType, Family, Refresh};
 pub(crate) use ext_authz::{AskedCluster, Authorizer, ConnectionAuthorizer, Failed, Reply, ShownBody, change_response};
 pub(crate) use flags::Flags;
-pub(crate) use http_filters::{Answer, Audited, Decision, Decisive, DryRun, FilterRequest, Question};
+pub(crate) use http_filters::{
+    Answer, Audited, Decision, Decisive, DryRun, FilterRequest, GrpcWebCall, Question, WebEncoding,
+};
 pub(crate) use listener::{
-    ClientCert, ClientStart, Codec, Direction, EscapedSlashes, FilterChain, HttpConfig, ListenerConfig, PathRules,
-    Routes, TcpConfig, TerminalFilter, TransportProtocol,
+    ClientStart, Codec, Direction, EscapedSlashes, FilterChain, HttpConfig, ListenerConfig, PathRules, Routes,
+    TcpConfig, TerminalFilter, TransportProtocol,
 };
 pub(crate) use matcher::{RequestView, X_FORWARDED_PROTO};
 pub(crate) use metrics::{Labels, Metric, MetricOverrides};

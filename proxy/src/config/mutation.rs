@@ -1,19 +1,42 @@
 //! Header changes that routes make to requests and responses.
-
-use std::mem;
+//!
+//! - A value may have variables in the format language of access logs. They see the headers after the removals, and before the
+//!   additions.
+//! - An empty value changes nothing, unless the configuration says to keep it.
 
 use http::{HeaderMap, HeaderName, HeaderValue, header::HOST};
 use proto::envoy::config::core::v3::{HeaderValueOption, header_value_option::HeaderAppendAction};
 
-use super::wire::{Invalid, header_option};
+use super::{
+    Record,
+    format::Format,
+    wire::{Invalid, header_option},
+};
 
 /// Removals, then additions in order.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Mutations {
     remove: Vec<HeaderName>,
-    add: Vec<(HeaderName, HeaderValue, HeaderAppendAction)>,
+    add: Vec<(HeaderName, Value, HeaderAppendAction)>,
     /// The new `host`, which `:authority` sets too.
     host: Option<HeaderValue>,
+}
+
+#[derive(Clone, Debug)]
+enum Value {
+    Literal(HeaderValue),
+    Variable { format: Format, keep_empty: bool },
+}
+
+impl Value {
+    fn of(&self, record: Option<&Record>) -> Option<HeaderValue> {
+        match self {
+            Self::Literal(value) => Some(value.clone()),
+            Self::Variable { format, keep_empty } => {
+                HeaderValue::try_from(format.text(record?, "")).ok().filter(|value| *keep_empty || !value.is_empty())
+            }
+        }
+    }
 }
 
 impl Mutations {
@@ -30,9 +53,14 @@ impl Mutations {
 
     fn push(&mut self, option: HeaderValueOption) -> Result<(), Invalid> {
         let (name, value, action, keep_empty) = header_option(option)?;
-        let value = literal(&value)?;
+        let format = Format::compile(&value)?;
         let action = HeaderAppendAction::try_from(action).map_err(|error| Invalid::bad("append_action", error))?;
-        if keep_empty || !value.is_empty() { self.add(&name, value.as_bytes(), action) } else { Ok(()) }
+        match format.as_literal() {
+            Some("") if !keep_empty => {}
+            Some(text) => self.add(&name, text.as_bytes(), action)?,
+            None => self.add.push((header_name(&name)?, Value::Variable { format, keep_empty }, action)),
+        }
+        Ok(())
     }
 
     /// Adds a change whose value is sent as it is.
@@ -41,7 +69,7 @@ impl Mutations {
         if name.eq_ignore_ascii_case(":authority") || name.eq_ignore_ascii_case("host") {
             self.host = Some(value);
         } else {
-            self.add.push((header_name(name)?, value, action));
+            self.add.push((header_name(name)?, Value::Literal(value), action));
         }
         Ok(())
     }
@@ -63,22 +91,38 @@ impl Mutations {
         self.host.as_ref()
     }
 
+    pub(crate) fn has_variables(&self) -> bool {
+        self.add.iter().any(|(_, value, _)| matches!(value, Value::Variable { .. }))
+    }
+
+    /// Makes changes that have no variables.
     pub(crate) fn apply(&self, headers: &mut HeaderMap) {
+        self.apply_with(headers, |_| None);
+    }
+
+    /// Makes the changes. Only variables call `record`, with the headers that they are to see.
+    pub(crate) fn apply_with<'a>(
+        &self,
+        headers: &mut HeaderMap,
+        record: impl FnOnce(&HeaderMap) -> Option<&'a Record>,
+    ) {
         for name in &self.remove {
             headers.remove(name);
         }
+        let record = if self.has_variables() { record(headers) } else { None };
         for (name, value, action) in &self.add {
+            let Some(value) = value.of(record) else { continue };
             let present = headers.contains_key(name);
             match action {
                 HeaderAppendAction::AppendIfExistsOrAdd => {
-                    headers.append(name, value.clone());
+                    headers.append(name, value);
                 }
                 HeaderAppendAction::AddIfAbsent if present => {}
                 HeaderAppendAction::OverwriteIfExists if !present => {}
                 HeaderAppendAction::AddIfAbsent
                 | HeaderAppendAction::OverwriteIfExists
                 | HeaderAppendAction::OverwriteIfExistsOrAdd => {
-                    headers.insert(name, value.clone());
+                    headers.insert(name, value);
                 }
             }
         }
@@ -91,20 +135,6 @@ fn header_name(name: &str) -> Result<HeaderName, Invalid> {
         return Err(Invalid::bad("header name", "host can be set, but not removed or appended to"));
     }
     Ok(parsed)
-}
-
-/// Decodes `%%` to a percent sign. Envoy's `%COMMAND%` values are not supported.
-fn literal(value: &str) -> Result<String, Invalid> {
-    let mut plain = String::with_capacity(value.len());
-    let mut rest = value;
-    while let Some((before, after)) = rest.split_once('%') {
-        let after = after.strip_prefix('%').ok_or_else(|| Invalid::Unsupported(format!("header value {value:?}")))?;
-        plain.push_str(before);
-        plain.push('%');
-        rest = after;
-    }
-    plain.push_str(mem::take(&mut rest));
-    Ok(plain)
 }
 
 #[cfg(test)]
@@ -146,9 +176,11 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_refused_and_percent_signs_are_not() {
-        assert_eq!(literal("100%%"), Ok("100%".to_owned()));
-        assert!(literal("%REQ(x)%").is_err());
+    fn only_known_variables_are_accepted() {
+        for (value, expected) in [("100%%", Some(false)), ("%REQ(x)%", Some(true)), ("%NONE%", None), ("1%", None)] {
+            let mutations = Mutations::compile(vec![option("x", value, HeaderAppendAction::AddIfAbsent)], vec![]);
+            assert_eq!(mutations.ok().as_ref().map(Mutations::has_variables), expected, "{value}");
+        }
     }
 
     #[test]

@@ -14,7 +14,7 @@ use proto::{
 };
 
 use super::{
-    ConnectionAuthorizer,
+    ClientCertificate, ConnectionAuthorizer,
     rbac::{MarkMatch, Marks, Rules, ShadowRules, Subject},
     wire::{Invalid, Within, reject_unread_fields, unpack},
 };
@@ -69,6 +69,8 @@ pub(crate) struct ConnectionInfo {
     pub(crate) local_address: SocketAddr,
     /// The SPIFFE ID that the peer proved by mutual TLS.
     pub(crate) peer_identity: Option<Arc<str>>,
+    /// What the peer has shown, whether an authority of the mesh issued it or another one.
+    pub(crate) certificate: Option<ClientCertificate>,
     pub(crate) tls: bool,
     /// The name that the peer asked for in its TLS handshake.
     pub(crate) server_name: Option<Arc<str>>,

@@ -263,6 +263,12 @@ struct Inherited {
 }
 
 impl Route {
+    /// Whether a header that it sets has a variable, which needs the request's record.
+    pub(crate) fn has_variables(&self) -> bool {
+        let of_targets = self.action.targets().flat_map(|target| [&target.request, &target.response]);
+        of_targets.chain([&self.request, &self.response]).any(Mutations::has_variables)
+    }
+
     /// Redirects to the same URL under https. As in Envoy, it inherits nothing.
     pub(super) fn https_redirect() -> Self {
         Self::of(Action::Redirect(action::to_https()))

@@ -11,6 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use http::HeaderValue;
 use prost::{Message, Name};
 use proto::{
     envoy::config::core::v3::{
@@ -156,6 +157,12 @@ pub(crate) fn inline(field: &'static str, source: Option<DataSource>) -> Result<
         Some(Specifier::InlineBytes(bytes)) => Ok(bytes.into()),
         Some(_) => Err(Invalid::Unsupported(format!("{field} from a file or the environment"))),
     }
+}
+
+/// Takes the value of a header out of a field. `None` if it is empty.
+pub(crate) fn optional_header_value(field: &'static str, text: &mut String) -> Result<Option<HeaderValue>, Invalid> {
+    let value = HeaderValue::try_from(std::mem::take(text)).map_err(|error| Invalid::bad(field, error))?;
+    Ok(Some(value).filter(|value| !value.is_empty()))
 }
 
 /// Reads name, value, action and `keep_empty_value` of a header change.

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::{
     body::RequestBody,
-    exchange::{AttemptStats, Exchange},
+    exchange::Exchange,
     layers::{self, Handle},
     reply::Failure,
 };
@@ -27,21 +27,9 @@ pub(crate) async fn ask(
     let cluster = shared.snapshot.load().clusters.get(&cluster.name).cloned();
     let mut is_repeated = false;
     loop {
-        let mut exchange = Exchange {
-            request: Some(question.clone().map(RequestBody::Full)),
-            meter: None,
-            replay: None,
-            upgrade: false,
-            worker,
-            cluster: cluster.clone().ok_or(StatusCode::SERVICE_UNAVAILABLE),
-            timeout: deadline.map(|deadline| deadline.saturating_duration_since(Instant::now())),
-            retry: None,
-            replay_bytes_max: 0,
-            count_attempts: false,
-            permit: None,
-            tried: Vec::new(),
-            stats: AttemptStats::default(),
-        };
+        let timeout = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+        let cluster = cluster.clone().ok_or(StatusCode::SERVICE_UNAVAILABLE);
+        let mut exchange = Exchange::once(question.clone().map(RequestBody::Full), worker, cluster, timeout);
         let response = match layers::stack().handle(&mut exchange).await {
             Ok(response) => response,
             Err(Failure::Connect(_) | Failure::Unsent | Failure::RefusedStream | Failure::Reset) if !is_repeated => {

@@ -19,7 +19,13 @@ use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::{grpc_messages::GrpcMessages, replay::Replay, report::Report};
+use super::{
+    grpc_messages::GrpcMessages,
+    grpc_web::{Base64Decoder, ResponseEncoder},
+    mirror::{CopiedBody, Tee},
+    replay::Replay,
+    report::Report,
+};
 use crate::{
     http1::{ClientStream, Malformed, Wire},
     upstream::Lease,
@@ -40,6 +46,10 @@ pub(crate) enum BodyError {
     Timeout,
     #[error("a later attempt sends the body now")]
     Superseded,
+    #[error("the body of a gRPC-Web call is not Base64")]
+    Base64,
+    #[error("the mirror is too slow, or the original request has ended early")]
+    CopyBrokenOff,
 }
 
 /// What is wrong with a request's body.
@@ -95,14 +105,18 @@ impl Meter {
         self.answered.store(true, Relaxed);
     }
 
+    fn blame(&self, fault: BodyFault) {
+        self.fault.store(fault as u8, Relaxed);
+    }
+
     fn note(&self, polled: Option<&Result<Frame<Bytes>, BodyError>>) {
         match polled {
             Some(Ok(frame)) => {
                 let bytes = frame.data_ref().map_or(0, |data| data.len() as u64);
                 self.bytes.fetch_add(bytes, Relaxed);
             }
-            Some(Err(BodyError::Malformed(_))) => self.fault.store(BodyFault::Malformed as u8, Relaxed),
-            Some(Err(BodyError::Stalled)) => self.fault.store(BodyFault::Stalled as u8, Relaxed),
+            Some(Err(BodyError::Malformed(_))) => self.blame(BodyFault::Malformed),
+            Some(Err(BodyError::Stalled)) => self.blame(BodyFault::Stalled),
             Some(Err(_)) | None => {}
         }
     }
@@ -156,13 +170,45 @@ pub(crate) struct Upload {
     pause: Option<Pin<Box<Sleep>>>,
     /// Only of a gRPC request.
     messages: Option<GrpcMessages>,
+    /// Only of a gRPC-Web request in the text form.
+    base64: Option<Box<Base64Decoder>>,
+    /// One for each mirror that keeps up.
+    copies: Vec<Tee>,
 }
 
 impl Upload {
     /// `pause_max`: the longest pause; a gRPC client may be silent for as long as it likes.
     pub(crate) fn new(body: ClientBody, meter: Arc<Meter>, pause_max: Duration, grpc: bool) -> Self {
         let (pause_max, messages) = ((!grpc).then_some(pause_max), grpc.then(GrpcMessages::default));
-        Self { body, ahead: VecDeque::new(), ended: false, meter, pause_max, pause: None, messages }
+        Self {
+            body,
+            ahead: VecDeque::new(),
+            ended: false,
+            meter,
+            pause_max,
+            pause: None,
+            messages,
+            base64: None,
+            copies: Vec::new(),
+        }
+    }
+
+    /// Decodes the body from Base64 while it is sent.
+    pub(super) fn decode_base64(&mut self) {
+        self.base64 = Some(Box::default());
+    }
+
+    /// Passes the body on to a mirror while it is sent.
+    pub(super) fn copy_to(&mut self, tee: Tee) {
+        if self.is_end_stream() { tee.finish() } else { self.copies.push(tee) }
+    }
+
+    /// Passes a frame on to the mirrors. `None` is the end of the body.
+    fn copy(&mut self, frame: Option<&Frame<Bytes>>) {
+        self.copies.retain(|tee| frame.is_none_or(|frame| tee.pass(frame)));
+        if !self.copies.is_empty() && (frame.is_none_or(Frame::is_trailers) || self.is_end_stream()) {
+            self.copies.drain(..).for_each(Tee::finish);
+        }
     }
 
     /// Reads ahead until more than `bytes_max` bytes are there, or the body ends. It is sent as if nothing had been read.
@@ -232,18 +278,27 @@ impl Body for Upload {
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let this = self.get_mut();
-        match this.ahead.pop_front() {
-            Some(frame) => Poll::Ready(Some(Ok(frame))),
-            None if this.ended => Poll::Ready(None),
-            None => this.poll_client(cx),
+        let mut frame = match this.ahead.pop_front() {
+            None if !this.ended => ready!(this.poll_client(cx)).transpose().inspect_err(|_| this.copies.clear())?,
+            ahead => ahead,
+        };
+        if let Some(decoder) = &mut this.base64 {
+            frame = decoder.decode(frame).inspect_err(|_| this.meter.blame(BodyFault::Malformed))?;
         }
+        this.copy(frame.as_ref());
+        Poll::Ready(frame.map(Ok))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.ahead.is_empty() && (self.ended || self.body.is_end_stream())
+        self.ahead.is_empty()
+            && (self.ended || self.body.is_end_stream())
+            && self.base64.as_deref().is_none_or(Base64Decoder::is_drained)
     }
 
     fn size_hint(&self) -> SizeHint {
+        if self.base64.is_some() {
+            return SizeHint::default();
+        }
         let (mut hint, ahead) = (SizeHint::new(), self.bytes_ahead() as u64);
         let rest = if self.ended { SizeHint::with_exact(0) } else { self.body.size_hint() };
         hint.set_lower(rest.lower() + ahead);
@@ -262,6 +317,8 @@ pub(crate) enum RequestBody {
     Streaming(Upload),
     /// Kept, up to a limit, for another attempt.
     Replay(Replay),
+    /// For a mirror.
+    Copied(CopiedBody),
 }
 
 impl Body for RequestBody {
@@ -275,6 +332,7 @@ impl Body for RequestBody {
             Self::Full(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
             Self::Streaming(body) => Pin::new(body).poll_frame(cx),
             Self::Replay(body) => Pin::new(body).poll_frame(cx),
+            Self::Copied(body) => Pin::new(body).poll_frame(cx),
         }
     }
 
@@ -284,6 +342,7 @@ impl Body for RequestBody {
             Self::Full(bytes) => bytes.is_empty(),
             Self::Streaming(body) => body.is_end_stream(),
             Self::Replay(body) => body.is_end_stream(),
+            Self::Copied(body) => body.is_end_stream(),
         }
     }
 
@@ -293,6 +352,7 @@ impl Body for RequestBody {
             Self::Full(bytes) => SizeHint::with_exact(bytes.len() as u64),
             Self::Streaming(body) => body.size_hint(),
             Self::Replay(body) => body.size_hint(),
+            Self::Copied(body) => body.size_hint(),
         }
     }
 }
@@ -303,6 +363,8 @@ pub(crate) struct ResponseBody {
     lease: Option<Lease>,
     deadline: Option<Pin<Box<Sleep>>>,
     report: Option<Report>,
+    /// Only for a client of gRPC-Web.
+    encoder: Option<Box<ResponseEncoder>>,
 }
 
 enum Inner {
@@ -326,7 +388,7 @@ impl ResponseBody {
     /// A body from the proxy itself.
     pub(crate) fn full(bytes: Bytes) -> Self {
         let inner = if bytes.is_empty() { Inner::Empty } else { Inner::Full(bytes) };
-        Self { inner, lease: None, deadline: None, report: None }
+        Self { inner, lease: None, deadline: None, report: None, encoder: None }
     }
 
     /// An endpoint's body, over HTTP/2. After its end, the connection of `lease` can serve other requests.
@@ -340,14 +402,20 @@ impl ResponseBody {
     }
 
     fn upstream(inner: Inner, lease: Lease) -> Self {
-        let mut body = Self { inner, lease: Some(lease), deadline: None, report: None };
+        let mut body = Self { inner, lease: Some(lease), deadline: None, report: None, encoder: None };
         body.release_at_end();
         body
     }
 
     /// What follows the head of a response that switches protocols.
     pub(crate) fn tunnel(endpoint: Wire, lease: Lease) -> Self {
-        Self { inner: Inner::Tunnel(Box::new(endpoint)), lease: Some(lease), deadline: None, report: None }
+        Self {
+            inner: Inner::Tunnel(Box::new(endpoint)),
+            lease: Some(lease),
+            deadline: None,
+            report: None,
+            encoder: None,
+        }
     }
 
     /// The connections to join after the head was sent, if the response switches protocols.
@@ -385,6 +453,11 @@ impl ResponseBody {
         if self.is_streaming() {
             self.deadline = Some(Box::pin(sleep_until(deadline)));
         }
+    }
+
+    /// Translates the body to gRPC-Web while it is sent.
+    pub(super) fn encode(&mut self, encoder: ResponseEncoder) {
+        self.encoder = Some(Box::new(encoder));
     }
 
     /// Reports the request when the body has ended.
@@ -473,7 +546,10 @@ impl Body for ResponseBody {
         {
             report.complete();
         }
-        Poll::Ready(frame.map(Ok))
+        match &mut this.encoder {
+            Some(encoder) => Poll::Ready(frame.map(|frame| Ok(encoder.encode(frame)))),
+            None => Poll::Ready(frame.map(Ok)),
+        }
     }
 
     fn is_end_stream(&self) -> bool {
@@ -483,6 +559,7 @@ impl Body for ResponseBody {
     fn size_hint(&self) -> SizeHint {
         match &self.inner {
             Inner::Empty | Inner::Tunnel(_) => SizeHint::with_exact(0),
+            _ if self.encoder.is_some() => SizeHint::default(),
             Inner::Full(bytes) => SizeHint::with_exact(bytes.len() as u64),
             Inner::H2(body) => body.size_hint(),
             Inner::H1 => {

@@ -56,6 +56,30 @@ pub(crate) struct AttemptStats {
 }
 
 impl Exchange {
+    /// A request of the proxy itself, which is not retried.
+    pub(crate) fn once(
+        request: Request<RequestBody>,
+        worker: usize,
+        cluster: Result<Arc<Cluster>, StatusCode>,
+        timeout: Option<Duration>,
+    ) -> Self {
+        Self {
+            request: Some(request),
+            meter: None,
+            replay: None,
+            upgrade: false,
+            worker,
+            cluster,
+            timeout,
+            retry: None,
+            replay_bytes_max: 0,
+            count_attempts: false,
+            permit: None,
+            tried: Vec::new(),
+            stats: AttemptStats::default(),
+        }
+    }
+
     /// Keeps the body while it is sent, so that another attempt can send it again.
     pub(crate) fn keep_body(&mut self) {
         let Some(request) = &mut self.request else { return };
@@ -95,4 +119,14 @@ impl Exchange {
         self.stats.upstream = Some(endpoint);
         Instant::now()
     }
+}
+
+/// A copy of a request's head.
+pub(super) fn head_of(request: &Request<RequestBody>) -> Parts {
+    let (mut parts, ()) = Request::new(()).into_parts();
+    parts.method = request.method().clone();
+    parts.uri = request.uri().clone();
+    parts.version = request.version();
+    parts.headers = request.headers().clone();
+    parts
 }

@@ -2,17 +2,21 @@
 
 use std::sync::Arc;
 
-use http::{StatusCode, request::Parts};
+use http::{Extensions, Response, StatusCode, header::SERVER, request::Parts};
 
 use super::{
     ask::ask,
-    body::RequestBody,
+    body::{RequestBody, ResponseBody},
     connection::HttpConnection,
+    grpc_web,
     headers::{client_at_edge, client_behind_proxies},
     reply::Failure,
     report::Report,
 };
-use crate::config::{Answer, Decision, FilterRequest, Flags, Question, RequestView, Route, RouteTable, ShownBody};
+use crate::config::{
+    Answer, Decision, FilterRequest, Flags, GrpcWebCall, Question, RequestView, Route, RouteTable, ShownBody,
+    change_response,
+};
 
 /// Shows the request to each filter until one of them answers it. Returns the route, which filters may have changed.
 ///
@@ -50,6 +54,25 @@ pub(super) async fn run(
         }
     }
     Ok(route)
+}
+
+/// Makes the changes of the filters and of the listener to a response. `notes`: what the filters left in the request.
+pub(super) fn respond(
+    connection: &HttpConnection,
+    route: Option<&Route>,
+    notes: &Extensions,
+    response: &mut Response<ResponseBody>,
+) {
+    change_response(notes, response.headers_mut());
+    for filter in connection.config.filters.of_route(route).rev() {
+        filter.response(notes, response.headers_mut());
+    }
+    if let Some(call) = notes.get::<GrpcWebCall>() {
+        grpc_web::translate_response(response, call.response);
+    }
+    if let Some(server) = &connection.config.headers.server {
+        response.headers_mut().insert(SERVER, server.clone());
+    }
 }
 
 /// Lets a service decide about a request.

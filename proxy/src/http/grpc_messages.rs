@@ -20,6 +20,11 @@ impl GrpcMessages {
         self.count
     }
 
+    /// Whether all messages that have begun are complete.
+    pub(super) fn is_between_messages(&self) -> bool {
+        self.left == 0 && self.arrived == 0
+    }
+
     pub(super) fn read(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let skipped = self.left.min(bytes.len());

@@ -9,16 +9,18 @@ use super::{
     body::{ClientBody, Meter, RequestBody, ResponseBody, Upload},
     connection::HttpConnection,
     exchange::{AttemptStats, Exchange, Outcome},
-    filters,
+    filters, grpc_web,
     headers::{join_cookies, mark_upgrade, set_forwarded, strip_hop_by_hop, strip_internal, upgrade},
     layers::{self, Handle},
+    mirror,
     normalize::{Malformed, Rules, normalize},
     reply::{Failure, plain},
     report::Report,
+    rewrite::{Rewrite, rewrite_response},
 };
 use crate::{
     capture,
-    config::{Action, Direct, Flags, Forward, Redirect, RequestView, Route, Routes, Target, change_response, is_grpc},
+    config::{Action, Direct, Flags, Forward, GrpcWebCall, Redirect, RequestView, Route, Routes, Target, is_grpc},
     telemetry::peer_metadata,
     upstream::Cluster,
     xds::Snapshot,
@@ -138,31 +140,40 @@ async fn serve(
     let table = snapshot.route_table(routes, request.authority);
     let route = table.and_then(|table| table.route(&request)).cloned();
     // The cluster is chosen first, as in Envoy, so that a request which a filter answers counts for its service.
-    let destination = route.as_deref().and_then(|route| choose(route, &snapshot, report));
+    let mut destination = route.as_deref().and_then(|route| choose(route, &received.head, &snapshot, report));
 
     let message = (&mut received.head, &mut received.body);
     let passed = filters::run(connection, table, route.clone(), message, report).await;
     let notes = received.head.extensions.clone();
     report.noted(&notes);
-    let (outcome, last) = match passed {
-        Err(failure) => (Err(failure), route.clone()),
-        Ok(None) => (Err(Failure::NoRoute), None),
-        Ok(Some(last)) => {
-            let is_same = route.as_ref().is_some_and(|first| Arc::ptr_eq(first, &last));
-            let destination = if is_same { destination } else { choose(&last, &snapshot, report) };
-            (act(connection, &last, destination, received, report).await, Some(last.clone()))
-        }
-    };
-    let mut response = outcome.unwrap_or_else(|failure| reply(&failure, grpc, report));
-    change_response(&notes, response.headers_mut());
-    for filter in connection.config.filters.of_route(last.as_deref()).rev() {
-        filter.response(&notes, response.headers_mut());
+    let web_call = notes.get::<GrpcWebCall>();
+    if let Some(call) = web_call {
+        grpc_web::translate_request(&mut received.body, call.request);
+        report.translated_to_grpc();
     }
+    let (last, refusal) = passed.map_or_else(|failure| (route.clone(), Some(failure)), |last| (last, None));
+    if last.as_ref().map(Arc::as_ptr) != route.as_ref().map(Arc::as_ptr) {
+        destination = last.as_deref().and_then(|last| choose(last, &received.head, &snapshot, report));
+    }
+    let target = destination.as_ref().map(|destination| destination.target);
+    let outcome = match (refusal, &last) {
+        (Some(failure), _) => Err(failure),
+        (None, None) => Err(Failure::NoRoute),
+        (None, Some(last)) => act(connection, last, destination, received, report).await,
+    };
+    let mut response = outcome.unwrap_or_else(|failure| reply(&failure, grpc || web_call.is_some(), report));
+    if let Some(last) = &last {
+        rewrite_response(&mut response, last, target, report);
+    }
+    filters::respond(connection, last.as_deref(), &notes, &mut response);
     response
 }
 
-/// Chooses the cluster of a route that forwards.
-fn choose<'a>(route: &'a Route, snapshot: &Snapshot, report: &mut Report) -> Option<Destination<'a>> {
+/// Prepares the report for a route, and chooses its cluster if it forwards.
+fn choose<'a>(route: &'a Route, head: &Parts, snapshot: &Snapshot, report: &mut Report) -> Option<Destination<'a>> {
+    if route.has_variables() {
+        report.keep_record(head);
+    }
     let Action::Forward(forward) = &route.action else { return None };
     let target = forward.target();
     let cluster = snapshot.clusters.get(&target.cluster).cloned().ok_or(forward.no_cluster);
@@ -179,19 +190,12 @@ async fn act(
     received: Received,
     report: &mut Report,
 ) -> Outcome {
-    let mut response = match (&route.action, destination) {
-        (Action::Direct(direct), _) => plain(direct.status, answer_text(route, direct, &received.head)),
-        (Action::Redirect(to), _) => redirect(to, &RequestView::new(&received.head, &connection.downstream.info))?,
-        (Action::Forward(_), None) => return Err(Failure::NoRoute),
-        (Action::Forward(_), Some(destination)) => {
-            let target = destination.target;
-            let mut response = forward(connection, route, destination, received, report).await?;
-            target.response.apply(response.headers_mut());
-            response
-        }
-    };
-    route.response.apply(response.headers_mut());
-    Ok(response)
+    match (&route.action, destination) {
+        (Action::Direct(direct), _) => Ok(plain(direct.status, answer_text(route, direct, &received.head))),
+        (Action::Redirect(to), _) => redirect(to, &RequestView::new(&received.head, &connection.downstream.info)),
+        (Action::Forward(_), None) => Err(Failure::NoRoute),
+        (Action::Forward(_), Some(destination)) => forward(connection, route, destination, received, report).await,
+    }
 }
 
 /// The body of a direct response. Istio's route for hosts that may not be reached has none: it gets a text.
@@ -214,13 +218,16 @@ async fn forward(
     let Destination { forward, target, cluster } = destination;
     let Received { head, body, meter, upgrade } = received;
     let mut request = Request::from_parts(head, body);
-    rewrite(&mut request, route, forward, target)?;
+    let envoy_headers = connection.config.filters.envoy_headers;
+    Rewrite { route, forward, target, envoy_headers }.apply(&mut request, report)?;
     let cluster = match cluster {
         Ok(cluster) => Ok(requested_host(connection, cluster, &request).await?),
         missing => missing,
     };
     if let Some(protocol) = &upgrade {
         accept_upgrade(connection, &mut request, protocol)?;
+    } else if request.method() != Method::CONNECT {
+        mirror::send_copies(connection, forward, &mut request);
     }
     let mut exchange = Exchange {
         request: Some(request),
@@ -246,7 +253,7 @@ async fn forward(
     if let Some(meter) = &exchange.meter {
         meter.answered();
     }
-    if is_sent {
+    if is_sent && envoy_headers {
         let time = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         response.headers_mut().insert(UPSTREAM_TIME, HeaderValue::from(time));
     }
@@ -267,31 +274,6 @@ async fn requested_host(
     let authority = request.headers().get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let hosts = &connection.shared.requested_hosts;
     hosts.cluster(&cluster.config, family, authority, own).await.map_err(Failure::Host)
-}
-
-/// Makes the route's changes to the request.
-fn rewrite(
-    request: &mut Request<RequestBody>,
-    route: &Route,
-    forward: &Forward,
-    target: &Target,
-) -> Result<(), Failure> {
-    target.request.apply(request.headers_mut());
-    route.request.apply(request.headers_mut());
-    let host = target.host.as_ref().or(target.request.host()).or(forward.host.as_ref()).or(route.request.host());
-    if let Some(host) = host {
-        request.headers_mut().insert(header::HOST, host.clone());
-    }
-    if let Some(rewrite) = &forward.path {
-        let path = rewrite.apply(request.uri().path());
-        let slash = if path.starts_with('/') { "" } else { "/" };
-        let target = match request.uri().query() {
-            Some(query) => format!("{slash}{path}?{query}"),
-            None => format!("{slash}{path}"),
-        };
-        *request.uri_mut() = target.parse().map_err(|_| Failure::Malformed(Malformed::Target))?;
-    }
-    Ok(())
 }
 
 /// Lets a WebSocket upgrade pass, where the listener allows it.

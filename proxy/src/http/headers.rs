@@ -8,12 +8,12 @@ use http::{
 };
 
 use super::connection::Downstream;
-use crate::config::{ClientCert, HttpConfig, X_FORWARDED_PROTO};
+use crate::config::{HttpConfig, X_FORWARDED_PROTO};
 
 pub(crate) static X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 pub(crate) static X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 static X_ENVOY_EXTERNAL_ADDRESS: HeaderName = HeaderName::from_static("x-envoy-external-address");
-static X_FORWARDED_CLIENT_CERT: HeaderName = HeaderName::from_static("x-forwarded-client-cert");
+static X_FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 static KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 static PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection");
 
@@ -121,18 +121,17 @@ pub(crate) fn set_forwarded(headers: &mut HeaderMap, config: &HttpConfig, downst
             }
         }
     }
-    if (config.edge && config.trusted_proxies == 0) || !headers.contains_key(&X_FORWARDED_PROTO) {
+    let is_first_proxy = config.edge && config.trusted_proxies == 0;
+    if config.headers.forwarded_port && (is_first_proxy || !headers.contains_key(&X_FORWARDED_PORT)) {
+        headers.insert(&X_FORWARDED_PORT, downstream.info.local_address.port().into());
+    }
+    if is_first_proxy || !headers.contains_key(&X_FORWARDED_PROTO) {
         headers
             .insert(&X_FORWARDED_PROTO, HeaderValue::from_static(if downstream.info.tls { "https" } else { "http" }));
     }
-    headers.remove(&X_FORWARDED_CLIENT_CERT);
-    if config.client_cert == ClientCert::Set
-        && let Some(claim) = &downstream.client_cert
-    {
-        headers.insert(&X_FORWARDED_CLIENT_CERT, claim.clone());
-    }
+    config.headers.client_cert.apply(headers, downstream.client_cert.as_ref());
     // A client outside of the mesh cannot choose the ID by which its request is found in logs.
-    if config.edge || !headers.contains_key(&X_REQUEST_ID) {
+    if config.headers.request_id && (config.edge || !headers.contains_key(&X_REQUEST_ID)) {
         headers.insert(&X_REQUEST_ID, request_id());
     }
 }
@@ -158,11 +157,6 @@ pub(crate) fn client_at_edge(headers: &HeaderMap) -> Option<IpAddr> {
 /// The client's address as the last proxy before this one saw it.
 pub(crate) fn client_behind_proxies(headers: &HeaderMap) -> Option<IpAddr> {
     forwarded_for(headers).rsplit(',').next()?.trim().parse().ok()
-}
-
-/// The `x-forwarded-client-cert` header for a proven identity, in Envoy's format.
-pub(crate) fn client_cert_claim(own: &str, peer: &str) -> Option<HeaderValue> {
-    HeaderValue::from_str(&format!("By={own};URI={peer}")).ok()
 }
 
 /// A random UUID of version 4. It identifies a request in logs and is no secret.

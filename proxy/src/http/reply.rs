@@ -155,7 +155,7 @@ fn grpc_reply(code: u32, text: &[u8]) -> Response<ResponseBody> {
 }
 
 /// Source: gRPC's mapping of HTTP to gRPC status codes.
-fn grpc_status(status: StatusCode) -> u32 {
+pub(super) fn grpc_status(status: StatusCode) -> u32 {
     match status.as_u16() {
         400 => 13,
         401 => 16,

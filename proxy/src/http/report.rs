@@ -105,6 +105,40 @@ impl Report {
         if self.trace.is_some() && self.record.is_none() {
             self.record(&head.method, &head.uri, head.version, &head.headers);
         }
+        self.record_head(head);
+    }
+
+    /// Keeps a record of the request from now on, for the variables in headers.
+    pub(crate) fn keep_record(&mut self, head: &Parts) {
+        if self.record.is_none() {
+            self.record(&head.method, &head.uri, head.version, &head.headers);
+            self.record_head(head);
+        }
+    }
+
+    /// The record so far, with the request's headers as they are now.
+    pub(crate) fn with_request(&mut self, headers: &HeaderMap) -> Option<&Record> {
+        self.http()?.headers.clone_from(headers);
+        self.record.as_deref()
+    }
+
+    /// The record so far, with the head of the response.
+    pub(crate) fn with_response(&mut self, status: StatusCode, headers: &HeaderMap) -> Option<&Record> {
+        self.answered(status, headers);
+        let record = self.record.take()?;
+        self.record = Some(Box::new(self.finish(*record, &self.measured())));
+        self.record.as_deref()
+    }
+
+    /// Records that the request is a gRPC call, although it did not come as one.
+    pub(crate) fn translated_to_grpc(&mut self) {
+        self.grpc = true;
+        if let Some(http) = self.http() {
+            http.grpc = true;
+        }
+    }
+
+    fn record_head(&mut self, head: &Parts) {
         let edge = self.connection.config.edge;
         let own = self.trace.as_ref().map(|trace| (trace.id, trace.received));
         let Some(http) = self.http() else { return };
@@ -238,13 +272,7 @@ impl Drop for Report {
         if !self.complete {
             self.flags.add(Flags::DOWNSTREAM);
         }
-        let measured = Measured {
-            duration: self.started.elapsed(),
-            received: self.meter.as_ref().map_or(0, |meter| meter.bytes()) + self.bytes_tunnelled,
-            sent: self.bytes_sent,
-            request_messages: self.meter.as_ref().map_or(0, |meter| meter.messages()),
-            response_messages: self.messages_sent.count(),
-        };
+        let measured = self.measured();
         let record = self.record.take().map(|record| self.finish(*record, &measured));
         let key = RequestKey {
             direction: self.connection.config.direction,
@@ -264,6 +292,16 @@ impl Drop for Report {
 }
 
 impl Report {
+    fn measured(&self) -> Measured {
+        Measured {
+            duration: self.started.elapsed(),
+            received: self.meter.as_ref().map_or(0, |meter| meter.bytes()) + self.bytes_tunnelled,
+            sent: self.bytes_sent,
+            request_messages: self.meter.as_ref().map_or(0, |meter| meter.messages()),
+            response_messages: self.messages_sent.count(),
+        }
+    }
+
     fn finish(&self, record: Record, measured: &Measured) -> Record {
         let direction = self.connection.config.direction;
         let (source, destination) = self.telemetry().ends(direction, self.source, self.destination);

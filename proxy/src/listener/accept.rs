@@ -15,9 +15,10 @@ use super::{Generation, detect::detect, open_connections::Place};
 use crate::{
     capture::{self, Captured, Destination},
     config::{
-        Admission, Certificate, ConnectionInfo, FilterChain, HttpConfig, Notes, PeerLabels, TcpConfig, TerminalFilter,
+        Admission, Certificate, ClientCertificate, ConnectionInfo, FilterChain, HttpConfig, Notes, PeerLabels,
+        TcpConfig, TerminalFilter,
     },
-    http::{self, Downstream, HttpConnection, client_cert_claim},
+    http::{self, Downstream, HttpConnection},
     tcp,
     upstream::Io,
     worker::Shared,
@@ -97,7 +98,7 @@ impl Accept {
             place.proved_identity();
         }
         let downstream =
-            Downstream { destination, ..self.downstream((address, local), &io, identity.as_ref(), server_name) };
+            Downstream { destination, ..self.downstream(chain, (address, local), &io, identity.as_ref(), server_name) };
         self.admit(chain, &downstream.info).await?;
         let drain = generation.drain.clone();
         let forwarded = pin!(async {
@@ -212,24 +213,29 @@ impl Accept {
     /// `addresses` are those of the peer and of the proxy.
     fn downstream(
         &self,
+        chain: &FilterChain,
         addresses: (SocketAddr, SocketAddr),
         io: &Io,
         identity: Option<&SpiffeId>,
         server_name: Option<Arc<str>>,
     ) -> Downstream {
-        let text = identity.map(ToString::to_string);
+        let info = ConnectionInfo {
+            peer_address: addresses.0,
+            local_address: addresses.1,
+            peer_identity: identity.map(|identity| identity.to_string().into()),
+            certificate: ClientCertificate::new(io.peer_certificates()),
+            tls: matches!(io, Io::Tls(_)),
+            server_name,
+        };
         Downstream {
-            client_cert: text.as_deref().and_then(|id| client_cert_claim(&self.shared.own_id, id)),
+            client_cert: match &chain.terminal {
+                TerminalFilter::Http(http) => http.headers.client_cert.entry(&info, &self.shared.own_id),
+                TerminalFilter::Tcp(_) => None,
+            },
             labels: self.shared.telemetry.peer_labels(PeerLabels::client(identity)),
             announced: Arc::default(),
             destination: None,
-            info: ConnectionInfo {
-                peer_address: addresses.0,
-                local_address: addresses.1,
-                peer_identity: text.map(Into::into),
-                tls: matches!(io, Io::Tls(_)),
-                server_name,
-            },
+            info,
         }
     }
 }

@@ -14,7 +14,7 @@ use tokio::{
     net::TcpStream,
     time::timeout,
 };
-use tokio_rustls::TlsStream;
+use tokio_rustls::{TlsStream, rustls::pki_types::CertificateDer};
 use types::SpiffeId;
 
 use super::{
@@ -135,6 +135,14 @@ impl Io {
         if let Self::Plain(tcp) = self {
             // If it fails, the client sees a regular end.
             let _kept = SockRef::from(tcp).set_linger(resets.then_some(Duration::ZERO));
+        }
+    }
+
+    /// The certificates that the peer has shown.
+    pub(crate) fn peer_certificates(&self) -> &[CertificateDer<'static>] {
+        match self {
+            Self::Plain(_) => &[],
+            Self::Tls(tls) => tls.get_ref().get_ref().1.peer_certificates().unwrap_or_default(),
         }
     }
 

@@ -53,8 +53,10 @@ async fn both_sides_learn_the_identity_of_the_other() {
     for h2 in [false, true] {
         let pair = pair(Mode::Strict, &[SERVER], h2).await;
         let reply = get(local(pair.outbound), "/", &[("x-forwarded-client-cert", "By=liar")]).await.unwrap();
-        let claim = format!("x-forwarded-client-cert: By={SERVER};URI=spiffe://cluster.local/ns/default/sa/client");
-        assert!(reply.status == 200 && reply.has_line(&claim), "{reply:?}");
+        let (by, uri) =
+            (format!("x-forwarded-client-cert: By={SERVER};Hash="), ";URI=spiffe://cluster.local/ns/default/sa/client");
+        let is_told = reply.body.lines().any(|line| line.starts_with(&by) && line.ends_with(uri));
+        assert!(reply.status == 200 && is_told, "{reply:?}");
         assert!(!reply.body.contains("x-envoy-peer-metadata"), "{reply:?}");
 
         let inbound = pair.server.metrics().await;

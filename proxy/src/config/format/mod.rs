@@ -1,4 +1,4 @@
-//! Envoy's format language for logs: text with command operators such as `%RESPONSE_CODE%`.
+//! Envoy's format language for logs and headers: text with command operators such as `%RESPONSE_CODE%`.
 //!
 //! - An unknown operator is refused by name. A value that is missing is written as `-`, or as `null` in JSON.
 
@@ -63,6 +63,15 @@ impl Format {
     /// A text without operators.
     pub(crate) fn literal(text: String) -> Self {
         Self(vec![Part::Text(text)])
+    }
+
+    /// The text, if it has no operators.
+    pub(crate) fn as_literal(&self) -> Option<&str> {
+        match &self.0[..] {
+            [] => Some(""),
+            [Part::Text(text)] => Some(text),
+            _ => None,
+        }
     }
 
     /// A request header, or `other` without it.

@@ -5,7 +5,10 @@ use std::{net::SocketAddr, time::Duration};
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 use super::{Found, time::TimeFormat};
-use crate::config::{Direction, HttpRecord, Record, wire::Invalid};
+use crate::config::{ClientCertificate, Direction, HttpRecord, Record, wire::Invalid};
+
+/// The file in which Linux tells the name of the machine.
+const HOSTNAME: &str = "/proc/sys/kernel/hostname";
 
 /// One operator with its arguments.
 #[derive(Clone, Debug)]
@@ -32,7 +35,7 @@ pub(super) enum Name {
 /// The name of an operator and what it finds.
 type Field = (&'static str, fn(&Record) -> Found);
 /// The operators without arguments.
-const FIELDS: [Field; 40] = [
+const FIELDS: &[Field] = &[
     ("PROTOCOL", |record| record.protocol().map_or(Found::Nothing, Found::from)),
     ("RESPONSE_CODE", |record| Found::Number(record.http.as_ref().map_or(0, |http| http.status.into()))),
     ("RESPONSE_CODE_DETAILS", |record| http_text(record, |http| http.details.as_deref().unwrap_or_default())),
@@ -71,7 +74,16 @@ const FIELDS: [Field; 40] = [
     ("DOWNSTREAM_LOCAL_ADDRESS", |record| address(Some(record.connection.local_address))),
     ("DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT", |record| ip(Some(record.connection.local_address))),
     ("DOWNSTREAM_LOCAL_PORT", |record| port(Some(record.connection.local_address))),
-    ("DOWNSTREAM_PEER_URI_SAN", |record| record.connection.peer_identity.as_deref().unwrap_or_default().into()),
+    ("DOWNSTREAM_PEER_URI_SAN", |record| match &record.connection.peer_identity {
+        Some(identity) => Found::from(&**identity),
+        None => certificate(record, |shown| shown.uris().join(",")),
+    }),
+    ("DOWNSTREAM_PEER_DNS_SAN", |record| certificate(record, |shown| shown.dns_names().join(","))),
+    ("DOWNSTREAM_PEER_SUBJECT", |record| certificate(record, ClientCertificate::subject)),
+    ("DOWNSTREAM_PEER_ISSUER", |record| certificate(record, ClientCertificate::issuer)),
+    ("DOWNSTREAM_PEER_SERIAL", |record| certificate(record, ClientCertificate::serial)),
+    ("DOWNSTREAM_PEER_FINGERPRINT_256", |record| certificate(record, ClientCertificate::fingerprint)),
+    ("DOWNSTREAM_PEER_CERT", |record| certificate(record, ClientCertificate::encoded)),
     ("REQUESTED_SERVER_NAME", |record| record.connection.server_name.as_deref().unwrap_or_default().into()),
     ("ROUTE_NAME", |record| http_text(record, |http| &http.route)),
     ("STREAM_ID", |record| http_text(record, |http| &http.request_id)),
@@ -96,6 +108,7 @@ impl Operator {
             "TRAILER" => return Ok(Self::Header(|http| &http.response_trailers, names(given)?, String::new())),
             "QUERY_PARAM" => return Ok(Self::QueryParameter(given.to_owned())),
             "ENVIRONMENT" => return Ok(Self::Fixed(std::env::var(given).unwrap_or_default().as_str().into())),
+            "HOSTNAME" => return Ok(Self::Fixed(std::fs::read_to_string(HOSTNAME).unwrap_or_default().trim().into())),
             // Its arguments choose the form of the name.
             "GRPC_STATUS" if !matches!(given, "" | "SNAKE_STRING") => {
                 return Err(Invalid::Unsupported(format!("%GRPC_STATUS({given})%")));
@@ -172,6 +185,10 @@ impl Name {
 
 fn http_text(record: &Record, text: fn(&HttpRecord) -> &str) -> Found {
     record.http.as_ref().map_or(Found::Nothing, |http| text(http).into())
+}
+
+fn certificate(record: &Record, part: fn(&ClientCertificate) -> String) -> Found {
+    record.connection.certificate.as_ref().map_or(Found::Nothing, |shown| part(shown).as_str().into())
 }
 
 fn millis(time: Option<Duration>) -> Found {

@@ -13,6 +13,7 @@ fn record() -> Record {
         peer_address: "10.0.0.1:4000".parse().expect("an address"),
         local_address: "10.0.0.2:80".parse().expect("an address"),
         peer_identity: None,
+        certificate: None,
         tls: false,
         server_name: None,
     };

@@ -11,8 +11,8 @@ use std::{
 };
 
 use http::{
-    Extensions, HeaderMap, HeaderName, HeaderValue, Method, StatusCode,
-    header::{AUTHORIZATION, COOKIE, ORIGIN, WWW_AUTHENTICATE},
+    Extensions, HeaderMap, HeaderName, HeaderValue, StatusCode,
+    header::{AUTHORIZATION, COOKIE, WWW_AUTHENTICATE},
     request::Parts,
 };
 use jsonwebtoken::{
@@ -28,7 +28,7 @@ use proto::{
 };
 use serde_json::Value;
 
-use super::{Answer, Decision, FilterRequest, HttpFilter};
+use super::{Answer, Decision, FilterRequest, HttpFilter, cors::is_preflight};
 use crate::config::{
     query::with_parameters,
     wire::{Invalid, Within, inline, reject_unread_fields, unpack},
@@ -235,12 +235,6 @@ impl HttpFilter for Tokens {
             headers.insert(WWW_AUTHENTICATE, challenge.clone());
         }
     }
-}
-
-/// Browsers ask in this way whether they may send a request.
-fn is_preflight(head: &Parts) -> bool {
-    let has = |name: &str| head.headers.get(name).is_some_and(|value| !value.is_empty());
-    head.method == Method::OPTIONS && has(ORIGIN.as_str()) && has("access-control-request-method")
 }
 
 /// Takes the places out of the message.

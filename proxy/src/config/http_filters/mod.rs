@@ -8,8 +8,10 @@
 //! To add a filter, write a module that reads its configuration and implements [`HttpFilter`], and add one line to
 //! [`FILTERS`]. `fault.rs` is an example.
 
+mod cors;
 mod ext_authz;
 mod fault;
+mod grpc_web;
 pub(crate) mod jwt_authn;
 mod rbac;
 
@@ -26,26 +28,30 @@ use http::{Extensions, HeaderMap, StatusCode, request::Parts};
 use prost::Name;
 use proto::{
     envoy::extensions::filters::{
-        http::{cors::v3::Cors, dynamic_forward_proxy::v3::FilterConfig as ForwardProxy, router::v3::Router},
+        http::{dynamic_forward_proxy::v3::FilterConfig as ForwardProxy, router::v3::Router},
         network::http_connection_manager::v3::{HttpFilter as WireFilter, http_filter::ConfigType},
     },
     google::protobuf::Any,
 };
 
+pub(crate) use grpc_web::{GrpcWebCall, WebEncoding};
 pub(crate) use rbac::{Audited, Decisive, DryRun};
 
 use super::{
     Authorizer, ConnectionInfo, Flags, RequestView, Route,
-    wire::{Invalid, Within},
+    wire::{Invalid, Within, unpack},
 };
 
 /// Reads the configuration of one filter.
 type Compile = fn(&Any) -> Result<Arc<dyn HttpFilter>, Invalid>;
 
 /// The supported filters, by the type of their configuration in a listener or a route.
-const FILTERS: [(&str, Compile); 4] = [
+const FILTERS: &[(&str, Compile)] = &[
+    ("type.googleapis.com/envoy.extensions.filters.http.cors.v3.Cors", |_| Ok(Arc::new(cors::NoPolicy))),
+    ("type.googleapis.com/envoy.extensions.filters.http.cors.v3.CorsPolicy", cors::compile),
     ("type.googleapis.com/envoy.extensions.filters.http.ext_authz.v3.ExtAuthz", ext_authz::compile),
     ("type.googleapis.com/envoy.extensions.filters.http.fault.v3.HTTPFault", fault::compile),
+    ("type.googleapis.com/envoy.extensions.filters.http.grpc_web.v3.GrpcWeb", |_| Ok(Arc::new(grpc_web::GrpcWeb))),
     ("type.googleapis.com/envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication", jwt_authn::compile),
     ("type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBAC", rbac::compile),
 ];
@@ -137,9 +143,14 @@ impl Answer {
     }
 }
 
-/// A listener's filters, in order, with the names by which routes refer to them.
+/// A listener's filters.
 #[derive(Debug)]
-pub(crate) struct HttpFilters(Vec<(String, Arc<dyn HttpFilter>)>);
+pub(crate) struct HttpFilters {
+    /// In order, with the names by which routes refer to them.
+    filters: Vec<(String, Arc<dyn HttpFilter>)>,
+    /// Whether the router, which is the last filter, adds its `x-envoy-` headers.
+    pub(crate) envoy_headers: bool,
+}
 
 /// The filter configurations of one route, by filter name.
 #[derive(Clone, Debug, Default)]
@@ -149,23 +160,22 @@ impl HttpFilters {
     /// Reads `http_filters`, which must end with the router.
     pub(crate) fn compile(mut wire: Vec<WireFilter>) -> Result<Self, Invalid> {
         let router = wire.pop().and_then(|last| typed_config(last).ok()?);
-        if router.is_none_or(|config| config.type_url != Router::type_url()) {
+        let Some(Ok(router)) = router.as_ref().map(unpack::<Router>) else {
             return Err(Invalid::bad("http_filters", "the last filter must be the router"));
-        }
+        };
         let mut filters = Vec::new();
         for filter in wire {
             let (name, optional) = (filter.name.clone(), filter.is_optional);
             let place = || format!("HTTP filter {name:?}");
             let config = typed_config(filter).within(place)?.unwrap_or_default();
-            // CORS has an effect only with a policy on a route, and such a route is refused. The filter of Envoy's dynamic
-            // forward proxy looks up hosts, which our cluster does itself.
-            let no_effect = [Cors::type_url(), ForwardProxy::type_url()].contains(&config.type_url);
+            // The filter of Envoy's dynamic forward proxy looks up hosts, which our cluster does itself.
+            let no_effect = config.type_url == ForwardProxy::type_url();
             if no_effect || (optional && find(&config).is_none()) {
                 continue;
             }
             filters.push((name.clone(), compile(&config).within(place)?));
         }
-        Ok(Self(filters))
+        Ok(Self { filters, envoy_headers: !router.suppress_envoy_headers })
     }
 
     /// The filters that a request of this route passes.
@@ -173,12 +183,14 @@ impl HttpFilters {
         &'a self,
         route: Option<&'a Route>,
     ) -> impl DoubleEndedIterator<Item = &'a dyn HttpFilter> {
-        self.0.iter().map(move |(name, filter)| &**route.and_then(|route| route.filters.0.get(name)).unwrap_or(filter))
+        self.filters
+            .iter()
+            .map(move |(name, filter)| &**route.and_then(|route| route.filters.0.get(name)).unwrap_or(filter))
     }
 
     /// The clusters that filters ask.
     pub(crate) fn clusters(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.0.iter().filter_map(|(_, filter)| filter.cluster())
+        self.filters.iter().filter_map(|(_, filter)| filter.cluster())
     }
 }
 
@@ -248,6 +260,7 @@ mod tests {
             peer_address: address,
             local_address: address,
             peer_identity: None,
+            certificate: None,
             tls: false,
             server_name: None,
         };
@@ -289,7 +302,6 @@ mod tests {
             assert!(refused(filters).contains("must be the router"));
         }
         let optional = WireFilter { is_optional: true, ..other };
-        let cors = filter("cors", any(&Cors::default()));
-        assert_eq!(HttpFilters::compile(vec![optional, cors, router()]).expect("valid").0.len(), 0);
+        assert_eq!(HttpFilters::compile(vec![optional, router()]).expect("valid").filters.len(), 0);
     }
 }

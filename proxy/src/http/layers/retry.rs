@@ -8,7 +8,7 @@ use super::Handle;
 use crate::{
     config::{Flags, RetryPolicy},
     http::{
-        exchange::{Exchange, Outcome},
+        exchange::{Exchange, Outcome, head_of},
         reply::Failure,
     },
     upstream::{Cluster, Permit, Resource},
@@ -36,7 +36,7 @@ impl<S: Handle> Handle for WithRetry<S> {
         }
         let mut retrying: Option<Permit> = None;
         for retry in 1.. {
-            let spare = exchange.request.as_ref().filter(|_| replay).map(head);
+            let spare = exchange.request.as_ref().filter(|_| replay).map(head_of);
             let outcome = self.0.handle(exchange).await;
             if !should_retry(&policy, &outcome) {
                 return outcome;
@@ -58,15 +58,6 @@ impl<S: Handle> Handle for WithRetry<S> {
         }
         Err(Failure::Reset)
     }
-}
-
-fn head(request: &http::Request<crate::http::RequestBody>) -> http::request::Parts {
-    let (mut parts, ()) = http::Request::new(()).into_parts();
-    parts.method = request.method().clone();
-    parts.uri = request.uri().clone();
-    parts.version = request.version();
-    parts.headers = request.headers().clone();
-    parts
 }
 
 /// A random wait up to `bound`.

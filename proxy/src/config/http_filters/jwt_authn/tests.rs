@@ -59,6 +59,7 @@ fn pass(filter: &dyn HttpFilter, request: http::request::Builder) -> Result<Part
         peer_address: address,
         local_address: address,
         peer_identity: None,
+        certificate: None,
         tls: false,
         server_name: None,
     };

@@ -1,0 +1,159 @@
+//! Translates between gRPC-Web and gRPC while the bodies stream. Source: gRPC's `doc/PROTOCOL-WEB.md`.
+//!
+//! - Browsers cannot read trailers. They get them as the last message of the body.
+//! - No message is buffered. At most three bytes wait for the rest of their group of Base64.
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use http::{
+    HeaderMap, HeaderValue, Response, StatusCode,
+    header::{CONTENT_LENGTH, CONTENT_TYPE},
+};
+use http_body::Frame;
+
+use super::{
+    body::{BodyError, RequestBody, ResponseBody},
+    grpc_messages::GrpcMessages,
+    reply::grpc_status,
+};
+use crate::config::{WebEncoding, is_grpc};
+
+/// The first byte of the message that holds the trailers.
+const TRAILERS_FLAG: u8 = 0x80;
+
+/// Makes the body of a request readable for a gRPC server.
+pub(super) fn translate_request(body: &mut RequestBody, encoding: WebEncoding) {
+    if let (RequestBody::Streaming(upload), WebEncoding::Base64) = (body, encoding) {
+        upload.decode_base64();
+    }
+}
+
+/// Makes a response readable for a client of gRPC-Web.
+pub(super) fn translate_response(response: &mut Response<ResponseBody>, encoding: WebEncoding) {
+    let (status, headers) = (response.status(), response.headers_mut());
+    // Some endpoints speak gRPC-Web themselves. Its binary form has the same messages.
+    let is_web = headers.get(CONTENT_TYPE).and_then(WebEncoding::of) == Some(WebEncoding::Binary);
+    let has_messages = status == StatusCode::OK && (is_web || is_grpc(headers));
+    headers.insert(CONTENT_TYPE, encoding.media_type());
+    headers.remove(CONTENT_LENGTH);
+    if has_messages {
+        response.body_mut().encode(ResponseEncoder::new(encoding));
+    } else {
+        // The client would read an error page as messages.
+        headers.entry("grpc-status").or_insert(HeaderValue::from(grpc_status(status)));
+        *response.body_mut() = ResponseBody::full(Bytes::new());
+    }
+}
+
+/// Decodes a request body in Base64. It may consist of several texts, each with its padding.
+#[derive(Debug, Default)]
+pub(super) struct Base64Decoder {
+    /// The begin of a group of four characters.
+    rest: Vec<u8>,
+}
+
+impl Base64Decoder {
+    /// Decodes the next frame of a body. `None` is its end.
+    pub(super) fn decode(&mut self, frame: Option<Frame<Bytes>>) -> Result<Option<Frame<Bytes>>, BodyError> {
+        let Some(text) = frame.as_ref().and_then(Frame::data_ref) else {
+            return if self.is_drained() { Ok(frame) } else { Err(BodyError::Base64) };
+        };
+        self.rest.extend_from_slice(text);
+        let (groups, rest) = self.rest.as_chunks::<4>();
+        let mut decoded = Vec::new();
+        for text in groups.split_inclusive(|group| group[3] == b'=') {
+            STANDARD.decode_vec(text.as_flattened(), &mut decoded).map_err(|_| BodyError::Base64)?;
+        }
+        self.rest = rest.to_vec();
+        Ok(Some(Frame::data(decoded.into())))
+    }
+
+    /// Whether the body may end here.
+    pub(super) fn is_drained(&self) -> bool {
+        self.rest.is_empty()
+    }
+}
+
+/// Writes the frames of a gRPC response as the body of a gRPC-Web response.
+#[derive(Debug)]
+pub(super) struct ResponseEncoder {
+    encoding: WebEncoding,
+    messages: GrpcMessages,
+    /// The begin of a group of three bytes.
+    rest: Vec<u8>,
+}
+
+impl ResponseEncoder {
+    fn new(encoding: WebEncoding) -> Self {
+        Self { encoding, messages: GrpcMessages::default(), rest: Vec::new() }
+    }
+
+    pub(super) fn encode(&mut self, frame: Frame<Bytes>) -> Frame<Bytes> {
+        let data = frame.into_data().unwrap_or_else(|other| other.trailers_ref().map(as_message).unwrap_or_default());
+        Frame::data(match self.encoding {
+            WebEncoding::Binary => data,
+            WebEncoding::Base64 => self.base64(&data),
+        })
+    }
+
+    /// Pads only at the end of a message, which the client must be able to read before the next one comes.
+    fn base64(&mut self, data: &[u8]) -> Bytes {
+        self.messages.read(data);
+        self.rest.extend_from_slice(data);
+        let waiting = if self.messages.is_between_messages() { 0 } else { self.rest.len() % 3 };
+        let (ready, rest) = self.rest.split_at(self.rest.len() - waiting);
+        let text = STANDARD.encode(ready);
+        self.rest = rest.to_vec();
+        text.into()
+    }
+}
+
+fn as_message(trailers: &HeaderMap) -> Bytes {
+    let lines = trailers.iter().flat_map(|(name, value)| [name.as_str().as_bytes(), b":", value.as_bytes(), b"\r\n"]);
+    let text: Vec<u8> = lines.flatten().copied().collect();
+    let length = u32::try_from(text.len()).unwrap_or(u32::MAX).to_be_bytes();
+    [&[TRAILERS_FLAG], &length[..], &text].concat().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn frames(bytes: &[u8], size: usize) -> impl Iterator<Item = Frame<Bytes>> {
+        bytes.chunks(size).map(|part| Frame::data(Bytes::copy_from_slice(part)))
+    }
+
+    fn decoded(text: &str, size: usize) -> Option<Vec<u8>> {
+        let (mut decoder, mut all) = (Base64Decoder::default(), Vec::new());
+        for frame in frames(text.as_bytes(), size) {
+            all.extend(decoder.decode(Some(frame)).ok()??.into_data().unwrap());
+        }
+        decoder.decode(None).is_ok().then_some(all)
+    }
+
+    #[test]
+    fn a_request_is_decoded_however_it_is_divided() {
+        for size in 1..=12 {
+            assert_eq!(decoded("YQ==YmM=ZGVm", size).as_deref(), Some(&b"abcdef"[..]), "{size}");
+            for malformed in ["YWJ", "YW*j", "=YWJ"] {
+                assert_eq!(decoded(malformed, size), None, "{malformed} {size}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_response_is_padded_only_after_a_message() {
+        let trailers = HeaderMap::from_iter([(http::HeaderName::from_static("grpc-status"), HeaderValue::from(0))]);
+        for (encoding, expected) in [
+            (WebEncoding::Binary, &b"\0\0\0\0\x02ok\x80\0\0\0\x0fgrpc-status:0\r\n"[..]),
+            (WebEncoding::Base64, b"AAAAAAJvaw==gAAAAA9ncnBjLXN0YXR1czowDQo="),
+        ] {
+            for size in 1..=7 {
+                let mut encoder = ResponseEncoder::new(encoding);
+                let all = frames(b"\0\0\0\0\x02ok", size).chain([Frame::trailers(trailers.clone())]);
+                let body: Vec<u8> = all.flat_map(|frame| encoder.encode(frame).into_data().unwrap()).collect();
+                assert_eq!(body, expected, "{encoding:?} {size}");
+            }
+        }
+    }
+}

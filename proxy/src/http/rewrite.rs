@@ -1,0 +1,87 @@
+//! The changes that a route makes to a request and to its response.
+
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header::HOST};
+
+use super::{
+    body::{RequestBody, ResponseBody},
+    normalize::Malformed,
+    reply::Failure,
+    report::Report,
+};
+use crate::config::{Forward, Route, Target};
+
+static ORIGINAL_PATH: HeaderName = HeaderName::from_static("x-envoy-original-path");
+static ORIGINAL_HOST: HeaderName = HeaderName::from_static("x-envoy-original-host");
+static EXPECTED_TIMEOUT: HeaderName = HeaderName::from_static("x-envoy-expected-rq-timeout-ms");
+static X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+
+/// The changes to the requests of a route that go to one of its clusters.
+pub(super) struct Rewrite<'a> {
+    pub(super) route: &'a Route,
+    pub(super) forward: &'a Forward,
+    pub(super) target: &'a Target,
+    /// Whether Envoy's headers tell the endpoint the timeout, and what was rewritten.
+    pub(super) envoy_headers: bool,
+}
+
+impl Rewrite<'_> {
+    /// Headers are changed first, so that their variables see the host and path which the client sent.
+    pub(super) fn apply(&self, request: &mut Request<RequestBody>, report: &mut Report) -> Result<(), Failure> {
+        self.tell_timeout(request.headers_mut());
+        for mutations in [&self.target.request, &self.route.request] {
+            mutations.apply_with(request.headers_mut(), |headers| report.with_request(headers));
+        }
+        self.host(request.headers_mut());
+        self.path(request)
+    }
+
+    fn tell_timeout(&self, headers: &mut HeaderMap) {
+        let of_attempt = self.forward.retry.as_ref().and_then(|policy| policy.per_try_timeout);
+        if let Some(timeout) = of_attempt.into_iter().chain(self.forward.timeout).min().filter(|_| self.envoy_headers) {
+            headers.insert(&EXPECTED_TIMEOUT, u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX).into());
+        }
+    }
+
+    fn host(&self, headers: &mut HeaderMap) {
+        let Self { route, forward, target, .. } = self;
+        let host = target.host.as_ref().or(target.request.host()).or(forward.host.as_ref()).or(route.request.host());
+        let Some(original) = host.and_then(|host| headers.insert(HOST, host.clone())) else { return };
+        if forward.tells_forwarded_host && headers.get_all(&X_FORWARDED_HOST).iter().next_back() != Some(&original) {
+            headers.append(&X_FORWARDED_HOST, original.clone());
+        }
+        if self.envoy_headers {
+            headers.insert(&ORIGINAL_HOST, original);
+        }
+    }
+
+    fn path(&self, request: &mut Request<RequestBody>) -> Result<(), Failure> {
+        let Some(rewrite) = &self.forward.path else { return Ok(()) };
+        let path = rewrite.apply(request.uri().path());
+        let slash = if path.starts_with('/') { "" } else { "/" };
+        let target = match request.uri().query() {
+            Some(query) => format!("{slash}{path}?{query}"),
+            None => format!("{slash}{path}"),
+        };
+        let target = target.parse().map_err(|_| Failure::Malformed(Malformed::Target))?;
+        let original = std::mem::replace(request.uri_mut(), target);
+        if self.envoy_headers
+            && let Ok(original) = HeaderValue::try_from(original.to_string())
+        {
+            request.headers_mut().insert(&ORIGINAL_PATH, original);
+        }
+        Ok(())
+    }
+}
+
+/// Changes the headers of a response, whether an endpoint gave it or the proxy itself.
+pub(super) fn rewrite_response(
+    response: &mut Response<ResponseBody>,
+    route: &Route,
+    target: Option<&Target>,
+    report: &mut Report,
+) {
+    let status = response.status();
+    for mutations in target.map(|target| &target.response).into_iter().chain([&route.response]) {
+        mutations.apply_with(response.headers_mut(), |headers| report.with_response(status, headers));
+    }
+}
