@@ -3,6 +3,7 @@
 //!
 //! - HTTP servers with the same address and port share a listener and a route table.
 //! - If several virtual services route the same host, their routes are joined. Those of the oldest come first.
+//!   As in Istio, routes that fit every request come last, so that they hide none of a younger virtual service.
 
 mod tls;
 
@@ -30,9 +31,9 @@ use super::{
 use crate::{
     kinds::{
         gateway::{Gateway, GatewayProtocol, Server},
-        virtual_service::{Bound, Context, WeightedClusters, bound_to, http_routes, tcp_clusters},
+        virtual_service::{Bound, Context, WeightedClusters, bound_to, http_routes, is_catch_all, tcp_clusters},
     },
-    mesh::{Catalog, Protocol, Snapshot, covers, more_specific, selects},
+    mesh::{Catalog, Protocol, Snapshot, Target, covers, more_specific, selects},
     model::Id,
 };
 
@@ -69,17 +70,30 @@ impl<'a> Gateways<'a> {
 
     /// The servers by address and port.
     fn ports(self) -> Vec<(GatewayPort<'a>, PortServers<'a>)> {
-        let mut ports = BTreeMap::<(&str, u16), PortServers<'a>>::new();
+        let mut ports = BTreeMap::new();
         let gateways = self.snapshot.oldest_first::<Gateway>().into_iter();
         for (stored, gateway) in gateways.filter(|(_, gateway)| selects(&gateway.selector, &self.proxy.labels)) {
             for server in &gateway.servers {
-                let number = server.port.as_ref().and_then(|port| u16::try_from(port.number).ok());
-                let Some(number) = number.filter(|number| *number != 0) else { continue };
-                ports.entry((&server.bind, number)).or_default().push((stored.id(), server));
+                let Some((number, port)) = self.port_numbers(server) else { continue };
+                let new = GatewayPort { gateways: self, bind: &server.bind, port, number };
+                ports.entry((new.bind, port)).or_insert((new, Vec::new())).1.push((stored.id(), server));
             }
         }
-        let port = |((bind, port), servers)| (GatewayPort { gateways: self, bind, port }, servers);
-        ports.into_iter().map(port).collect()
+        ports.into_values().collect()
+    }
+
+    /// The port that a server names, and the one at which the proxy listens for it. As in Istio, a Service in front of the
+    /// proxy leads from the first to the second.
+    fn port_numbers(self, server: &Server) -> Option<(u16, u16)> {
+        let valid = |number: u32| u16::try_from(number).ok().filter(|number| *number != 0);
+        let port = server.port.as_ref()?;
+        let number = valid(port.number)?;
+        let services = self.catalog.serving(&self.proxy.namespace, &self.proxy.labels);
+        let of_service = services.iter().flat_map(|host| &host.ports).find_map(|port| match port.target {
+            Target::Number(target) if port.number == number => Some(target),
+            _ => None,
+        });
+        Some((number, valid(port.target_port).or(of_service).unwrap_or(number)))
     }
 }
 
@@ -88,7 +102,10 @@ impl<'a> Gateways<'a> {
 struct GatewayPort<'a> {
     gateways: Gateways<'a>,
     bind: &'a str,
+    /// Where the proxy listens.
     port: u16,
+    /// The port as clients and routes name it.
+    number: u16,
 }
 
 impl GatewayPort<'_> {
@@ -101,18 +118,19 @@ impl GatewayPort<'_> {
             let chains = tls::chains(self, servers, authorization);
             return (!chains.is_empty()).then(|| listener::by_server_name(self.address(), self.port, chains));
         }
-        let filters = if servers.iter().any(|(_, server)| server.protocol() == GatewayProtocol::Tcp) {
+        let filters = if servers.iter().any(|(_, server)| server.protocol().is_tcp()) {
             self.tcp(servers, authorization)?
         } else {
-            self.http(names::gateway_routes(self.bind, self.port), authorization)
+            self.http(names::gateway_routes(self.bind, self.port), servers, authorization)
         };
         Some(listener::listener(self.address(), self.port, TrafficDirection::Outbound, filters))
     }
 
-    fn http(self, routes: String, authorization: &Authorization) -> Vec<Filter> {
+    fn http(self, routes: String, servers: &PortServers<'_>, authorization: &Authorization) -> Vec<Filter> {
         let Gateways { proxy, snapshot, .. } = self.gateways;
         let trusted_proxies = proxy.trusted_proxies.unwrap_or_else(|| snapshot.settings.trusted_proxies());
-        let side = Side::Gateway { trusted_proxies };
+        let grpc_web = servers.iter().any(|(_, server)| server.protocol() == GatewayProtocol::GrpcWeb);
+        let side = Side::Gateway { trusted_proxies, grpc_web };
         let stats = listener::stat_prefix("gateway", self.address(), self.port, Protocol::Http);
         vec![listener::http(&stats, Routes::Named(routes), side, authorization.http(&[self.port]), snapshot)]
     }
@@ -131,7 +149,7 @@ impl GatewayPort<'_> {
         if servers.iter().any(|(_, server)| server.tls().is_some()) {
             return tls::route_tables(self, servers);
         }
-        if servers.iter().any(|(_, server)| server.protocol() == GatewayProtocol::Tcp) {
+        if servers.iter().any(|(_, server)| server.protocol().is_tcp()) {
             return Vec::new();
         }
         let mut hosts = self.hosts(servers);
@@ -144,12 +162,13 @@ impl GatewayPort<'_> {
     }
 
     fn context<'b>(&'b self, gateway: &'b str, service: &'b Bound<'_>) -> Context<'b> {
-        let Gateways { catalog, proxy, .. } = self.gateways;
+        let Gateways { snapshot, catalog, proxy, .. } = self.gateways;
         Context {
+            snapshot,
             catalog,
             service: service.stored.id(),
             gateway,
-            port: self.port,
+            port: self.number,
             namespace: &proxy.namespace,
             labels: &proxy.labels,
         }
@@ -171,38 +190,31 @@ impl GatewayPort<'_> {
             let name = format!("blackhole:{}", self.port);
             virtual_hosts.push(VirtualHost { name, domains: vec!["*".to_owned()], ..Default::default() });
         }
-        listener::route_table(name, virtual_hosts)
+        listener::with_attempt_count(listener::route_table(name, virtual_hosts), self.gateways.snapshot)
     }
 
     /// The routes of all virtual services for these servers.
     fn hosts(self, servers: &PortServers<'_>) -> Hosts {
-        let mut hosts = Hosts::new();
         let gateways: BTreeSet<_> = servers.iter().map(|(gateway, _)| *gateway).collect();
+        let mut bound = Vec::new();
         for gateway in gateways {
-            let of_gateway: Vec<_> =
-                servers.iter().filter(|(id, _)| *id == gateway).map(|(_, server)| *server).collect();
-            self.add_routes(gateway, &of_gateway, &mut hosts);
+            let name = format!("{}/{}", gateway.namespace, gateway.name);
+            let services = bound_to(self.gateways.snapshot, &name, &gateway.namespace);
+            bound.extend(services.into_iter().map(|service| (gateway, name.clone(), service)));
         }
-        hosts
-    }
-
-    /// Adds the routes of all virtual services of `gateway` to their hosts.
-    fn add_routes(self, gateway: &Id, servers: &[&Server], hosts: &mut Hosts) {
-        let name = format!("{}/{}", gateway.namespace, gateway.name);
-        for service in bound_to(self.gateways.snapshot, &name, &gateway.namespace) {
-            let owner = &service.stored.id().namespace;
-            let served = servers.iter().flat_map(|server| &server.hosts);
-            let served: Vec<_> = served.filter_map(|host| admitted(host, &gateway.namespace, owner)).collect();
-            let common: BTreeSet<_> = service
-                .hosts
-                .iter()
-                .flat_map(|host| served.iter().filter_map(|server| narrower(host, server)))
-                .collect();
-            for host in common {
-                let routes = http_routes(&service.spec.http, self.context(&name, &service));
-                hosts.entry(host.to_owned()).or_default().extend(routes);
+        bound.sort_by_key(|(_, _, service)| service.stored.age());
+        let mut hosts = Hosts::new();
+        for (gateway, name, service) in &bound {
+            let routes = http_routes(&service.spec.http, self.context(name, service));
+            // A host without routes would hide those of a wildcard.
+            for host in common_hosts(servers, gateway, service).into_iter().filter(|_| !routes.is_empty()) {
+                hosts.entry(host.to_owned()).or_default().extend_from_slice(&routes);
             }
         }
+        for routes in hosts.values_mut() {
+            routes.sort_by_key(is_catch_all);
+        }
+        hosts
     }
 
     fn tcp_clusters(self, gateway: &Id, server: &Server) -> Option<WeightedClusters> {
@@ -214,6 +226,13 @@ impl GatewayPort<'_> {
             is_for_us.then(|| tcp_clusters(&service.spec.tcp, self.context(&name, service))).flatten()
         })
     }
+}
+
+/// The hosts of a virtual service that the servers of `gateway` serve and let it use.
+fn common_hosts<'a>(servers: &PortServers<'a>, gateway: &Id, service: &'a Bound<'_>) -> BTreeSet<&'a str> {
+    let served = servers.iter().filter(|(id, _)| *id == gateway).flat_map(|(_, server)| &server.hosts);
+    let served = served.filter_map(|host| admitted(host, &gateway.namespace, &service.stored.id().namespace));
+    served.flat_map(|served| service.hosts.iter().filter_map(move |host| narrower(host, served))).collect()
 }
 
 /// The server whose hosts cover `host` best.

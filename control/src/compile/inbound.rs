@@ -18,6 +18,7 @@ use super::{
 };
 use crate::{
     kinds::{
+        config_map::MeshConfig,
         peer_authentication::{MutualTlsMode, PeerAuthentications, mode},
         sidecar::{IngressListener, Sidecar},
         virtual_service::{default_route, inbound_retry_policy},
@@ -72,12 +73,20 @@ pub(super) fn listeners(
         let ports = [inbound.app_port, inbound.port];
         let filters = if protocol.is_http() {
             let routes = Routes::Inline(Box::new(routes(&name, inbound.app_port)));
-            vec![listener::http(&stats, routes, Side::Inbound, authorization.http(&ports), snapshot)]
+            let mut declared = serving(catalog, proxy, inbound).map(|(_, port)| port.protocol).chain([protocol]);
+            let side = Side::Inbound { grpc_web: declared.any(|protocol| protocol == Protocol::GrpcWeb) };
+            vec![listener::http(&stats, routes, side, authorization.http(&ports), snapshot)]
         } else {
             authorization.tcp(&ports).into_iter().chain([listener::tcp(&stats, vec![(name, 1)])]).collect()
         };
         let accepts = accepts(mode(&policies, &proxy.labels, &ports), protocol);
-        listener::inbound(inbound.bind, inbound.port, accepts, tls::downstream(trust_domain, protocol), &filters)
+        listener::inbound(
+            inbound.bind,
+            inbound.port,
+            accepts,
+            tls::downstream(trust_domain, protocol, &snapshot.settings),
+            &filters,
+        )
     };
     proxy.inbound.iter().map(one).collect()
 }
@@ -89,7 +98,7 @@ pub(crate) fn connection_manager(
     ports: &[u16],
 ) -> HttpConnectionManager {
     let routes = Routes::Inline(Box::default());
-    listener::connection_manager("", routes, Side::Inbound, authorization.http(ports), snapshot)
+    listener::connection_manager("", routes, Side::Inbound { grpc_web: false }, authorization.http(ports), snapshot)
 }
 
 /// The clusters of the workload's ports.
@@ -110,7 +119,7 @@ pub(super) fn clusters(catalog: &Catalog, proxy: &Proxy, sidecar: Option<&Sideca
 }
 
 fn routes(cluster: &str, port: u16) -> proto::envoy::config::route::v3::RouteConfiguration {
-    let mut route = default_route(cluster.to_owned());
+    let mut route = default_route(cluster.to_owned(), &MeshConfig::default());
     if let Some(proto::envoy::config::route::v3::route::Action::Route(action)) = &mut route.action {
         action.retry_policy = Some(inbound_retry_policy());
     }

@@ -23,7 +23,7 @@ use proto::{
 
 use super::{
     http_filters::http_filters,
-    names,
+    names, proxy_headers,
     wire::{any, boolean, from_ads, ip_socket, number, socket},
 };
 use crate::{
@@ -44,15 +44,22 @@ pub(super) enum Routes {
     Inline(Box<RouteConfiguration>),
 }
 
-/// Where the requests of a connection manager come from.
+/// Where the requests of a connection manager come from. `grpc_web`: it translates calls of gRPC-Web.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Side {
     /// From the proxy's own workload, which may open tunnels.
     Outbound { tunnels: bool },
     /// From other workloads of the mesh.
-    Inbound,
+    Inbound { grpc_web: bool },
     /// From outside the mesh, through a number of proxies that tell the client's address.
-    Gateway { trusted_proxies: u32 },
+    Gateway { trusted_proxies: u32, grpc_web: bool },
+}
+
+impl Side {
+    /// Whether requests are routed to hosts, rather than handed to the proxy's own workload.
+    pub(super) fn routes(self) -> bool {
+        !matches!(self, Self::Inbound { .. })
+    }
 }
 
 /// A listener with one filter chain for all connections.
@@ -167,17 +174,6 @@ pub(super) fn connection_manager(
     let upgrade =
         |name: &str| http_connection_manager::UpgradeConfig { upgrade_type: name.to_owned(), ..Default::default() };
     let tunnels = side == Side::Outbound { tunnels: true };
-    let pass_through = http_connection_manager::ServerHeaderTransformation::PassThrough;
-    // The workload gets the SPIFFE ID of its caller in a header. The same header from a client is always removed.
-    let (client_cert, details) = match side {
-        Side::Inbound => (
-            http_connection_manager::ForwardClientCertDetails::SanitizeSet,
-            Some(http_connection_manager::SetCurrentClientCertDetails { uri: true, ..Default::default() }),
-        ),
-        Side::Outbound { .. } | Side::Gateway { .. } => {
-            (http_connection_manager::ForwardClientCertDetails::Sanitize, None)
-        }
-    };
     let normalization = snapshot.settings.normalization();
     let decodes = normalization == Normalization::DecodeAndMergeSlashes;
     let escaped_slashes = if decodes {
@@ -188,12 +184,12 @@ pub(super) fn connection_manager(
     HttpConnectionManager {
         codec_type: http_connection_manager::CodecType::Auto.into(),
         stat_prefix: stat_prefix.to_owned(),
-        http_filters: http_filters(side, authorization),
+        http_filters: http_filters(side, authorization, &snapshot.settings),
         route_specifier: Some(route_specifier),
         use_remote_address: boolean(matches!(side, Side::Gateway { .. })),
         xff_num_trusted_hops: match side {
-            Side::Gateway { trusted_proxies } => trusted_proxies,
-            Side::Inbound | Side::Outbound { .. } => 0,
+            Side::Gateway { trusted_proxies, .. } => trusted_proxies,
+            Side::Inbound { .. } | Side::Outbound { .. } => 0,
         },
         normalize_path: boolean(normalization != Normalization::None),
         merge_slashes: decodes || normalization == Normalization::MergeSlashes,
@@ -201,10 +197,7 @@ pub(super) fn connection_manager(
         upgrade_configs: std::iter::once("websocket").chain(tunnels.then_some("CONNECT")).map(upgrade).collect(),
         // Routes have timeouts for requests. As in Istio, idle streams have none.
         stream_idle_timeout: Some(Duration::default()),
-        server_header_transformation: pass_through.into(),
-        forward_client_cert_details: client_cert.into(),
-        set_current_client_cert_details: details,
-        ..Default::default()
+        ..proxy_headers::manager(side, &snapshot.settings)
     }
 }
 
@@ -237,6 +230,14 @@ pub(super) fn route_table(name: String, virtual_hosts: Vec<VirtualHost>) -> Rout
         validate_clusters: boolean(false),
         ..Default::default()
     }
+}
+
+/// Lets each attempt of a request carry its number, if the mesh's settings ask for that.
+pub(super) fn with_attempt_count(mut table: RouteConfiguration, snapshot: &Snapshot) -> RouteConfiguration {
+    if snapshot.settings.counts_attempts() {
+        table.virtual_hosts.iter_mut().for_each(|host| host.include_request_attempt_count = true);
+    }
+    table
 }
 
 /// A route table with one route for all hosts.

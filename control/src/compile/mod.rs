@@ -23,6 +23,7 @@ pub(crate) mod names;
 mod on_demand;
 mod outbound;
 pub(crate) mod proxy;
+mod proxy_headers;
 mod resource;
 mod resource_type;
 mod selection;

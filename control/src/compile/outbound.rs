@@ -56,7 +56,7 @@ pub(super) fn http_proxy_routes(mesh: &Mesh, proxy: &Proxy, selection: &Selectio
             router.add_undeclared(&mut table, service, name, &hosts);
         }
     }
-    table.finish(router.unknown_hosts())
+    listener::with_attempt_count(table.finish(router.unknown_hosts()), &mesh.snapshot)
 }
 
 /// The virtual hosts of a route table. A domain belongs to the first host that claims it.
@@ -148,6 +148,7 @@ impl<'a> Router<'a> {
 
     fn context(&self, service: &Bound<'a>, port: u16) -> Context<'a> {
         Context {
+            snapshot: &self.mesh.snapshot,
             catalog: &self.mesh.catalog,
             service: service.stored.id(),
             gateway: MESH,
@@ -179,7 +180,7 @@ impl<'a> Router<'a> {
             Some(service) if !service.spec.http.is_empty() => {
                 http_routes(&service.spec.http, self.context(service, port.number))
             }
-            _ => vec![default_route(cluster.clone())],
+            _ => vec![default_route(cluster.clone(), &self.mesh.snapshot.settings)],
         };
         // A tunnel leads to any port. As in Istio, `tls` and `tcp` entries do not count on a port for HTTP.
         if let Some(service) = service.filter(|_| matches!(port.protocol, Protocol::Tcp | Protocol::Unknown)) {
@@ -238,7 +239,8 @@ impl<'a> Router<'a> {
         let services = wire::short_regex(&format!(r".*\.svc\.{}(:[0-9]+)?", host_regex(DOMAIN)));
         let mut routes = only_for(services, block(tunnels));
         let cluster = self.egress_proxy().unwrap_or_else(|| PASSTHROUGH.to_owned());
-        let all = std::iter::once(default_route(cluster.clone())).chain(tunnels.then(|| tunnel(vec![(cluster, 1)])));
+        let all = std::iter::once(default_route(cluster.clone(), &self.mesh.snapshot.settings))
+            .chain(tunnels.then(|| tunnel(vec![(cluster, 1)])));
         routes.extend(all.map(|route| Route { name: "allow_any".to_owned(), ..route }));
         routes
     }

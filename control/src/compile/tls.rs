@@ -3,6 +3,8 @@
 //! - A client checks the SPIFFE ID of the server, not its host name. A server accepts every SPIFFE ID of the trust domain.
 //! - Certificates are the proxy's own secrets `default` and `ROOTCA`. They are never in the store.
 
+mod server;
+
 use proto::envoy::{
     config::{
         cluster::v3::Cluster,
@@ -25,16 +27,17 @@ use proto::envoy::{
     },
     r#type::matcher::v3::StringMatcher,
 };
-use types::TrustDomain;
 
 use super::{
     resource::Encoded,
-    wire::{boolean, edit, exactly, from_ads, starting_with, transport_socket},
+    wire::{edit, exactly, starting_with, transport_socket},
 };
 use crate::{
     kinds::destination_rule::{ClientTls, ClientTlsMode},
     mesh::Protocol,
 };
+
+pub(super) use server::{downstream, edge, istio_mutual};
 
 /// The secret with the proxy's certificate and key.
 const CERTIFICATE: &str = "default";
@@ -102,7 +105,7 @@ pub(super) fn web(settings: &ClientTls, host: &str, protocol: Protocol) -> Trans
 
 fn client_alpn(protocol: Protocol) -> Vec<String> {
     let alpn: &[&str] = match protocol {
-        Protocol::Http2 | Protocol::Grpc => &["h2"],
+        Protocol::Http2 | Protocol::Grpc | Protocol::GrpcWeb => &["h2"],
         Protocol::Http | Protocol::Unknown => &["http/1.1"],
         Protocol::Tcp => &[],
     };
@@ -112,38 +115,6 @@ fn client_alpn(protocol: Protocol) -> Vec<String> {
 #[expect(clippy::unnecessary_wraps, reason = "every field that takes it is optional")]
 fn file_source(path: &str) -> Option<DataSource> {
     Some(DataSource { specifier: Some(data_source::Specifier::Filename(path.to_owned())), ..Default::default() })
-}
-
-/// The TLS settings of a server. Clients need a certificate of the trust domain.
-pub(super) fn downstream(trust_domain: &TrustDomain, protocol: Protocol) -> TransportSocket {
-    let alpn: &[&str] = if protocol.is_http() { &["h2", "http/1.1"] } else { &[] };
-    let names = vec![san(starting_with(format!("spiffe://{trust_domain}/")))];
-    let alpn = alpn.iter().map(|&protocol| protocol.to_owned()).collect();
-    let common_tls_context = Some(common(names, alpn));
-    let context =
-        DownstreamTlsContext { common_tls_context, require_client_certificate: boolean(true), ..Default::default() };
-    transport_socket("envoy.transport_sockets.tls", &context)
-}
-
-/// The TLS settings of a gateway towards clients outside of the mesh, with the certificate of a `Secret`. `authorities`:
-/// clients need a certificate of the secret's authorities.
-pub(super) fn edge(secret: &str, authorities: bool, protocol: Protocol) -> TransportSocket {
-    let alpn: &[&str] = if protocol.is_http() { &["h2", "http/1.1"] } else { &[] };
-    let from_ads = |name| SdsSecretConfig { name, sds_config: Some(from_ads()) };
-    let validation = ValidationContextType::ValidationContextSdsSecretConfig(from_ads(authorities_name(secret)));
-    let common = CommonTlsContext {
-        tls_params: Some(versions()),
-        tls_certificate_sds_secret_configs: vec![from_ads(certificate_name(secret))],
-        alpn_protocols: alpn.iter().map(|&protocol| protocol.to_owned()).collect(),
-        validation_context_type: authorities.then_some(validation),
-        ..Default::default()
-    };
-    let context = DownstreamTlsContext {
-        common_tls_context: Some(common),
-        require_client_certificate: boolean(authorities),
-        ..Default::default()
-    };
-    transport_socket("envoy.transport_sockets.tls", &context)
 }
 
 /// The name under which a proxy asks for the certificate of a `Secret`, as in Istio.
@@ -175,9 +146,13 @@ pub(crate) fn roots_secret(roots: &str, revocations: &str) -> Secret {
     Secret { name: ROOTS.to_owned(), r#type: Some(secret::Type::ValidationContext(context)) }
 }
 
-/// The authorities of clients, PEM.
-pub(super) fn authorities_secret(secret: &str, authorities: Vec<u8>) -> Secret {
-    let context = CertificateValidationContext { trusted_ca: inline(authorities), ..Default::default() };
+/// The authorities of clients and their revocation lists, PEM.
+pub(super) fn authorities_secret(secret: &str, authorities: Vec<u8>, revocations: Option<Vec<u8>>) -> Secret {
+    let context = CertificateValidationContext {
+        trusted_ca: inline(authorities),
+        crl: revocations.and_then(inline),
+        ..Default::default()
+    };
     Secret { name: authorities_name(secret), r#type: Some(secret::Type::ValidationContext(context)) }
 }
 

@@ -216,7 +216,7 @@ fn protocol(protocol: Protocol) -> &'static str {
     match protocol {
         Protocol::Http | Protocol::Unknown => "HTTP",
         Protocol::Http2 => "HTTP/2",
-        Protocol::Grpc => "gRPC",
+        Protocol::Grpc | Protocol::GrpcWeb => "gRPC",
         Protocol::Tcp => "TCP",
     }
 }

@@ -1,5 +1,7 @@
 //! Istio's `Gateway`.
 
+mod tls;
+
 use std::collections::BTreeMap;
 
 use super::{
@@ -11,8 +13,10 @@ use crate::{
         Code,
         field::{choice, message},
     },
-    validate::{Check, MeshIndex, References, is_dns_name},
+    validate::{Check, MeshIndex, References},
 };
+
+pub(crate) use self::tls::{ServerTls, TlsMode, TlsProtocol};
 
 message! {
     /// The ports and hosts of the gateway proxies that have the labels of `selector`.
@@ -33,26 +37,7 @@ message! {
         name: String,
         /// Needed for HTTPS and TLS.
         tls: Option<ServerTls>,
-    }
-}
-
-message! {
-    ServerTls {
-        /// Redirects requests without TLS to HTTPS. Only for HTTP.
-        https_redirect: bool,
-        mode: TlsMode,
-        /// The name of a `Secret` in the namespace of the gateway's proxy.
-        credential_name: String,
-    }
-}
-
-choice! {
-    /// Who ends TLS, and who needs a certificate. `Passthrough`: the workload ends it.
-    TlsMode {
-        Passthrough = "PASSTHROUGH",
-        Simple = "SIMPLE",
-        Mutual = "MUTUAL",
-        IstioMutual = "ISTIO_MUTUAL",
+        default_endpoint: String,
     }
 }
 
@@ -61,6 +46,8 @@ message! {
         number: u32,
         protocol: GatewayProtocol,
         name: String,
+        /// Where the proxy listens. By default at the `targetPort` that a Service of the proxy has for `number`, else at `number`.
+        target_port: u32,
     }
 }
 
@@ -74,6 +61,15 @@ choice! {
         Tcp = "TCP",
         Https = "HTTPS",
         Tls = "TLS",
+        GrpcWeb = "GRPC-WEB",
+        Mongo = "MONGO",
+    }
+}
+
+impl GatewayProtocol {
+    /// Whether connections are forwarded without being read.
+    pub(crate) fn is_tcp(self) -> bool {
+        matches!(self, Self::Tcp | Self::Mongo)
     }
 }
 
@@ -94,7 +90,7 @@ impl Server {
 
     /// Whether clients need a certificate.
     pub(crate) fn needs_client_certificate(&self) -> bool {
-        self.tls().is_some_and(|tls| matches!(tls.mode, TlsMode::Mutual | TlsMode::IstioMutual))
+        self.tls().is_some_and(ServerTls::needs_client_certificate)
     }
 
     /// The hosts without the namespaces that may use them.
@@ -107,30 +103,7 @@ impl ConfigKind for Gateway {
     const NAMES: Names =
         Names { kind: "Gateway", group: NETWORKING, versions: NETWORKING_VERSIONS, plural: "gateways", short: &["gw"] };
 
-    const NOT_SUPPORTED: &'static [NotSupported] = &[
-        ("Server", &["defaultEndpoint"]),
-        ("Port", &["targetPort"]),
-        ("GatewayProtocol", &["GRPC-WEB", "MONGO"]),
-        (
-            "ServerTls",
-            &[
-                "caCertCredentialName",
-                "caCertificates",
-                "caCrl",
-                "cipherSuites",
-                "credentialNames",
-                "maxProtocolVersion",
-                "minProtocolVersion",
-                "privateKey",
-                "serverCertificate",
-                "subjectAltNames",
-                "tlsCertificates",
-                "verifyCertificateHash",
-                "verifyCertificateSpki",
-            ],
-        ),
-        ("TlsMode", &["AUTO_PASSTHROUGH", "OPTIONAL_MUTUAL"]),
-    ];
+    const NOT_SUPPORTED: &'static [NotSupported] = &[("TlsMode", &["AUTO_PASSTHROUGH"])];
 
     fn validate(&self, check: &mut Check) {
         check.labels("spec.selector", &self.selector);
@@ -172,6 +145,9 @@ fn check_server(check: &mut Check, field: &str, server: &Server) {
         None => check.issue(field, "a server needs a port", ""),
         Some(port) => {
             check.port(format_args!("{field}.port.number"), port.number);
+            if port.target_port != 0 {
+                check.port(format_args!("{field}.port.targetPort"), port.target_port);
+            }
             if port.protocol == GatewayProtocol::Unset {
                 let message = "the port needs a protocol";
                 check.issue(format_args!("{field}.port.protocol"), message, "use HTTP, HTTPS, HTTP2, GRPC, TCP or TLS");
@@ -179,6 +155,10 @@ fn check_server(check: &mut Check, field: &str, server: &Server) {
         }
     }
     check_tls(check, field, server);
+    if !server.default_endpoint.is_empty() {
+        let message = "as in Istio, this has no effect at a gateway";
+        check.warn(format_args!("{field}.defaultEndpoint"), message, "route the port by a VirtualService");
+    }
     if !server.bind.is_empty() {
         check.ip(format_args!("{field}.bind"), &server.bind);
     }
@@ -205,25 +185,13 @@ fn check_tls(check: &mut Check, field: &str, server: &Server) {
         }
         return;
     };
-    if !is_tls {
-        if *tls != (ServerTls { https_redirect: true, ..ServerTls::default() })
-            || server.protocol() == GatewayProtocol::Tcp
-        {
-            let message = "a server without TLS can only have httpsRedirect, and only for HTTP";
-            check.issue(field, message, "use protocol HTTPS or TLS, or remove tls");
-        }
-        return;
-    }
-    if tls.https_redirect {
-        check.issue(format_args!("{field}.httpsRedirect"), "requests to this server use TLS already", "remove it");
-    }
-    let needs_secret = matches!(tls.mode, TlsMode::Simple | TlsMode::Mutual);
-    if needs_secret && !is_dns_name(&tls.credential_name) {
-        let message = "the name of a Secret with the certificate is required";
-        check.issue(format_args!("{field}.credentialName"), message, "");
-    } else if !needs_secret && !tls.credential_name.is_empty() {
-        let message = "only the modes SIMPLE and MUTUAL show a certificate of a Secret";
-        check.issue(format_args!("{field}.credentialName"), message, "set mode: SIMPLE, or remove it");
+    if is_tls {
+        tls.validate(check, &field);
+    } else if *tls != (ServerTls { https_redirect: tls.https_redirect, ..ServerTls::default() })
+        || server.protocol().is_tcp()
+    {
+        let message = "a server without TLS can only have httpsRedirect, and only for HTTP";
+        check.issue(field, message, "use protocol HTTPS or TLS, or remove tls");
     }
 }
 
@@ -232,10 +200,11 @@ fn check_tls(check: &mut Check, field: &str, server: &Server) {
 /// ask for.
 fn conflict(server: &Server, earlier: &Server) -> Option<(&'static str, String)> {
     let (one, other) = (server.port.as_ref()?, earlier.port.as_ref()?);
-    if one.number != other.number || server.bind != earlier.bind {
+    let listens_at = |port: &Port| if port.target_port == 0 { port.number } else { port.target_port };
+    let port = listens_at(one);
+    if port != listens_at(other) || server.bind != earlier.bind {
         return None;
     }
-    let port = one.number;
     match (server.tls(), earlier.tls()) {
         (Some(tls), Some(others)) => {
             let is_same = tls == others && one.protocol == other.protocol;
@@ -243,7 +212,7 @@ fn conflict(server: &Server, earlier: &Server) -> Option<(&'static str, String)>
             let host = host.filter(|_| !is_same)?;
             Some(("hosts", format!("has other TLS settings for host {host:?} of port {port}")))
         }
-        (None, None) if one.protocol != GatewayProtocol::Tcp && other.protocol != GatewayProtocol::Tcp => None,
+        (None, None) if !one.protocol.is_tcp() && !other.protocol.is_tcp() => None,
         _ => Some(("port", format!("listens on port {port}"))),
     }
 }

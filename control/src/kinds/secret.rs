@@ -7,6 +7,10 @@ use std::{collections::BTreeMap, fmt};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Serialize};
+use tokio_rustls::rustls::{
+    pki_types::{CertificateRevocationListDer, pem::PemObject},
+    server::WebPkiClientVerifier,
+};
 
 use super::{ConfigKind, Names, NotSupported};
 use crate::{
@@ -61,8 +65,10 @@ impl Confidential {
 const CERTIFICATES: [(&str, &str); 2] = [("cert", "key"), ("tls.crt", "tls.key")];
 /// The names of the authorities that issue the certificates of clients.
 const AUTHORITIES: [&str; 2] = ["cacert", "ca.crt"];
-/// Names that Istio reads, and that are refused.
-const UNSUPPORTED: [&str; 4] = ["crl", "ca.crl", "ocsp", "tls.ocsp-staple"];
+/// The names of the lists of certificates that those authorities have revoked.
+const REVOCATIONS: [&str; 2] = ["crl", "ca.crl"];
+/// The names of an OCSP response.
+const STAPLES: [&str; 2] = ["ocsp", "tls.ocsp-staple"];
 /// What the mesh API shows instead of a confidential value. It is not valid base64.
 const HIDDEN: &str = "(not shown)";
 
@@ -92,8 +98,13 @@ impl ConfigKind for Secret {
         for (name, _) in self.data.iter().filter(|(_, Confidential(value))| STANDARD.decode(value).is_err()) {
             check.issue(format_args!("data.{name}"), "the value is not base64", "write plain text into stringData");
         }
-        for name in UNSUPPORTED.iter().filter(|name| self.get(name).is_some()) {
-            check.issue(self.field(name), format!("{name} is not supported yet"), "remove it");
+        for name in STAPLES.iter().filter(|name| self.get(name).is_some()) {
+            let message = "gateways do not staple OCSP responses, since nothing here renews them before they expire";
+            check.warn(self.field(name), message, "");
+        }
+        for name in REVOCATIONS.iter().filter(|name| self.get(name).is_some_and(|lists| !self.can_revoke_by(&lists))) {
+            let message = "this must be a revocation list of version 2 in PEM, beside the authorities in ca.crt";
+            check.issue(self.field(name), message, "OpenSSL writes version 2 if its configuration has a crlnumber");
         }
         let (certificate, authorities) = (self.certificate(), self.authorities());
         if certificate.is_none() && authorities.is_none() {
@@ -144,6 +155,20 @@ impl Secret {
     /// The authorities that issue the certificates of clients, PEM.
     pub(crate) fn authorities(&self) -> Option<Vec<u8>> {
         AUTHORITIES.iter().find_map(|name| self.get(name))
+    }
+
+    /// The revocation lists of those authorities, PEM.
+    pub(crate) fn revocations(&self) -> Option<Vec<u8>> {
+        REVOCATIONS.iter().find_map(|name| self.get(name))
+    }
+
+    /// Whether a proxy can check certificates by these revocation lists.
+    fn can_revoke_by(&self, lists: &[u8]) -> bool {
+        let roots = self.authorities().and_then(|text| tls::web::authorities(&text).ok());
+        let lists = CertificateRevocationListDer::pem_slice_iter(lists).collect::<Result<Vec<_>, _>>();
+        let (Some(roots), Ok(lists)) = (roots, lists) else { return false };
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), tls::provider());
+        !lists.is_empty() && verifier.with_crls(lists).build().is_ok()
     }
 
     fn field(&self, name: &str) -> String {

@@ -30,6 +30,8 @@ pub(crate) enum Protocol {
     Http,
     Http2,
     Grpc,
+    /// gRPC, to which the workload's sidecar translates the calls of browsers.
+    GrpcWeb,
     /// Any other protocol over TCP: TLS, databases.
     Tcp,
     /// Not declared. The HTTP proxy routes requests to it as HTTP.
@@ -45,6 +47,7 @@ impl Protocol {
             "http" | "ws" => Self::Http,
             "http2" | "h2c" => Self::Http2,
             "grpc" => Self::Grpc,
+            "grpc-web" => Self::GrpcWeb,
             "tcp" | "tls" | "https" | "mongo" | "redis" | "mysql" | "wss" => Self::Tcp,
             _ => return None,
         })
@@ -56,7 +59,7 @@ impl Protocol {
 
     /// Whether it is HTTP/2 or based on it.
     pub(crate) fn is_http2(self) -> bool {
-        matches!(self, Self::Http2 | Self::Grpc)
+        matches!(self, Self::Http2 | Self::Grpc | Self::GrpcWeb)
     }
 }
 

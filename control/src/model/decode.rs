@@ -385,8 +385,11 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
         let named: Vec<_> = variants.iter().copied().filter(|variant| !variant.is_empty()).collect();
         let one_of = format!("one of {}", named.join(", "));
         let text = self.node.text().ok_or_else(|| self.expected(&one_of, String::new()))?;
-        if variants.contains(&text) {
-            return visitor.visit_enum(Variant(text)).map_err(|failure| self.locate(failure));
+        // In Istio's API, a gateway's protocol is a text in any case.
+        let is_meant =
+            |variant: &&&str| **variant == text || (name == "GatewayProtocol" && variant.eq_ignore_ascii_case(text));
+        if let Some(variant) = variants.iter().find(is_meant) {
+            return visitor.visit_enum(Variant(variant)).map_err(|failure| self.locate(failure));
         }
         let unsupported = self.state.schema.unsupported(name, text);
         if let (Some(row), Some(first)) = (unsupported.filter(|row| row.is_ignored), variants.first()) {

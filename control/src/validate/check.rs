@@ -199,13 +199,14 @@ impl Check {
         }
     }
 
-    /// The value of an HTTP header.
+    /// The value of an HTTP header, which may have the variables of access logs.
     pub(crate) fn header_value(&mut self, field: impl Display, value: &str) {
-        if value.contains('%') {
-            self.issue(field, "format strings (%) in header values are not supported yet", "remove the %");
-        } else {
-            self.header_text(field, value);
+        if value.contains("%ENVIRONMENT(") {
+            let message = "a route may not read the environment of proxies, which can hold their secrets";
+            return self.issue(field, message, "write the value itself");
         }
+        self.header_text(&field, value);
+        self.log_format(field, value);
     }
 
     /// Text that becomes a part of a header.

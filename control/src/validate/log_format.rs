@@ -1,4 +1,4 @@
-//! Checks texts in Envoy's format language for access logs.
+//! Checks texts in Envoy's format language for access logs and headers.
 //!
 //! A proxy refuses the whole configuration of a listener if a format names something that it does not have.
 
@@ -7,7 +7,7 @@ use std::fmt::Display;
 use super::{Check, did_you_mean};
 
 /// What a proxy can tell of a request: the names that our proxy and an Envoy have in common.
-const NAMES: [&str; 40] = [
+const NAMES: [&str; 47] = [
     "ACCESS_LOG_TYPE",
     "BYTES_RECEIVED",
     "BYTES_SENT",
@@ -18,6 +18,12 @@ const NAMES: [&str; 40] = [
     "DOWNSTREAM_LOCAL_ADDRESS",
     "DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT",
     "DOWNSTREAM_LOCAL_PORT",
+    "DOWNSTREAM_PEER_CERT",
+    "DOWNSTREAM_PEER_DNS_SAN",
+    "DOWNSTREAM_PEER_FINGERPRINT_256",
+    "DOWNSTREAM_PEER_ISSUER",
+    "DOWNSTREAM_PEER_SERIAL",
+    "DOWNSTREAM_PEER_SUBJECT",
     "DOWNSTREAM_PEER_URI_SAN",
     "DOWNSTREAM_REMOTE_ADDRESS",
     "DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT",
@@ -25,6 +31,7 @@ const NAMES: [&str; 40] = [
     "DURATION",
     "GRPC_STATUS",
     "GRPC_STATUS_NUMBER",
+    "HOSTNAME",
     "PROTOCOL",
     "REQUESTED_SERVER_NAME",
     "REQUEST_HEADERS_BYTES",
@@ -90,9 +97,20 @@ fn command(text: &str) -> Result<&str, (String, String)> {
     }
     // Formats of times have percent signs and colons, but no closing bracket.
     let (inner, after) = inner.split_once(')').ok_or_else(unfinished)?;
+    if !inner.is_empty() && matches!(name, "REQ" | "RESP" | "TRAILER") && !inner.splitn(2, '?').all(is_header) {
+        return Err((
+            format!("{inner:?} is not the name of a header"),
+            format!("write %{name}(NAME)% or %{name}(NAME?OTHER)%"),
+        ));
+    }
     let length = after.strip_prefix(':').filter(|_| WITH_NAME.contains(&name));
     let after = length.map_or(after, |length| length.trim_start_matches(|digit: char| digit.is_ascii_digit()));
     after.strip_prefix('%').filter(|_| !inner.is_empty()).ok_or_else(unfinished)
+}
+
+fn is_header(name: &str) -> bool {
+    let is_pseudo = [":authority", ":method", ":path", ":scheme"].iter().any(|known| known.eq_ignore_ascii_case(name));
+    is_pseudo || name.parse::<http::HeaderName>().is_ok()
 }
 
 fn example(name: &str) -> &'static str {
@@ -113,6 +131,7 @@ mod tests {
             ("%RESPONSE_CODES%", "do not know %RESPONSE_CODES%"),
             ("50 % off", "do not know %%"),
             ("%REQ%", "not finished"),
+            ("%REQ(a b)%", "not the name of a header"),
             ("%REQ(a", "not finished"),
             ("%REQ()%", "not finished"),
             ("%PROTOCOL:3%", "not finished"),

@@ -84,7 +84,7 @@ pub(super) fn chains(
     let mut chains = Chains::default();
     for group in ending {
         let filters = if group.protocol == GatewayProtocol::Https {
-            Some(port.http(group.table(port), authorization))
+            Some(port.http(group.table(port), &group.servers, authorization))
         } else {
             port.tcp(&group.servers, authorization)
         };
@@ -122,12 +122,11 @@ impl Chains {
 /// How the servers end TLS. `None` if their certificate is missing.
 fn transport_socket(gateways: Gateways<'_>, group: &Group<'_>) -> Option<TransportSocket> {
     let protocol = if group.protocol == GatewayProtocol::Https { Protocol::Http } else { Protocol::Tcp };
+    let mesh = &gateways.snapshot.settings;
     if group.settings.mode == TlsMode::IstioMutual {
-        return Some(tls::downstream(gateways.trust_domain, protocol));
+        return Some(tls::istio_mutual(group.settings, gateways.trust_domain, protocol, mesh));
     }
-    Credential::of(gateways, group.settings)?;
-    let authorities = group.settings.mode == TlsMode::Mutual;
-    Some(tls::edge(&group.settings.credential_name, authorities, protocol))
+    secrets_of(gateways, group.settings).map(|_| tls::edge(group.settings, protocol, mesh))
 }
 
 /// The server names and weighted clusters of connections that pass through.
@@ -183,43 +182,26 @@ fn misdirected() -> Route {
     }
 }
 
-/// What a gateway gets of the secret that a server names.
-struct Credential {
-    certificate: Certificate,
-    /// The authorities of clients, PEM, if they need a certificate.
-    authorities: Option<Vec<u8>>,
+/// The secrets that a server names. `None` if one of them is missing in the proxy's namespace.
+fn secrets_of(gateways: Gateways<'_>, settings: &ServerTls) -> Option<Vec<WireSecret>> {
+    let find = |name: &str| {
+        let id = Id { kind: Kind::Secret, namespace: gateways.proxy.namespace.clone(), name: name.to_owned() };
+        gateways.snapshot.get(&id).and_then(|stored| stored.spec::<Secret>())
+    };
+    let certificate = |name: &str| {
+        let Certificate { chain, key, .. } = find(name)?.certificate()?;
+        Some(tls::certificate_secret(name, chain, key))
+    };
+    let authorities = |name: &str| {
+        let mut found = [&format!("{name}{AUTHORITIES_SUFFIX}"), name].map(find).into_iter().flatten();
+        found.find_map(|secret| Some(tls::authorities_secret(name, secret.authorities()?, secret.revocations())))
+    };
+    let certificates = settings.certificate_secrets().into_iter().map(certificate);
+    certificates.chain(settings.authorities_secret().map(authorities)).collect()
 }
 
-impl Credential {
-    /// `None` if something of it is missing in the proxy's namespace.
-    fn of(gateways: Gateways<'_>, settings: &ServerTls) -> Option<Self> {
-        let find = |name: String| {
-            let id = Id { kind: Kind::Secret, namespace: gateways.proxy.namespace.clone(), name };
-            gateways.snapshot.get(&id).and_then(|stored| stored.spec::<Secret>())
-        };
-        let name = &settings.credential_name;
-        let secret = find(name.clone())?;
-        let authorities = if settings.mode == TlsMode::Mutual {
-            let separate = find(format!("{name}{AUTHORITIES_SUFFIX}")).and_then(Secret::authorities);
-            Some(separate.or_else(|| secret.authorities())?)
-        } else {
-            None
-        };
-        Some(Self { certificate: secret.certificate()?, authorities })
-    }
-}
-
-/// The secrets that servers with these settings refer to.
+/// The secrets that servers with these settings refer to, each once.
 pub(super) fn secrets<'a>(gateways: Gateways<'_>, settings: impl Iterator<Item = &'a ServerTls>) -> Vec<WireSecret> {
-    let mut secrets = BTreeMap::new();
-    for settings in settings.filter(|settings| matches!(settings.mode, TlsMode::Simple | TlsMode::Mutual)) {
-        let Some(Credential { certificate, authorities }) = Credential::of(gateways, settings) else { continue };
-        let certificate = tls::certificate_secret(&settings.credential_name, certificate.chain, certificate.key);
-        let authorities =
-            authorities.map(|authorities| tls::authorities_secret(&settings.credential_name, authorities));
-        for secret in authorities.into_iter().chain([certificate]) {
-            secrets.insert(secret.name.clone(), secret);
-        }
-    }
-    secrets.into_values().collect()
+    let all = settings.filter_map(|settings| secrets_of(gateways, settings)).flatten();
+    all.map(|secret| (secret.name.clone(), secret)).collect::<BTreeMap<_, _>>().into_values().collect()
 }

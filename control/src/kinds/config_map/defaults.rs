@@ -94,15 +94,12 @@ choice! {
 /// Settings that are read, but that no part of the mesh uses yet.
 const WITHOUT_EFFECT: &[&str] = &[
     "connectTimeout",
-    "defaultHttpRetryPolicy",
     "discoverySelectors",
     "dnsRefreshRate",
     "h2UpgradePolicy",
     "localityLbSetting",
-    "meshMTLS",
     "protocolDetectionTimeout",
     "tcpKeepalive",
-    "tlsDefaults",
 ];
 
 pub(super) fn validate(settings: &MeshConfig, check: &mut Check) {

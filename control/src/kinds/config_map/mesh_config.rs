@@ -6,10 +6,17 @@ use super::{
     MESH,
     defaults::{self, H2UpgradePolicy, InboundTrafficPolicy, LabelSelector, LocalityLbSetting, TlsConfig},
     provider::{self, ExtensionProvider},
+    proxy_headers::{ForwardClientCert, ProxyHeaders},
     telemetry::{self, DefaultProviders, LogEncoding, ProxyTracing},
+    tls_algorithms,
 };
 use crate::{
-    kinds::{Unsupported, destination_rule::TcpKeepalive, sidecar::OutboundTrafficPolicy, virtual_service::HttpRetry},
+    kinds::{
+        Unsupported,
+        destination_rule::TcpKeepalive,
+        sidecar::OutboundTrafficPolicy,
+        virtual_service::{HttpRetry, validate_retries},
+    },
     mesh::ROOT_NAMESPACE,
     model::{
         GoDuration,
@@ -92,6 +99,7 @@ choice! {
 message! {
     ProxyConfig {
         gateway_topology: Option<Topology>,
+        proxy_headers: Option<ProxyHeaders>,
         tracing: Option<ProxyTracing>,
     }
 }
@@ -101,6 +109,8 @@ message! {
     Topology {
         /// How many proxies, such as load balancers, tell the client's address in `x-forwarded-for`.
         num_trusted_proxies: u32,
+        /// By default `SANITIZE_SET`.
+        forward_client_cert_details: ForwardClientCert,
     }
 }
 
@@ -113,6 +123,13 @@ impl MeshConfig {
         provider::validate(&self.extension_providers, unused, check);
         telemetry::validate_settings(self, check);
         defaults::validate(self, check);
+        tls_algorithms::validate(self, check);
+        self.proxy_headers().validate(check);
+        validate_retries(
+            check,
+            &format!("data.{MESH}.defaultHttpRetryPolicy"),
+            self.default_http_retry_policy.as_ref(),
+        );
         for (index, alias) in self.trust_domain_aliases.iter().enumerate() {
             if let Err(error) = TrustDomain::parse(alias) {
                 check.issue(format_args!("data.{MESH}.trustDomainAliases[{index}]"), error.to_string(), "");

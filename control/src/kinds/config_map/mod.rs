@@ -7,7 +7,9 @@
 mod defaults;
 mod mesh_config;
 mod provider;
+mod proxy_headers;
 mod telemetry;
+mod tls_algorithms;
 mod unsupported;
 
 use std::collections::BTreeMap;
@@ -19,9 +21,12 @@ use crate::{
     validate::{Check, MeshIndex, References},
 };
 
+pub(crate) use defaults::{TlsConfig, TlsVersion};
 pub(crate) use mesh_config::{MeshConfig, Normalization};
 pub(crate) use provider::{Authorizer, HttpAuthorizer, RequestBody, Service};
+pub(crate) use proxy_headers::ForwardClientCert;
 pub(crate) use telemetry::{FileLog, LogEncoding, json_format};
+pub(crate) use tls_algorithms::{CIPHER_SUITES, CURVES};
 
 message! {
     /// Texts by name.

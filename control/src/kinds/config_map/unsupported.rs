@@ -67,7 +67,6 @@ pub(super) const SETTINGS: &[Unsupported] = &[
         "`meshstore run` always starts the proxy first, and redirects the program's connections to it",
     ),
     proxy(&["meshId"], "the trust domain names the mesh"),
-    proxy(&["proxyHeaders"], "all proxies add the same headers: change them with `headers` of a VirtualService"),
     proxy(&["readinessProbe"], "a probe belongs to one application: use `probe` of a WorkloadGroup"),
     proxy(&["serviceCluster", "tracingServiceName"], "spans have the name of their workload"),
     Unsupported::ignored(
@@ -75,7 +74,6 @@ pub(super) const SETTINGS: &[Unsupported] = &[
         &["tls"],
         "a sidecar starts TLS only for a host with a DestinationRule",
     ),
-    Unsupported::ignored("Topology", &["forwardClientCertDetails"], "gateways never trust this header of a client"),
     Unsupported::ignored("Topology", &["proxyProtocol"], "gateways take the client's address from x-forwarded-for"),
     Unsupported::ignored(
         "ProxyTracing",

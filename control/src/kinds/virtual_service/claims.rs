@@ -54,7 +54,7 @@ pub(super) fn validate(check: &mut Check, field: &str, header: &str) {
 
 /// Only gateways know claims.
 pub(super) fn validate_gateways(check: &mut Check, service: &VirtualService) {
-    if service.gateways.iter().any(|gateway| gateway != MESH) {
+    if service.is_delegate() || service.gateways.iter().any(|gateway| gateway != MESH) {
         return;
     }
     for (index, route) in service.http.iter().enumerate() {

@@ -36,7 +36,7 @@ fn abort(abort: &super::FaultAbort) -> FaultAbort {
 
 /// A percentage with four decimals, the most that Envoy can express.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "percentages are validated to be 0 to 100")]
-fn share(percent: f64) -> FractionalPercent {
+pub(super) fn share(percent: f64) -> FractionalPercent {
     let numerator = (percent.clamp(0.0, 100.0) * 10_000.0).round() as u32;
     FractionalPercent { numerator, denominator: DenominatorType::Million.into() }
 }

@@ -3,8 +3,11 @@
 mod bound;
 mod claims;
 mod connections;
+mod cors;
+mod delegate;
 mod fault;
 mod index;
+mod mirror;
 mod references;
 mod retries;
 mod routes;
@@ -12,26 +15,35 @@ mod validate;
 
 use std::collections::BTreeMap;
 
+use base64::{Engine, engine::general_purpose::STANDARD};
+
 use super::{
     ConfigKind, Names, NotSupported, Unsupported,
     names::{NETWORKING, NETWORKING_VERSIONS},
 };
 use crate::{
-    model::{GoDuration, Percent, StringMatch, field::message},
+    model::{
+        GoDuration, Percent, StringMatch,
+        field::{choice, message},
+    },
     validate::{Check, MeshIndex, References},
 };
 
 pub(crate) use bound::{Bound, bound_to};
 pub(crate) use connections::{Called, ConnectionRoute};
+pub(crate) use cors::CorsPolicy;
 pub(crate) use fault::fault_filter;
 pub(crate) use index::VirtualServices;
 pub(crate) use retries::inbound_retry_policy;
-pub(crate) use routes::{Context, WeightedClusters, default_route, http_routes, tcp_clusters, tls_clusters};
-pub(crate) use validate::DIRECT_BODY_BYTES_MAX;
+pub(crate) use routes::{
+    Context, WeightedClusters, default_route, http_routes, is_catch_all, tcp_clusters, tls_clusters,
+};
+pub(crate) use validate::{DIRECT_BODY_BYTES_MAX, retries as validate_retries};
 
 message! {
     /// How requests to some hosts are routed.
     VirtualService {
+        /// A virtual service without hosts is a delegate.
         hosts: Vec<String>,
         /// `NAMESPACE/NAME`, `NAME` for a gateway of the same namespace, or `mesh` for all sidecars; empty means `mesh`.
         gateways: Vec<String>,
@@ -51,11 +63,20 @@ message! {
         route: Vec<HttpDestination>,
         redirect: Option<HttpRedirect>,
         direct_response: Option<HttpDirectResponse>,
+        delegate: Option<delegate::Delegate>,
         rewrite: Option<HttpRewrite>,
         /// For the whole request with its retries; unset or 0 means no timeout.
         timeout: Option<GoDuration>,
         retries: Option<HttpRetry>,
         fault: Option<HttpFault>,
+        /// Gets copies of the requests. Its responses are discarded.
+        mirror: Option<Destination>,
+        /// Unset means 100.
+        mirror_percentage: Option<Percent>,
+        /// The older form of `mirrorPercentage`, a whole number.
+        mirror_percent: Option<u32>,
+        mirrors: Vec<mirror::HttpMirror>,
+        cors_policy: Option<CorsPolicy>,
         headers: Option<Headers>,
     }
 }
@@ -64,6 +85,8 @@ message! {
     /// All conditions that are set must hold.
     HttpMatch {
         name: String,
+        /// An Envoy keeps statistics of the route under this name.
+        stat_prefix: String,
         uri: Option<StringMatch>,
         scheme: Option<StringMatch>,
         method: Option<StringMatch>,
@@ -125,10 +148,16 @@ message! {
         prefix_rewrite: String,
         authority: String,
         port: u32,
+        derive_port: Option<DerivePort>,
         scheme: String,
         /// 301, 302, 303, 307 or 308; 0 means 301.
         redirect_code: u32,
     }
+}
+
+choice! {
+    /// The port of a redirect: the default of its scheme, or the one that the request was sent to.
+    DerivePort { FromProtocolDefault = "FROM_PROTOCOL_DEFAULT", FromRequestPort = "FROM_REQUEST_PORT", }
 }
 
 message! {
@@ -141,6 +170,18 @@ message! {
 message! {
     HttpBody {
         string: Option<String>,
+        /// In Base64.
+        bytes: Option<String>,
+    }
+}
+
+impl HttpBody {
+    /// `None` if `bytes` is not Base64.
+    fn content(&self) -> Option<Vec<u8>> {
+        match &self.bytes {
+            Some(text) => STANDARD.decode(text.replace(['\r', '\n'], "")).ok(),
+            None => Some(self.string.clone().unwrap_or_default().into_bytes()),
+        }
     }
 }
 
@@ -252,18 +293,17 @@ impl ConfigKind for VirtualService {
         short: &["vs"],
     };
 
-    const NOT_SUPPORTED: &'static [NotSupported] = &[
-        ("HttpRoute", &["delegate", "mirror", "mirrorPercent", "mirrorPercentage", "mirrors", "corsPolicy"]),
-        ("HttpMatch", &["statPrefix"]),
-        ("HttpRedirect", &["derivePort"]),
-        ("HttpBody", &["bytes"]),
-        ("HttpRetry", &["retryRemoteLocalities"]),
-        ("FaultDelay", &["exponentialDelay"]),
-        ("FaultAbort", &["http2Error"]),
-    ];
+    const NOT_SUPPORTED: &'static [NotSupported] = &[("HttpRetry", &["retryRemoteLocalities"])];
 
-    const UNSUPPORTED: &'static [Unsupported] =
-        &[Unsupported::ignored("L4Match", &["sourceSubnet"], "Istio ignores it, too")];
+    const UNSUPPORTED: &'static [Unsupported] = &[
+        Unsupported::ignored("L4Match", &["sourceSubnet"], "Istio ignores it, too"),
+        Unsupported::refused(
+            "FaultDelay",
+            &["exponentialDelay"],
+            "Envoy has only fixed delays, so Istio refuses it too",
+        ),
+        Unsupported::refused("FaultAbort", &["http2Error"], "Envoy aborts only with a status, so Istio refuses it too"),
+    ];
 
     fn validate(&self, check: &mut Check) {
         validate::virtual_service(check, self);
@@ -275,6 +315,11 @@ impl ConfigKind for VirtualService {
 }
 
 impl VirtualService {
+    /// Whether its entries count only where another virtual service delegates to it.
+    fn is_delegate(&self) -> bool {
+        self.hosts.is_empty()
+    }
+
     /// The labels of clients that its rules ask for. Route tables differ between workloads with other values of these.
     fn source_labels(&self) -> impl Iterator<Item = &String> {
         let matches = self.http.iter().flat_map(|route| &route.r#match);

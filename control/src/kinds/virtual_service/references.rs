@@ -37,6 +37,13 @@ impl Checker<'_> {
             for (at, to) in route.route.iter().enumerate() {
                 self.destination(&format!("spec.http[{index}].route[{at}].destination"), to.destination.as_ref());
             }
+            self.destination(&format!("spec.http[{index}].mirror"), route.mirror.as_ref());
+            for (at, to) in route.mirrors.iter().enumerate() {
+                self.destination(&format!("spec.http[{index}].mirrors[{at}].destination"), to.destination.as_ref());
+            }
+            if let Some(delegate) = &route.delegate {
+                delegate.check(self.mesh.snapshot, self.id, (index, route), self.references);
+            }
         }
         for (index, route) in service.tcp.iter().enumerate() {
             for (at, matched) in route.r#match.iter().enumerate() {
@@ -89,7 +96,7 @@ impl Checker<'_> {
         let own: Vec<_> = self.service.gateways.iter().map(full).collect();
         for (index, name) in gateways.iter().enumerate() {
             let is_bound = own.contains(&full(name)) || own.is_empty() && name == MESH;
-            if !is_bound {
+            if !is_bound && !self.service.is_delegate() {
                 let message = format!("gateway {name:?} is not among spec.gateways");
                 self.issue(
                     Code::Invalid,

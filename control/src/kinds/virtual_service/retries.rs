@@ -9,7 +9,10 @@ use proto::envoy::{
 };
 
 use super::HttpRetry;
-use crate::compile::wire::{any, duration, number};
+use crate::{
+    compile::wire::{any, duration, number},
+    kinds::config_map::MeshConfig,
+};
 
 /// By default, a request is retried only if no server can have processed it. Istio's default also retries some requests
 /// that a server may have processed.
@@ -18,9 +21,11 @@ const ATTEMPTS: u32 = 2;
 /// How often Envoy looks for an endpoint that it has not tried yet, before it takes one again.
 const HOST_ATTEMPTS: i64 = 5;
 
-/// The retry policy of a route, or the default.
-pub(super) fn retry_policy(retry: Option<&HttpRetry>) -> Option<RetryPolicy> {
-    let Some(retry) = retry else { return Some(policy(ATTEMPTS, RETRY_ON.to_owned(), Vec::new())) };
+/// The retry policy of a route, or that of the mesh, or the default.
+pub(super) fn retry_policy(retry: Option<&HttpRetry>, mesh: &MeshConfig) -> Option<RetryPolicy> {
+    let Some(retry) = retry.or(mesh.default_http_retry_policy.as_ref()) else {
+        return Some(policy(ATTEMPTS, RETRY_ON.to_owned(), Vec::new()));
+    };
     if retry.attempts == 0 {
         return None;
     }

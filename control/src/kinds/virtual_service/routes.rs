@@ -27,16 +27,18 @@ use proto::{
 };
 
 use super::{
-    Destination, HeaderOperations, Headers, HttpDestination, HttpMatch, HttpRedirect, HttpRoute, TcpDestination,
-    TcpRoute, TlsMatch, TlsRoute, bound::gateway_name, claims, fault_filter, is_authority, retries::retry_policy,
+    DerivePort, Destination, HeaderOperations, Headers, HttpBody, HttpDestination, HttpMatch, HttpRedirect, HttpRoute,
+    TcpDestination, TcpRoute, TlsMatch, TlsRoute, bound::gateway_name, claims, fault_filter, is_authority, mirror,
+    retries::retry_policy,
 };
 use crate::{
     compile::{
-        http_filters::FAULT,
+        http_filters::{CORS, FAULT},
         names::outbound_cluster,
         wire::{any, boolean, duration, fields, metadata, number, regex, string_matcher, text},
     },
-    mesh::{Catalog, full_name, selects},
+    kinds::config_map::MeshConfig,
+    mesh::{Catalog, Snapshot, full_name, selects},
     model::{Id, StringMatch},
 };
 
@@ -46,6 +48,7 @@ pub(crate) type WeightedClusters = Vec<(String, u32)>;
 /// Decides which entries of a virtual service apply, and which clusters their destinations mean.
 #[derive(Clone, Copy)]
 pub(crate) struct Context<'a> {
+    pub(crate) snapshot: &'a Snapshot,
     pub(crate) catalog: &'a Catalog,
     /// The virtual service. Hosts without a dot are Services of its namespace.
     pub(crate) service: &'a Id,
@@ -63,23 +66,42 @@ pub(crate) struct Context<'a> {
 pub(crate) fn http_routes(entries: &[HttpRoute], context: Context<'_>) -> Vec<Route> {
     let mut routes = Vec::new();
     for entry in entries {
-        if entry.r#match.is_empty() {
+        if let Some(delegate) = &entry.delegate {
+            let entries = delegate.entries(context.snapshot, context.service, entry);
+            routes.extend(http_routes(&entries, Context { service: &delegate.id(context.service), ..context }));
+        } else if entry.r#match.is_empty() {
             routes.push(http_route(entry, None, context));
-            return routes;
+        } else {
+            let matches = entry.r#match.iter().filter(|matched| applies(matched, context));
+            routes.extend(matches.map(|matched| http_route(entry, Some(matched), context)));
         }
-        for matched in entry.r#match.iter().filter(|matched| applies(matched, context)) {
-            routes.push(http_route(entry, Some(matched), context));
-        }
+    }
+    if let Some(last) = routes.iter().position(is_catch_all) {
+        routes.truncate(last + 1);
     }
     routes
 }
 
+/// Whether a route fits every request.
+pub(crate) fn is_catch_all(route: &Route) -> bool {
+    let Some(matched) = &route.r#match else { return false };
+    let has_every_path = match &matched.path_specifier {
+        Some(PathSpecifier::Prefix(prefix)) => prefix == "/",
+        Some(PathSpecifier::SafeRegex(expression)) => expression.regex == ".*",
+        _ => false,
+    };
+    has_every_path
+        && matched.headers.is_empty()
+        && matched.query_parameters.is_empty()
+        && matched.dynamic_metadata.is_empty()
+}
+
 /// The only route of a port without a virtual service.
-pub(crate) fn default_route(cluster: String) -> Route {
+pub(crate) fn default_route(cluster: String, mesh: &MeshConfig) -> Route {
     let action = RouteAction {
         cluster_specifier: Some(ClusterSpecifier::Cluster(cluster)),
         timeout: Some(proto::google::protobuf::Duration::default()),
-        retry_policy: retry_policy(None),
+        retry_policy: retry_policy(None, mesh),
         ..Default::default()
     };
     Route {
@@ -114,11 +136,11 @@ fn http_route(entry: &HttpRoute, matched: Option<&HttpMatch>, context: Context<'
         _ => name.to_owned(),
     };
     let action = if let Some(redirect) = &entry.redirect {
-        route::Action::Redirect(redirect_action(redirect))
+        route::Action::Redirect(redirect_action(redirect, context.port))
     } else if let Some(response) = &entry.direct_response {
-        let body = response.body.as_ref().and_then(|body| body.string.clone());
-        let body = body.map(|text| DataSource {
-            specifier: Some(data_source::Specifier::InlineString(text)),
+        let body = response.body.as_ref().and_then(HttpBody::content);
+        let body = body.map(|content| DataSource {
+            specifier: Some(data_source::Specifier::InlineBytes(content)),
             ..Default::default()
         });
         route::Action::DirectResponse(DirectResponseAction { status: response.status, body, ..Default::default() })
@@ -128,6 +150,7 @@ fn http_route(entry: &HttpRoute, matched: Option<&HttpMatch>, context: Context<'
     let edits = Edits::of(entry.headers.as_ref());
     Route {
         name,
+        stat_prefix: matched.map(|matched| matched.stat_prefix.clone()).unwrap_or_default(),
         metadata: Some(source_metadata(context.service)),
         r#match: Some(matched.map_or_else(every_path, route_match)),
         action: Some(action),
@@ -149,7 +172,8 @@ fn source_metadata(service: &Id) -> Metadata {
 
 fn filter_config(entry: &HttpRoute) -> HashMap<String, Any> {
     let fault = entry.fault.as_ref().map(|spec| (FAULT.to_owned(), any(&fault_filter(spec))));
-    fault.into_iter().collect()
+    let cors = entry.cors_policy.as_ref().map(|policy| (CORS.to_owned(), any(&policy.compile())));
+    fault.into_iter().chain(cors).collect()
 }
 
 fn route_match(matched: &HttpMatch) -> RouteMatch {
@@ -213,7 +237,7 @@ fn query_matcher(name: &str, value: &StringMatch) -> QueryParameterMatcher {
 }
 
 fn route_action(entry: &HttpRoute, context: Context<'_>) -> RouteAction {
-    let rewrite = entry.rewrite.as_ref();
+    let (rewrite, mesh) = (entry.rewrite.as_ref(), &context.snapshot.settings);
     let regex_rewrite = rewrite.and_then(|rewrite| rewrite.uri_regex_rewrite.as_ref()).map(|rewrite| {
         RegexMatchAndSubstitute { pattern: Some(regex(&rewrite.r#match)), substitution: rewrite.rewrite.clone() }
     });
@@ -228,7 +252,9 @@ fn route_action(entry: &HttpRoute, context: Context<'_>) -> RouteAction {
         regex_rewrite,
         host_rewrite_specifier: authority.map(HostRewriteSpecifier::HostRewriteLiteral),
         timeout: Some(timeout),
-        retry_policy: if no_fault { retry_policy(entry.retries.as_ref()) } else { None },
+        retry_policy: if no_fault { retry_policy(entry.retries.as_ref(), mesh) } else { None },
+        request_mirror_policies: mirror::policies(entry, context),
+        append_x_forwarded_host: mesh.proxy_headers().x_forwarded_host.is_some_and(|header| header.enabled),
         ..Default::default()
     }
 }
@@ -264,7 +290,7 @@ fn weighted(to: &HttpDestination, weight: u32, context: Context<'_>) -> ClusterW
 
 /// The cluster of a destination. The port is that of the destination, else the only port of the host, else the port that
 /// the client sent the request to.
-fn destination_cluster(destination: Option<&Destination>, context: Context<'_>) -> String {
+pub(super) fn destination_cluster(destination: Option<&Destination>, context: Context<'_>) -> String {
     let Some(destination) = destination else { return String::new() };
     let name = full_name(&destination.host, &context.service.namespace);
     let host = context.catalog.resolve(&name, &context.service.namespace);
@@ -277,7 +303,7 @@ fn destination_cluster(destination: Option<&Destination>, context: Context<'_>) 
     outbound_cluster(port, &destination.subset, name)
 }
 
-fn redirect_action(redirect: &HttpRedirect) -> RedirectAction {
+fn redirect_action(redirect: &HttpRedirect, request_port: u16) -> RedirectAction {
     let path = if !redirect.uri.is_empty() {
         Some(PathRewriteSpecifier::PathRedirect(redirect.uri.clone()))
     } else if redirect.prefix_rewrite.is_empty() {
@@ -295,11 +321,21 @@ fn redirect_action(redirect: &HttpRedirect) -> RedirectAction {
     };
     RedirectAction {
         host_redirect: redirect.authority.clone(),
-        port_redirect: redirect.port,
+        port_redirect: redirect_port(redirect, request_port),
         response_code: code.into(),
         scheme_rewrite_specifier: scheme.map(SchemeRewriteSpecifier::SchemeRedirect),
         path_rewrite_specifier: path,
         ..Default::default()
+    }
+}
+
+/// The port that a redirect names. 0 names none, which stands for the default of its scheme.
+fn redirect_port(redirect: &HttpRedirect, request_port: u16) -> u32 {
+    let is_derived = redirect.derive_port == Some(DerivePort::FromRequestPort);
+    match (redirect.scheme.as_str(), if is_derived { request_port.into() } else { redirect.port }) {
+        ("http", 80) | ("https", 443) => 0,
+        ("", 80 | 443) if is_derived => 0,
+        (_, port) => port,
     }
 }
 

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Destination, HeaderOperations, Headers, HttpDirectResponse, HttpFault, HttpMatch, HttpRetry, HttpRoute,
-    TcpDestination, TcpRoute, TlsRoute, VirtualService, claims, grpc_status, is_authority, routes::ignoring_case,
+    Destination, HeaderOperations, Headers, HttpDirectResponse, HttpFault, HttpMatch, HttpRedirect, HttpRetry,
+    HttpRoute, TcpDestination, TcpRoute, TlsRoute, VirtualService, claims, delegate, grpc_status, is_authority, mirror,
+    routes::ignoring_case,
 };
 use crate::{
     mesh::covers,
@@ -37,7 +38,11 @@ const RETRY_CONDITIONS: &[&str] = &[
 ];
 
 pub(super) fn virtual_service(check: &mut Check, service: &VirtualService) {
-    check.hosts("spec.hosts", &service.hosts);
+    if service.is_delegate() {
+        delegate::validate(check, service);
+    } else {
+        check.hosts("spec.hosts", &service.hosts);
+    }
     check.export_to("spec.exportTo", &service.export_to);
     if service.http.is_empty() && service.tcp.is_empty() && service.tls.is_empty() {
         check.issue("spec", "a VirtualService needs an http, tls or tcp entry", "");
@@ -91,50 +96,66 @@ fn http_route(check: &mut Check, field: &str, route: &HttpRoute) {
     retries(check, &format!("{field}.retries"), route.retries.as_ref());
     fault(check, &format!("{field}.fault"), route.fault.as_ref());
     rewrite(check, field, route);
+    mirror::validate(check, field, route);
+    if let Some(cors) = &route.cors_policy {
+        cors.validate(check, &format!("{field}.corsPolicy"));
+    }
 }
 
-/// An entry either routes, redirects or answers requests.
+/// An entry either routes, redirects, answers or delegates requests.
 fn action(check: &mut Check, field: &str, route: &HttpRoute) {
-    let actions = [!route.route.is_empty(), route.redirect.is_some(), route.direct_response.is_some()];
+    let actions =
+        [!route.route.is_empty(), route.redirect.is_some(), route.direct_response.is_some(), route.delegate.is_some()];
     if actions.into_iter().filter(|set| *set).count() != 1 {
-        check.issue(field, "an entry needs exactly one of route, redirect and directResponse", "");
+        check.issue(field, "an entry needs exactly one of route, redirect, directResponse and delegate", "");
     }
-    if route.route.is_empty() {
-        let misplaced = [
-            ("rewrite", route.rewrite.is_some()),
-            ("timeout", route.timeout.is_some()),
-            ("retries", route.retries.is_some()),
-            ("fault", route.fault.is_some()),
-        ];
+    if route.delegate.as_ref().is_some_and(|delegate| delegate.name.is_empty()) {
+        check.issue(format_args!("{field}.delegate.name"), "the name of a VirtualService is required", "");
+    }
+    if route.route.is_empty() && route.delegate.is_none() {
+        let misplaced = [("rewrite", route.rewrite.is_some()), ("fault", route.fault.is_some())];
         for (name, _) in misplaced.iter().filter(|(_, set)| *set) {
             check.issue(format_args!("{field}.{name}"), format!("{name} works only together with route"), "remove it");
         }
+        // Istio accepts these.
+        let unused = [
+            ("timeout", route.timeout.is_some()),
+            ("retries", route.retries.is_some()),
+            ("mirror", route.mirror.is_some()),
+            ("mirrors", !route.mirrors.is_empty()),
+        ];
+        for (name, _) in unused.iter().filter(|(_, set)| *set) {
+            check.warn(format_args!("{field}.{name}"), format!("{name} has no effect without route"), "remove it");
+        }
     }
-    if let Some(redirect) = &route.redirect {
-        if !matches!(redirect.redirect_code, 0 | 301 | 302 | 303 | 307 | 308) {
-            check.issue(
-                format_args!("{field}.redirect.redirectCode"),
-                "the code must be 301, 302, 303, 307 or 308",
-                "",
-            );
-        }
-        if !redirect.uri.is_empty() && !redirect.prefix_rewrite.is_empty() {
-            check.issue(format_args!("{field}.redirect"), "uri and prefixRewrite exclude each other", "keep one");
-        }
-        if !matches!(redirect.scheme.as_str(), "" | "http" | "https") {
-            check.issue(format_args!("{field}.redirect.scheme"), "the scheme must be http or https", "");
-        }
-        let parts =
-            [("uri", &redirect.uri), ("prefixRewrite", &redirect.prefix_rewrite), ("authority", &redirect.authority)];
-        for (name, part) in parts {
-            check.header_text(format_args!("{field}.redirect.{name}"), part);
-        }
-        if redirect.port != 0 {
-            check.port(format_args!("{field}.redirect.port"), redirect.port);
-        }
+    if let Some(to) = &route.redirect {
+        redirect(check, &format!("{field}.redirect"), to);
     }
     if let Some(response) = &route.direct_response {
         direct_response(check, &format!("{field}.directResponse"), response);
+    }
+}
+
+fn redirect(check: &mut Check, field: &str, redirect: &HttpRedirect) {
+    if !matches!(redirect.redirect_code, 0 | 301 | 302 | 303 | 307 | 308) {
+        check.issue(format_args!("{field}.redirectCode"), "the code must be 301, 302, 303, 307 or 308", "");
+    }
+    if !redirect.uri.is_empty() && !redirect.prefix_rewrite.is_empty() {
+        check.issue(field, "uri and prefixRewrite exclude each other", "keep one");
+    }
+    if !matches!(redirect.scheme.as_str(), "" | "http" | "https") {
+        check.issue(format_args!("{field}.scheme"), "the scheme must be http or https", "");
+    }
+    let parts =
+        [("uri", &redirect.uri), ("prefixRewrite", &redirect.prefix_rewrite), ("authority", &redirect.authority)];
+    for (name, part) in parts {
+        check.header_text(format_args!("{field}.{name}"), part);
+    }
+    if redirect.port != 0 {
+        check.port(format_args!("{field}.port"), redirect.port);
+    }
+    if redirect.port != 0 && redirect.derive_port.is_some() {
+        check.issue(field, "port and derivePort exclude each other", "keep one");
     }
 }
 
@@ -142,10 +163,17 @@ fn direct_response(check: &mut Check, field: &str, response: &HttpDirectResponse
     if !(200..=599).contains(&response.status) {
         check.issue(format_args!("{field}.status"), "the status must be from 200 to 599", "");
     }
-    let bytes = response.body.as_ref().and_then(|body| body.string.as_ref()).map_or(0, String::len);
+    let Some(body) = &response.body else { return };
+    if body.string.is_some() && body.bytes.is_some() {
+        check.issue(format_args!("{field}.body"), "string and bytes exclude each other", "keep one");
+    }
+    let Some(bytes) = body.content().as_ref().map(Vec::len) else {
+        return check.issue(format_args!("{field}.body.bytes"), "the value is not Base64", "write text into string");
+    };
     if bytes > DIRECT_BODY_BYTES_MAX as usize {
         let message = format!("the body has {bytes} bytes, but the limit is {DIRECT_BODY_BYTES_MAX}");
-        check.issue(format_args!("{field}.body.string"), message, "serve it from a workload");
+        let name = if body.bytes.is_some() { "bytes" } else { "string" };
+        check.issue(format_args!("{field}.body.{name}"), message, "serve it from a workload");
     }
 }
 
@@ -187,6 +215,10 @@ fn http_match(check: &mut Check, field: &str, matched: &HttpMatch) {
         check.issue(format_args!("{field}.queryParams"), "a query parameter needs a name", "");
     }
     check.labels(format_args!("{field}.sourceLabels"), &matched.source_labels);
+    if !matched.stat_prefix.is_empty() {
+        let message = "only an Envoy keeps statistics of single routes";
+        check.warn(format_args!("{field}.statPrefix"), message, "the built-in proxy logs a route's name");
+    }
     if matched.port != 0 {
         check.port(format_args!("{field}.port"), matched.port);
     }
@@ -209,7 +241,7 @@ fn weights(check: &mut Check, field: &str, weights: &[u32]) {
     }
 }
 
-fn destination(check: &mut Check, field: &str, destination: Option<&Destination>) {
+pub(super) fn destination(check: &mut Check, field: &str, destination: Option<&Destination>) {
     let Some(destination) = destination else { return check.issue(field, "the entry needs a destination", "") };
     if destination.host == "*" {
         check.issue(
@@ -235,10 +267,12 @@ fn operations(check: &mut Check, field: &str, operations: Option<&HeaderOperatio
     let Some(HeaderOperations { set, add, remove }) = operations else { return };
     for (name, value) in set {
         let field = format!("{field}.set.{name}");
-        if !(is_request && is_authority(name)) {
+        if is_request && is_authority(name) {
+            authority(check, &field, value);
+        } else {
             header(check, &field, name);
+            check.header_value(field, value);
         }
-        check.header_value(field, value);
     }
     for (name, value) in add {
         let field = format!("{field}.add.{name}");
@@ -250,6 +284,13 @@ fn operations(check: &mut Check, field: &str, operations: Option<&HeaderOperatio
     }
 }
 
+fn authority(check: &mut Check, field: &str, host: &str) {
+    if host.contains('%') {
+        check.issue(field, "a host cannot have variables: it is sent as it is written", "remove the %");
+    }
+    check.header_text(field, host);
+}
+
 fn header(check: &mut Check, field: &str, name: &str) {
     if is_authority(name) {
         check.issue(field, format!("{name} can only be set, and only on requests"), "use rewrite.authority");
@@ -258,7 +299,8 @@ fn header(check: &mut Check, field: &str, name: &str) {
     }
 }
 
-fn retries(check: &mut Check, field: &str, retries: Option<&HttpRetry>) {
+/// Checks the retry policy of a route or of the mesh.
+pub(crate) fn retries(check: &mut Check, field: &str, retries: Option<&HttpRetry>) {
     let Some(retries) = retries else { return };
     if retries.attempts > ATTEMPTS_MAX {
         check.issue(format_args!("{field}.attempts"), format!("at most {ATTEMPTS_MAX} attempts are allowed"), "");
@@ -329,7 +371,7 @@ fn rewrite(check: &mut Check, field: &str, route: &HttpRoute) {
         }
     }
     if !rewrite.authority.is_empty() {
-        check.header_value(format_args!("{field}.authority"), &rewrite.authority);
+        authority(check, &format!("{field}.authority"), &rewrite.authority);
     }
 }
 

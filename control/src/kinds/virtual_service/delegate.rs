@@ -1,0 +1,231 @@
+//! Delegation: an entry of a root virtual service hands its requests over to the entries of another one, the delegate.
+//!
+//! - A delegate has no hosts, so it serves nothing by itself. It cannot delegate in turn.
+//! - A delegate never gets a request that the root's entry does not match. As in Istio, an entry that asks for more is left out.
+//! - A setting that a delegate's entry leaves out is that of the root's entry.
+
+use std::collections::BTreeMap;
+
+use super::{HttpMatch, HttpRoute, VirtualService, bound::gateway_name};
+use crate::{
+    kinds::Kind,
+    mesh::{Snapshot, full_name, visible},
+    model::{
+        Id, StringMatch,
+        field::{is_unset, message},
+    },
+    validate::{Check, References},
+};
+
+message! {
+    /// A virtual service without hosts.
+    Delegate {
+        name: String,
+        /// By default that of the virtual service which delegates.
+        namespace: String,
+    }
+}
+
+/// Why a root cannot use the virtual service that it names.
+#[derive(Debug, thiserror::Error)]
+enum Unusable {
+    #[error("does not exist")]
+    Missing,
+    #[error("has hosts, which a delegate must not have")]
+    HasHosts,
+    #[error("is not exported to this namespace")]
+    Hidden,
+}
+
+impl Delegate {
+    pub(super) fn id(&self, root: &Id) -> Id {
+        let namespace = if self.namespace.is_empty() { &root.namespace } else { &self.namespace };
+        Id { kind: Kind::VirtualService, namespace: namespace.clone(), name: self.name.clone() }
+    }
+
+    /// The entries that take the place of the root's `entry`.
+    pub(super) fn entries(&self, snapshot: &Snapshot, root: &Id, entry: &HttpRoute) -> Vec<HttpRoute> {
+        self.merged(snapshot, root, entry).unwrap_or_default().into_iter().flatten().collect()
+    }
+
+    /// Warns of entries that have no effect. They are no mistakes, since different teams apply root and delegate.
+    pub(super) fn check(
+        &self,
+        snapshot: &Snapshot,
+        root: &Id,
+        (at, entry): (usize, &HttpRoute),
+        references: &mut References,
+    ) {
+        let id = self.id(root);
+        match self.merged(snapshot, root, entry) {
+            Err(why) => {
+                let message = format!("this entry has no effect: {id} {why}");
+                references.warn(root, format_args!("spec.http[{at}].delegate"), message, "");
+            }
+            Ok(entries) => {
+                for (index, _) in entries.iter().enumerate().filter(|(_, merged)| merged.is_none()) {
+                    let message =
+                        format!("this entry is left out: it matches more than spec.http[{at}] of {root} delegates");
+                    let suggestion = "use an exact match or a longer prefix within the root's match";
+                    references.warn(&id, format_args!("spec.http[{index}].match"), message, suggestion);
+                }
+            }
+        }
+    }
+
+    /// Each entry of the delegate, merged with the root's. `None` stands for one that is left out.
+    fn merged(&self, snapshot: &Snapshot, root: &Id, entry: &HttpRoute) -> Result<Vec<Option<HttpRoute>>, Unusable> {
+        let id = self.id(root);
+        let service = snapshot.get(&id).and_then(|stored| stored.spec::<VirtualService>()).ok_or(Unusable::Missing)?;
+        if !service.is_delegate() {
+            return Err(Unusable::HasHosts);
+        }
+        if !visible(&service.export_to, &id.namespace, &root.namespace) {
+            return Err(Unusable::Hidden);
+        }
+        let outer = with_full_names(entry, &root.namespace);
+        Ok(service.http.iter().map(|inner| merge(outer.clone(), with_full_names(inner, &id.namespace))).collect())
+    }
+}
+
+/// Checks what a virtual service without hosts must not have.
+pub(super) fn validate(check: &mut Check, service: &VirtualService) {
+    if !service.gateways.is_empty() || !service.tcp.is_empty() || !service.tls.is_empty() {
+        let suggestion = "only a delegate has none, and it has no gateways, tcp or tls either";
+        check.issue("spec.hosts", "at least one host is required", suggestion);
+    }
+    for (index, _) in service.http.iter().enumerate().filter(|(_, entry)| entry.delegate.is_some()) {
+        let message = "a VirtualService without hosts is a delegate, which cannot delegate in turn";
+        check.issue(format_args!("spec.http[{index}].delegate"), message, "delegate from the one with the hosts");
+    }
+}
+
+/// The entry, with names of gateways and mirrors that mean the same in another namespace.
+fn with_full_names(entry: &HttpRoute, namespace: &str) -> HttpRoute {
+    let mut entry = entry.clone();
+    for gateway in entry.r#match.iter_mut().flat_map(|matched| &mut matched.gateways) {
+        *gateway = gateway_name(gateway, namespace);
+    }
+    for mirror in entry.mirrors.iter_mut().flat_map(|mirror| &mut mirror.destination).chain(&mut entry.mirror) {
+        mirror.host = full_name(&mirror.host, namespace);
+    }
+    entry
+}
+
+fn merge(outer: HttpRoute, inner: HttpRoute) -> Option<HttpRoute> {
+    let has_mirrors = inner.mirror.is_some() || !inner.mirrors.is_empty();
+    let (mirror, mirrors) = if has_mirrors { (inner.mirror, inner.mirrors) } else { (outer.mirror, outer.mirrors) };
+    Some(HttpRoute {
+        name: joined(&outer.name, &inner.name),
+        r#match: merge_matches(&outer.r#match, &inner.r#match)?,
+        rewrite: inner.rewrite.or(outer.rewrite),
+        timeout: inner.timeout.or(outer.timeout),
+        retries: inner.retries.or(outer.retries),
+        fault: inner.fault.or(outer.fault),
+        mirror,
+        mirrors,
+        mirror_percent: inner.mirror_percent.or(outer.mirror_percent),
+        mirror_percentage: inner.mirror_percentage.or(outer.mirror_percentage),
+        cors_policy: inner.cors_policy.or(outer.cors_policy),
+        headers: inner.headers.or(outer.headers),
+        delegate: None,
+        ..inner
+    })
+}
+
+/// `None` unless each inner match lies within an outer one.
+fn merge_matches(outer: &[HttpMatch], inner: &[HttpMatch]) -> Option<Vec<HttpMatch>> {
+    if outer.is_empty() || inner.is_empty() {
+        return Some([outer, inner].concat());
+    }
+    let within = |inner| {
+        let merged: Vec<_> = outer.iter().filter_map(|outer| merge_match(outer, inner)).collect();
+        (!merged.is_empty()).then_some(merged)
+    };
+    Some(inner.iter().map(within).collect::<Option<Vec<_>>>()?.concat())
+}
+
+fn merge_match(outer: &HttpMatch, inner: &HttpMatch) -> Option<HttpMatch> {
+    if outer.uri.is_some() && inner.uri.is_some() && inner.ignore_uri_case && !outer.ignore_uri_case {
+        return None;
+    }
+    let text = |outer: &Option<StringMatch>, inner: &Option<StringMatch>| {
+        narrowed(outer, inner, |outer, inner| outer.iter().zip(inner).all(|(outer, inner)| includes(outer, inner)))
+    };
+    Some(HttpMatch {
+        name: joined(&outer.name, &inner.name),
+        stat_prefix: narrowed(&outer.stat_prefix, &inner.stat_prefix, |_, _| true)?,
+        uri: text(&outer.uri, &inner.uri)?,
+        ignore_uri_case: if inner.uri.is_some() { inner.ignore_uri_case } else { outer.ignore_uri_case },
+        scheme: text(&outer.scheme, &inner.scheme)?,
+        method: text(&outer.method, &inner.method)?,
+        authority: text(&outer.authority, &inner.authority)?,
+        headers: united(&outer.headers, &inner.headers, includes)?,
+        // A match is narrower if it excludes more.
+        without_headers: united(&outer.without_headers, &inner.without_headers, |outer, inner| includes(inner, outer))?,
+        query_params: united(&outer.query_params, &inner.query_params, includes)?,
+        port: narrowed(&outer.port, &inner.port, PartialEq::eq)?,
+        source_labels: united(&outer.source_labels, &inner.source_labels, PartialEq::eq)?,
+        source_namespace: narrowed(&outer.source_namespace, &inner.source_namespace, PartialEq::eq)?,
+        gateways: narrowed(&outer.gateways, &inner.gateways, |outer, inner| {
+            inner.iter().all(|one| outer.contains(one))
+        })?,
+    })
+}
+
+/// The inner condition if it is set, else the outer one. `None` if the inner one asks for more.
+fn narrowed<T: Clone + Default + PartialEq>(outer: &T, inner: &T, includes: fn(&T, &T) -> bool) -> Option<T> {
+    if is_unset(inner) {
+        return Some(outer.clone());
+    }
+    (is_unset(outer) || includes(outer, inner)).then(|| inner.clone())
+}
+
+/// The conditions of both. `None` if an inner one asks for more than the outer one of the same name.
+fn united<T: Clone>(
+    outer: &BTreeMap<String, T>,
+    inner: &BTreeMap<String, T>,
+    includes: fn(&T, &T) -> bool,
+) -> Option<BTreeMap<String, T>> {
+    let is_narrower = inner.iter().all(|(name, inner)| outer.get(name).is_none_or(|outer| includes(outer, inner)));
+    is_narrower.then(|| outer.clone().into_iter().chain(inner.clone()).collect())
+}
+
+/// Whether `outer` is known to match every text that `inner` matches.
+fn includes(outer: &StringMatch, inner: &StringMatch) -> bool {
+    match (&outer.prefix, inner.exact.as_ref().or(inner.prefix.as_ref())) {
+        (Some(prefix), Some(text)) => text.starts_with(prefix),
+        _ => is_unset(outer) || outer == inner,
+    }
+}
+
+fn joined(outer: &str, inner: &str) -> String {
+    let dash = if outer.is_empty() || inner.is_empty() { "" } else { "-" };
+    format!("{outer}{dash}{inner}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_delegate_can_only_narrow_the_match_of_its_root() {
+        let read = |text: &str| serde_saphyr::from_str::<HttpMatch>(&format!("{{{text}}}")).expect("a match");
+        for (outer, inner, expected) in [
+            ("uri: {prefix: /a}", "uri: {exact: /a/b}", Some("uri: {exact: /a/b}")),
+            ("uri: {prefix: /a}", "port: 80", Some("uri: {prefix: /a}, port: 80")),
+            ("uri: {prefix: /a}", "uri: {prefix: /}", None),
+            ("uri: {prefix: /a}", "uri: {regex: '/a|/b'}", None),
+            ("uri: {prefix: /a}", "uri: {prefix: /a}, ignoreUriCase: true", None),
+            ("uri: {exact: /a}", "uri: {prefix: /a}", None),
+            ("headers: {a: {}}", "headers: {a: {exact: x}, b: {}}", Some("headers: {a: {exact: x}, b: {}}")),
+            ("headers: {a: {exact: x}}", "headers: {a: {}}", None),
+            ("withoutHeaders: {a: {}}", "withoutHeaders: {a: {exact: x}}", None),
+            ("gateways: [a, b]", "gateways: [b]", Some("gateways: [b]")),
+            ("gateways: [a]", "gateways: [a, b]", None),
+            ("port: 80", "port: 81", None),
+        ] {
+            assert_eq!(merge_match(&read(outer), &read(inner)), expected.map(read), "{outer} | {inner}");
+        }
+    }
+}
