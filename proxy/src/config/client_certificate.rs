@@ -1,7 +1,9 @@
 //! The certificates that a client has shown, in the forms in which Envoy writes them into headers and logs.
 
-use std::{fmt::Write, sync::Arc};
+use std::{fmt::Write, net::IpAddr, sync::Arc};
 
+use base64::{Engine, engine::general_purpose::STANDARD};
+use proto::envoy::extensions::transport_sockets::tls::v3::subject_alt_name_matcher::SanType;
 use sha2::{Digest, Sha256};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use x509_parser::{
@@ -28,6 +30,11 @@ impl ClientCertificate {
         hex(&Sha256::digest(&self.0[0]))
     }
 
+    /// SHA-256 of the public key, in Base64.
+    pub(super) fn key_hash(&self) -> String {
+        self.read(|parsed| STANDARD.encode(Sha256::digest(parsed.public_key().raw)))
+    }
+
     pub(crate) fn serial(&self) -> String {
         self.read(|parsed| hex(&parsed.serial.to_bytes_be()))
     }
@@ -41,14 +48,22 @@ impl ClientCertificate {
     }
 
     pub(crate) fn uris(&self) -> Vec<String> {
-        self.names(|name| if let GeneralName::URI(uri) = name { Some((*uri).to_owned()) } else { None })
+        self.names(SanType::Uri)
     }
 
     pub(crate) fn dns_names(&self) -> Vec<String> {
-        self.names(|name| if let GeneralName::DNSName(name) = name { Some((*name).to_owned()) } else { None })
+        self.names(SanType::Dns)
     }
 
-    fn names(&self, text: fn(&GeneralName<'_>) -> Option<String>) -> Vec<String> {
+    /// The subject alternative names of one type.
+    pub(super) fn names(&self, kind: SanType) -> Vec<String> {
+        let text = |name: &GeneralName<'_>| match (kind, name) {
+            (SanType::Uri, GeneralName::URI(text))
+            | (SanType::Dns, GeneralName::DNSName(text))
+            | (SanType::Email, GeneralName::RFC822Name(text)) => Some((*text).to_owned()),
+            (SanType::IpAddress, GeneralName::IPAddress(bytes)) => ip_address(bytes).map(|ip| ip.to_string()),
+            _ => None,
+        };
         self.read(|parsed| {
             let names = parsed.subject_alternative_name().ok().flatten();
             names.iter().flat_map(|names| &names.value.general_names).filter_map(text).collect()
@@ -64,6 +79,10 @@ impl ClientCertificate {
     pub(crate) fn encoded_chain(&self) -> String {
         self.0.iter().map(url_encoded_pem).collect()
     }
+}
+
+fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
+    <[u8; 4]>::try_from(bytes).map(IpAddr::from).or(<[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
 fn hex(bytes: &[u8]) -> String {

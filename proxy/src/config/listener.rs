@@ -32,7 +32,7 @@ use super::{
     network_filters::{self, NetworkFilter},
     proxy_headers::ProxyHeaders,
     route::RouteTable,
-    tls_context::{self, Certificate, DownstreamTls},
+    tls_context::{self, DownstreamTls},
     wire::{Invalid, Within, flag, number, optional_duration, reject_unread_fields, socket_address, unpack},
 };
 
@@ -239,14 +239,11 @@ impl ListenerConfig {
 
     /// The names of the secrets that its TLS contexts refer to.
     pub(crate) fn secret_names(&self) -> HashSet<Arc<str>> {
-        let named = |context: &DownstreamTls| {
-            let certificate = match &context.certificate {
-                Certificate::Own => None,
-                Certificate::Secret(name) => Some(name.clone()),
-            };
-            [certificate, context.authorities.clone()]
-        };
-        self.tls_contexts().flat_map(named).flatten().collect()
+        let named = self.tls_contexts().filter_map(|context| match context {
+            DownstreamTls::Mesh { .. } => None,
+            DownstreamTls::Edge(edge) => Some(edge.secret_names()),
+        });
+        named.flatten().cloned().collect()
     }
 
     /// The names of the route tables that it refers to.

@@ -15,6 +15,7 @@ mod claims;
 mod client_certificate;
 mod cluster;
 mod dns;
+mod edge_tls;
 mod expression;
 mod ext_authz;
 mod flags;
@@ -38,6 +39,7 @@ mod retry;
 mod route;
 mod secret;
 mod tls_context;
+mod tls_parameters;
 mod tracing;
 mod wire;
 
@@ -51,6 +53,7 @@ pub(crate) use cluster::{
 #[cfg(test)]
 pub(crate) use dns::HostPort;
 pub(crate) use dns::{Dns, DnsType, Family, Refresh};
+pub(crate) use edge_tls::{ClientRules, EdgeTls, SecretFiles, SecretSource};
 pub(crate) use ext_authz::{AskedCluster, Authorizer, ConnectionAuthorizer, Failed, Reply, ShownBody, change_response};
 pub(crate) use flags::Flags;
 pub(crate) use http_filters::{
@@ -69,6 +72,6 @@ pub(crate) use record::{HttpRecord, Record};
 pub(crate) use retry::RetryPolicy;
 pub(crate) use route::{Route, RouteTable, is_grpc, without_port};
 pub(crate) use secret::{MESH_ROOTS, MeshRoots, Secret, SecretContent};
-pub(crate) use tls_context::{Certificate, DownstreamTls, Peers, Transport, WebTls};
+pub(crate) use tls_context::{DownstreamTls, Peers, Transport, WebTls};
 pub(crate) use tracing::{SpanTarget, Tracing};
 pub(crate) use wire::{Invalid, unpack};

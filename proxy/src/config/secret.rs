@@ -6,7 +6,7 @@ use proto::envoy::extensions::transport_sockets::tls::v3::{
     CertificateValidationContext, Secret as WireSecret, TlsCertificate, secret::Type,
 };
 use tokio_rustls::rustls::{
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, pem::PemObject},
     server::{WebPkiClientVerifier, danger::ClientCertVerifier},
     sign::CertifiedKey,
 };
@@ -68,9 +68,21 @@ impl Secret {
 impl SecretContent {
     fn authorities(mut wire: CertificateValidationContext) -> Result<Self, Invalid> {
         let roots = inline("trusted_ca", wire.trusted_ca.take())?;
+        let revocations = wire.crl.take().map(|lists| inline("crl", Some(lists))).transpose()?;
         reject_unread_fields(&wire)?;
-        let roots = tls::web::authorities(&roots).map_err(|error| Invalid::bad("trusted_ca", error))?;
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), tls::provider()).build();
+        Self::authorities_of_pem(&roots, revocations.as_deref())
+    }
+
+    /// As in Envoy, revocation lists must be current, and there must be one of each authority of a chain, or none at all.
+    pub(crate) fn authorities_of_pem(roots: &[u8], revocations: Option<&[u8]>) -> Result<Self, Invalid> {
+        let lists = CertificateRevocationListDer::pem_slice_iter(revocations.unwrap_or_default());
+        let lists = lists.collect::<Result<Vec<_>, _>>().unwrap_or_default();
+        if revocations.is_some() && lists.is_empty() {
+            return Err(Invalid::bad("crl", "is not a PEM revocation list"));
+        }
+        let roots = tls::web::authorities(roots).map_err(|error| Invalid::bad("trusted_ca", error))?;
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), tls::provider());
+        let verifier = verifier.with_crls(lists).enforce_revocation_expiration().build();
         verifier.map(Self::Authorities).map_err(|error| Invalid::bad("trusted_ca", error))
     }
 
@@ -78,10 +90,14 @@ impl SecretContent {
         let chain = inline("certificate_chain", certificate.certificate_chain.take())?;
         let key = inline("private_key", certificate.private_key.take())?;
         reject_unread_fields(&certificate)?;
-        let chain = CertificateDer::pem_slice_iter(&chain).collect::<Result<Vec<_>, _>>();
+        Self::certificate_of_pem(&chain, &key)
+    }
+
+    pub(crate) fn certificate_of_pem(chain: &[u8], key: &[u8]) -> Result<Self, Invalid> {
+        let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<Vec<_>, _>>();
         let chain = chain.ok().filter(|chain| !chain.is_empty());
         let chain = chain.ok_or_else(|| Invalid::bad("certificate_chain", "is not a PEM certificate chain"))?;
-        let key = PrivateKeyDer::from_pem_slice(&key);
+        let key = PrivateKeyDer::from_pem_slice(key);
         let key = key.map_err(|_| Invalid::bad("private_key", "is not a PEM private key"))?;
         let certificate = CertifiedKey::from_der(chain, key, &tls::provider());
         let certificate = certificate.map_err(|error| Invalid::bad("private_key", error))?;

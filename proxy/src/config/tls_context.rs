@@ -30,6 +30,7 @@ use tls::web::Trust;
 use types::SpiffeId;
 
 use super::{
+    EdgeTls,
     secret::MESH_ROOTS,
     wire::{Invalid, flag, reject_unread_fields, unpack},
 };
@@ -69,15 +70,21 @@ pub(crate) struct UpstreamTls {
 
 /// TLS towards a client.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct DownstreamTls {
-    pub(crate) certificate: Certificate,
-    pub(crate) require_client_certificate: bool,
-    /// The secret with the authorities of clients. `None`: those of the mesh with our own certificate, and otherwise the
-    /// proxy asks for no certificate.
-    pub(crate) authorities: Option<Arc<str>>,
-    /// The identities in the mesh that a client with a certificate may have.
-    pub(crate) peers: Peers,
-    pub(crate) alpn: Vec<Vec<u8>>,
+pub(crate) enum DownstreamTls {
+    /// With the proxy's own certificate. A client with a certificate must be one of `peers`.
+    Mesh {
+        require_client_certificate: bool,
+        peers: Peers,
+        alpn: Vec<Vec<u8>>,
+    },
+    Edge(Box<EdgeTls>),
+}
+
+impl DownstreamTls {
+    /// The identities that clients may have. `None` if their certificates prove no identity in the mesh.
+    pub(crate) fn peers(&self) -> Option<&Peers> {
+        if let Self::Mesh { peers, .. } = self { Some(peers) } else { None }
+    }
 }
 
 /// The certificate that the proxy shows.
@@ -183,10 +190,10 @@ fn web(mut context: UpstreamTlsContext) -> Result<WebTls, Invalid> {
     Ok(web)
 }
 
-fn file(field: &'static str, source: Option<DataSource>) -> Result<PathBuf, Invalid> {
+pub(super) fn file(field: &'static str, source: Option<DataSource>) -> Result<PathBuf, Invalid> {
     match source.and_then(|source| source.specifier) {
         Some(Specifier::Filename(path)) => Ok(path.into()),
-        _ => Err(Invalid::Unsupported(format!("{field} towards endpoints, other than a file,"))),
+        _ => Err(Invalid::Unsupported(format!("{field} other than a file"))),
     }
 }
 
@@ -210,26 +217,23 @@ pub(crate) fn downstream(socket: Option<TransportSocket>) -> Result<Option<Downs
         return Ok(None);
     }
     let mut context: DownstreamTlsContext = unpack(&config)?;
-    let common = common(context.common_tls_context.take().ok_or(Invalid::Missing("common_tls_context"))?)?;
+    let mut wire = context.common_tls_context.take().ok_or(Invalid::Missing("common_tls_context"))?;
     let require_client_certificate = flag(context.require_client_certificate.take());
     reject_unread_fields(&context)?;
-    let (peers, authorities) = match (&common.certificate, common.validation) {
-        (Certificate::Own, None) => (Peers::Any, None),
-        (Certificate::Own, Some(Validation::Mesh(peers))) => (peers, None),
-        (Certificate::Secret(_), None) if !require_client_certificate => (Peers::Any, None),
-        (Certificate::Secret(_), Some(Validation::Secret(name))) => (Peers::Any, Some(name)),
-        (certificate, _) => {
-            let text = format!("these client certificates together with certificate {certificate:?}");
-            return Err(Invalid::Unsupported(text));
+    if EdgeTls::is_meant(&wire) {
+        return Ok(Some(DownstreamTls::Edge(Box::new(EdgeTls::compile(wire, require_client_certificate)?))));
+    }
+    // Cipher suites count up to TLS 1.2, which the proxy never speaks within the mesh.
+    wire.tls_params.get_or_insert_default().cipher_suites.clear();
+    let common = common(wire)?;
+    let peers = match common.validation {
+        None => Peers::Any,
+        Some(Validation::Mesh(peers)) => peers,
+        Some(Validation::Secret(name)) => {
+            return Err(Invalid::Unsupported(format!("validation context {name:?} with the proxy's own certificate")));
         }
     };
-    Ok(Some(DownstreamTls {
-        certificate: common.certificate,
-        require_client_certificate,
-        authorities,
-        peers,
-        alpn: common.alpn,
-    }))
+    Ok(Some(DownstreamTls::Mesh { require_client_certificate, peers, alpn: common.alpn }))
 }
 
 struct Common {

@@ -15,8 +15,8 @@ use super::{Generation, detect::detect, open_connections::Place};
 use crate::{
     capture::{self, Captured, Destination},
     config::{
-        Admission, Certificate, ClientCertificate, ConnectionInfo, FilterChain, HttpConfig, Notes, PeerLabels,
-        TcpConfig, TerminalFilter,
+        Admission, ClientCertificate, ConnectionInfo, FilterChain, HttpConfig, Notes, PeerLabels, TcpConfig,
+        TerminalFilter,
     },
     http::{self, Downstream, HttpConnection},
     tcp,
@@ -199,10 +199,10 @@ impl Accept {
         let handshake = timeout(self.shared.limits.tls_timeout, acceptor.accept(stream)).await;
         let stream = handshake.map_err(|_| Rejected::TlsTimeout)??;
         // Certificates of other authorities prove no identity in the mesh.
-        let is_of_mesh = context.certificate == Certificate::Own;
+        let is_of_mesh = context.peers().is_some();
         let shown = stream.get_ref().1.peer_certificates().filter(|_| is_of_mesh);
         let identity = shown.map(tls::peer_id).transpose()?;
-        if let Some(peer) = identity.as_ref().filter(|peer| !context.peers.accept(peer)) {
+        if let Some(peer) = identity.as_ref().filter(|peer| !context.peers().is_some_and(|peers| peers.accept(peer))) {
             return Err(tls::PeerError::Unexpected(peer.clone()).into());
         }
         let live = shown.and_then(|shown| self.shared.credentials.live_peer(shown));

@@ -12,6 +12,7 @@
 //!   so that a stricter policy applies to everybody after one request.
 
 mod accept;
+mod current_secret;
 mod detect;
 mod open_connections;
 mod tls_acceptor;

@@ -1,58 +1,58 @@
 //! TLS towards clients, as a listener's TLS contexts configure it.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use tls::{ClientAuth, Expect};
 use tokio_rustls::{
     TlsAcceptor,
     rustls::{
-        DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme,
-        client::danger::HandshakeSignatureValid,
+        CertificateError, DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureAlgorithm,
+        SignatureScheme,
+        client::{danger::HandshakeSignatureValid, verify_server_name},
         crypto::{verify_tls12_signature, verify_tls13_signature},
         pki_types::{CertificateDer, UnixTime},
         server::{
-            ClientHello, NoServerSessionStorage, ResolvesServerCert,
+            ClientHello, NoServerSessionStorage, ParsedCertificate, ResolvesServerCert,
             danger::{ClientCertVerified, ClientCertVerifier},
         },
         sign::CertifiedKey,
-        version::{TLS12, TLS13},
     },
 };
 
+use super::current_secret::CurrentSecret;
 use crate::{
-    config::{Certificate, DownstreamTls, SecretContent},
+    config::{ClientCertificate, ClientRules, DownstreamTls, EdgeTls, SecretContent},
     worker::Shared,
 };
 
 /// Accepts TLS as `context` says.
 pub(super) fn tls_acceptor(context: &DownstreamTls, shared: &Arc<Shared>) -> TlsAcceptor {
-    let config = match &context.certificate {
-        Certificate::Own => {
-            let auth = if context.require_client_certificate { ClientAuth::Required } else { ClientAuth::Optional };
-            let alpn: Vec<&[u8]> = context.alpn.iter().map(Vec::as_slice).collect();
+    let config = match context {
+        DownstreamTls::Mesh { require_client_certificate, alpn, .. } => {
+            let auth = if *require_client_certificate { ClientAuth::Required } else { ClientAuth::Optional };
+            let alpn: Vec<&[u8]> = alpn.iter().map(Vec::as_slice).collect();
             tls::server_config(&shared.credentials, auth, Expect::AnyTrustDomain, &alpn)
         }
-        Certificate::Secret(name) => Arc::new(with_secrets(name, context, shared)),
+        DownstreamTls::Edge(edge) => Arc::new(edge_config(edge, shared)),
     };
     TlsAcceptor::from(config)
 }
 
-/// Shows the certificate of a secret.
-fn with_secrets(certificate: &Arc<str>, context: &DownstreamTls, shared: &Arc<Shared>) -> ServerConfig {
-    let secret = |name: &Arc<str>| CurrentSecret { name: name.clone(), shared: shared.clone() };
-    let builder = ServerConfig::builder_with_provider(tls::provider())
-        .with_protocol_versions(&[&TLS13, &TLS12])
-        .expect("the provider has suites of both versions");
-    let builder = match &context.authorities {
+fn edge_config(context: &EdgeTls, shared: &Arc<Shared>) -> ServerConfig {
+    let builder = ServerConfig::builder_with_provider(context.parameters.provider())
+        .with_protocol_versions(&context.parameters.versions())
+        .expect("the parameters leave a curve, and a suite of each version");
+    let builder = match &context.clients {
         None => builder.with_no_client_auth(),
-        Some(name) => {
-            let is_required = context.require_client_certificate;
-            builder.with_client_cert_verifier(Arc::new(Clients { authorities: secret(name), is_required }))
+        Some(rules) => {
+            let authorities = CurrentSecret::new(&rules.authorities, shared);
+            builder.with_client_cert_verifier(Arc::new(Clients { authorities, rules: rules.clone() }))
         }
     };
-    let mut config = builder.with_cert_resolver(Arc::new(secret(certificate)));
+    let certificates = context.certificates.iter().map(|source| CurrentSecret::new(source, shared));
+    let mut config = builder.with_cert_resolver(Arc::new(Certificates(certificates.collect())));
     config.alpn_protocols.clone_from(&context.alpn);
-    if context.authorities.is_some() {
+    if context.clients.is_some() {
         // A resumed session would not be checked against the current authorities.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
@@ -60,43 +60,41 @@ fn with_secrets(certificate: &Arc<str>, context: &DownstreamTls, shared: &Arc<Sh
     config
 }
 
-/// What a secret holds at the time of the handshake. Without it, the handshake fails.
-struct CurrentSecret {
-    name: Arc<str>,
-    shared: Arc<Shared>,
-}
+/// The certificates of which the proxy shows one.
+#[derive(Debug)]
+struct Certificates(Vec<CurrentSecret>);
 
-impl CurrentSecret {
-    fn content(&self) -> Option<SecretContent> {
-        self.shared.snapshot.load().secrets.get(&self.name).cloned()
-    }
-}
-
-impl fmt::Debug for CurrentSecret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("CurrentSecret").field("name", &self.name).finish_non_exhaustive()
-    }
-}
-
-impl ResolvesServerCert for CurrentSecret {
-    fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        match self.content()? {
+impl ResolvesServerCert for Certificates {
+    /// Prefers one that the client can verify, then one for the name that it asks for, then ECDSA over RSA, which is slower.
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let all = self.0.iter().filter_map(|secret| match secret.content()? {
             SecretContent::Certificate(certificate) => Some(certificate),
             SecretContent::Authorities(_) => None,
-        }
+        });
+        let rank = |certificate: &CertifiedKey| {
+            let is_usable = certificate.key.choose_scheme(hello.signature_schemes()).is_some();
+            let has_name = hello.server_name().is_some_and(|name| is_valid_for(certificate, name));
+            (!is_usable, !has_name, certificate.key.algorithm() == SignatureAlgorithm::RSA)
+        };
+        all.min_by(|left, right| rank(left).cmp(&rank(right)))
     }
 }
 
-/// Checks the certificates of clients by the authorities of a secret.
+fn is_valid_for(certificate: &CertifiedKey, name: &str) -> bool {
+    let parsed = certificate.end_entity_cert().and_then(ParsedCertificate::try_from);
+    matches!((parsed, name.try_into()), (Ok(parsed), Ok(name)) if verify_server_name(&parsed, &name).is_ok())
+}
+
+/// Checks the certificates of clients.
 #[derive(Debug)]
 struct Clients {
     authorities: CurrentSecret,
-    is_required: bool,
+    rules: ClientRules,
 }
 
 impl ClientCertVerifier for Clients {
     fn client_auth_mandatory(&self) -> bool {
-        self.is_required
+        self.rules.is_required
     }
 
     /// Clients are not told the authorities, since these can change.
@@ -110,6 +108,12 @@ impl ClientCertVerifier for Clients {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
+        if self.rules.accepts_untrusted {
+            return Ok(ClientCertVerified::assertion());
+        }
+        if !ClientCertificate::new(&[end_entity.clone().into_owned()]).is_some_and(|shown| self.rules.lists(&shown)) {
+            return Err(CertificateError::ApplicationVerificationFailure.into());
+        }
         match self.authorities.content() {
             Some(SecretContent::Authorities(verifier)) => verifier.verify_client_cert(end_entity, intermediates, now),
             _ => Err(Error::General("the authorities of clients are not known yet".to_owned())),

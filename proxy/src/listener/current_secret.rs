@@ -1,0 +1,138 @@
+//! What a secret of a listener holds at the time of a handshake.
+//!
+//! - Files are read again by a handshake, at most once a second. While they are unusable, their last good content serves.
+
+use std::{
+    fmt, fs,
+    path::Path,
+    sync::Arc,
+    time::{Duration, Instant, SystemTime},
+};
+
+use parking_lot::Mutex;
+
+use crate::{
+    config::{SecretContent, SecretFiles, SecretSource},
+    worker::Shared,
+};
+
+/// How often, at most, files are checked for changes.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The largest file. The configuration may name any path.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
+/// A certificate, or the authorities of clients.
+pub(super) enum CurrentSecret {
+    Named(Arc<str>, Arc<Shared>),
+    Files(SecretFiles, Mutex<Loaded>),
+}
+
+/// What files held when they were last usable.
+#[derive(Default)]
+pub(super) struct Loaded {
+    content: Option<SecretContent>,
+    checked: Option<Instant>,
+    /// The time and length of each file when they were last read.
+    stamps: Vec<Option<(SystemTime, u64)>>,
+}
+
+impl CurrentSecret {
+    pub(super) fn new(source: &SecretSource, shared: &Arc<Shared>) -> Self {
+        match source {
+            SecretSource::Named(name) => Self::Named(name.clone(), shared.clone()),
+            SecretSource::Files(files) => {
+                let mut loaded = Loaded::default();
+                loaded.refresh(files, Instant::now());
+                Self::Files(files.clone(), Mutex::new(loaded))
+            }
+        }
+    }
+
+    /// Without content, the handshake fails.
+    pub(super) fn content(&self) -> Option<SecretContent> {
+        match self {
+            Self::Named(name, shared) => shared.snapshot.load().secrets.get(name).cloned(),
+            Self::Files(files, loaded) => {
+                let mut loaded = loaded.lock();
+                loaded.refresh(files, Instant::now());
+                loaded.content.clone()
+            }
+        }
+    }
+}
+
+impl fmt::Debug for CurrentSecret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Named(name, _) => name.fmt(f),
+            Self::Files(files, _) => files.fmt(f),
+        }
+    }
+}
+
+impl Loaded {
+    fn refresh(&mut self, files: &SecretFiles, now: Instant) {
+        if self.checked.is_some_and(|checked| now < checked + CHECK_INTERVAL) {
+            return;
+        }
+        self.checked = Some(now);
+        let stamps = stamps(files);
+        if stamps == self.stamps {
+            return;
+        }
+        match load(files) {
+            Ok(content) => (self.content, self.stamps) = (Some(content), stamps),
+            Err(error) => tracing::warn!(?files, error, "the TLS files of a listener are unusable"),
+        }
+    }
+}
+
+fn stamps(files: &SecretFiles) -> Vec<Option<(SystemTime, u64)>> {
+    let paths = match files {
+        SecretFiles::Certificate { chain, key } => [Some(chain), Some(key)],
+        SecretFiles::Authorities { roots, revocations } => [Some(roots), revocations.as_ref()],
+    };
+    let stamp = |path| fs::metadata(path).and_then(|file| Ok((file.modified()?, file.len()))).ok();
+    paths.into_iter().flatten().map(stamp).collect()
+}
+
+fn load(files: &SecretFiles) -> Result<SecretContent, String> {
+    let content = match files {
+        SecretFiles::Certificate { chain, key } => SecretContent::certificate_of_pem(&read(chain)?, &read(key)?),
+        SecretFiles::Authorities { roots, revocations } => {
+            let revocations = revocations.as_deref().map(read).transpose()?;
+            SecretContent::authorities_of_pem(&read(roots)?, revocations.as_deref())
+        }
+    };
+    content.map_err(|error| error.to_string())
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, String> {
+    if fs::metadata(path).is_ok_and(|file| !file.is_file() || file.len() > FILE_BYTES_MAX) {
+        return Err(format!("{} is not a regular file of at most {FILE_BYTES_MAX} bytes", path.display()));
+    }
+    fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_renewed_certificate_serves_once_its_key_is_there() {
+        let folder = tempfile::tempdir().unwrap();
+        let (chain, key) = (folder.path().join("crt"), folder.path().join("key"));
+        let files = SecretFiles::Certificate { chain: chain.clone(), key: key.clone() };
+        let [old, new] =
+            ["a.test", "a-longer-name.test"].map(|name| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap());
+        let (mut loaded, mut now) = (Loaded::default(), Instant::now());
+        for (of_chain, of_key, expected) in [(&old, &old, &old), (&new, &old, &old), (&new, &new, &new)] {
+            fs::write(&chain, of_chain.cert.pem()).unwrap();
+            fs::write(&key, of_key.signing_key.serialize_pem()).unwrap();
+            now += CHECK_INTERVAL;
+            loaded.refresh(&files, now);
+            let Some(SecretContent::Certificate(shown)) = &loaded.content else { panic!("no certificate") };
+            assert_eq!(&shown.cert[0], expected.cert.der());
+        }
+    }
+}
