@@ -2,12 +2,14 @@
 //! status, headers, chosen backend, and what each backend was asked.
 //!
 //! The cases are tables in `beside_envoy/cases/`. `beside_envoy/case.rs` describes their format.
-//! `BESIDE_ENVOY=NAME cargo test --test end_to_end beside_envoy` runs one file.
+//! `BESIDE_ENVOY=NAME cargo test --test end_to_end beside_envoy` runs one file, or several with commas between their names.
 
 mod backends;
 mod case;
+mod certificates;
 mod exchange;
 mod outcome;
+mod tls_client;
 
 use std::{collections::BTreeMap, env, fs, net::SocketAddr, path::Path};
 
@@ -26,7 +28,7 @@ use crate::{
 
 /// Cases that run at the same time.
 const PARALLEL: usize = 16;
-/// The labels of the proxies' workloads.
+/// The labels of the sidecars' workloads, beside `client=ours` or `client=envoy`.
 const LABELS: &str = "--labels=app=client,version=v1";
 
 /// The two proxies of one kind: a sidecar for requests from its workload, and a gateway.
@@ -42,11 +44,26 @@ async fn requests_have_the_same_outcome() {
     let only = env::var("BESIDE_ENVOY").ok();
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/end_to_end/beside_envoy/cases");
     let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    let wanted = |path: &std::path::PathBuf| only.as_ref().is_none_or(|only| path.file_stem().unwrap() == &**only);
+    let wanted = |path: &std::path::PathBuf| {
+        only.as_ref().is_none_or(|only| only.split(',').any(|name| path.file_stem().unwrap() == name))
+    };
     let mut files: Vec<_> = paths.filter(wanted).map(|path| File::read(&path)).collect();
     files.sort_by(|left, right| left.name.cmp(&right.name));
     assert!(!files.is_empty(), "no file has the name {only:?}");
 
+    let count: usize = files.iter().map(|file| file.cases.len()).sum();
+    let (alone, together): (Vec<_>, Vec<_>) = files.into_iter().partition(|file| file.is_alone);
+    let mut failures = Vec::new();
+    for files in alone.chunks(1).chain([&together[..]]).filter(|files| !files.is_empty()) {
+        failures.extend(failures_of(files).await);
+    }
+    let summary = format!("{} of {count} cases failed", failures.len());
+    println!("{summary}");
+    assert!(failures.is_empty(), "{summary}:\n\n{}", failures.join("\n\n"));
+}
+
+/// Runs the cases of some files in one mesh, and describes those that fail.
+async fn failures_of(files: &[File]) -> Vec<String> {
     let mut mesh = Mesh::start(&[]).await;
     let backends = Backends::start().await;
     let ports: Vec<_> = files.iter().flat_map(File::gateway_ports).chain([80]).collect();
@@ -55,10 +72,17 @@ async fn requests_have_the_same_outcome() {
         sidecar: free_port(),
         gateway: ports.iter().map(|port| (*port, free_port())).collect(),
     });
-    apply(&mesh, &backends, &peers, &files).await;
+    apply(&mesh, &backends, &peers, files).await;
     for (peer, program) in peers.iter().zip([None, Some(program())]) {
         let outbound = format!("--http-outbound={}", peer.sidecar.port());
-        start_proxy(&mut mesh, "sidecar", peer.name, program.as_deref(), &[outbound, LABELS.to_owned()]).await;
+        start_proxy(
+            &mut mesh,
+            "sidecar",
+            peer.name,
+            program.as_deref(),
+            &[outbound, format!("{LABELS},client={}", peer.name)],
+        )
+        .await;
         let labels = format!("--labels=proxy={}", peer.name);
         start_proxy(&mut mesh, "gateway", peer.name, program.as_deref(), &[labels]).await;
         for via in [Via::Sidecar, Via::Gateway(80)] {
@@ -67,19 +91,18 @@ async fn requests_have_the_same_outcome() {
                 || async { exchange(&case, &case.address(peer), "ready").await.ok().filter(|it| it.status == 200) };
             eventually(&format!("{} serves as {via:?}", peer.name), answers).await;
         }
+        for case in files.iter().flat_map(|file| &file.ready) {
+            let holds =
+                || async { outcome(case, &backends, peer).await.unlike(&case.expected).is_none().then_some(()) };
+            eventually(&format!("{} is ready for {case}", peer.name), holds).await;
+        }
     }
 
     let cases = files.iter().flat_map(|file| &file.cases);
     let (backends, peers) = (&backends, &peers);
     let run = |case| async move { (case, run(case, backends, peers).await) };
     let results: Vec<_> = stream::iter(cases.map(run)).buffered(PARALLEL).collect().await;
-    let failures = results.iter().filter_map(|(case, problem)| Some(format!("{case}\n{}", problem.as_ref()?)));
-    let failures: Vec<_> = failures.collect();
-    let summary = format!("{} of {} cases failed", failures.len(), results.len());
-    println!("{summary}");
-    // The processes' logs would hide the differences.
-    drop(mesh);
-    assert!(failures.is_empty(), "{summary}:\n\n{}", failures.join("\n\n"));
+    results.iter().filter_map(|(case, problem)| Some(format!("{case}\n{}", problem.as_ref()?))).collect()
 }
 
 /// Applies the configuration of all files in one call.
@@ -88,7 +111,7 @@ async fn apply(mesh: &Mesh, backends: &Backends, peers: &[Peer], files: &[File])
     let mut words = vec!["apply".to_owned()];
     for (name, text) in files.iter().map(|file| (&*file.name, &*file.config)).chain([("shared", shared)]) {
         let path = mesh.path(&format!("{name}.yaml"));
-        fs::write(&path, case::render(text, backends, peers)).unwrap();
+        fs::write(&path, certificates::render(case::render(text, backends, peers), Path::new(&mesh.path("")))).unwrap();
         words.extend(["-f".to_owned(), path]);
     }
     let words: Vec<_> = words.iter().map(String::as_str).collect();
@@ -117,7 +140,7 @@ async fn outcome(case: &Case, backends: &Backends, peer: &Peer) -> Outcome {
     for time in 0..case.times {
         let id = format!("{}-{}-{time}", peer.name, case.id());
         let answer = exchange(case, &address, &id).await;
-        all.add(answer, backends.asked(&id, &case.expected).await);
+        all.add(answer, backends.asked(&id, &case.expected).await, address.port());
     }
     all
 }

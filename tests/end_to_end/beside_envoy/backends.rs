@@ -2,22 +2,30 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
+    convert::Infallible,
     net::SocketAddr,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use bytes::Bytes;
-use http::{Request, Response};
-use http_body_util::{BodyExt, Full};
+use futures_util::stream;
+use http::{HeaderMap, Request, Response};
+use http_body::Frame;
+use http_body_util::{BodyExt, Full, StreamBody, combinators::BoxBody};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo},
     server::conn::auto,
 };
-use tokio::net::TcpListener;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpListener,
+};
+use tokio_rustls::{TlsAcceptor, rustls::ServerConfig};
 
 use super::{
+    certificates,
     exchange::ID,
     outcome::{Expected, headers},
 };
@@ -25,6 +33,8 @@ use crate::harness::free_port;
 
 /// How long the record of a request may take to be as expected. Copies arrive after the response.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// The backend that speaks TLS, with the certificate of its name.
+const SECURE: &str = "secure";
 
 /// One request, as a backend saw it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,7 +57,7 @@ impl Backends {
     pub(super) async fn start() -> Self {
         let record = Record::default();
         let mut addresses = Vec::new();
-        for name in ["v1", "v2", "v3"] {
+        for name in ["v1", "v2", "v3", SECURE] {
             let address = free_port();
             tokio::spawn(serve(name, TcpListener::bind(address).await.unwrap(), record.clone()));
             addresses.push((name, address));
@@ -80,22 +90,43 @@ impl Backends {
 async fn serve(name: &'static str, listener: TcpListener, record: Record) {
     while let Ok((stream, _)) = listener.accept().await {
         let record = record.clone();
-        let service = service_fn(move |request| answer(name, request, record.clone()));
-        let connection = async move {
-            // Fails where a request asks for that.
-            let _ = auto::Builder::new(TokioExecutor::new())
-                .serve_connection_with_upgrades(TokioIo::new(stream), service)
-                .await;
-        };
-        tokio::spawn(connection);
+        tokio::spawn(async move {
+            if name != SECURE {
+                converse(name, stream, record).await;
+            } else if let Ok(stream) = acceptor().accept(stream).await {
+                converse(name, stream, record).await;
+            }
+        });
     }
+}
+
+fn acceptor() -> TlsAcceptor {
+    let builder = ServerConfig::builder_with_provider(tls::provider()).with_safe_default_protocol_versions().unwrap();
+    Arc::new(builder.with_no_client_auth().with_cert_resolver(certificates::identity(SECURE))).into()
+}
+
+async fn converse(name: &'static str, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, record: Record) {
+    let service = service_fn(move |request| answer(name, request, record.clone()));
+    // Fails where a request asks for that.
+    let _ =
+        auto::Builder::new(TokioExecutor::new()).serve_connection_with_upgrades(TokioIo::new(stream), service).await;
+}
+
+/// The backend's name, as a line or as the message of a gRPC call.
+fn body_of(name: &str, is_grpc: bool) -> BoxBody<Bytes, Infallible> {
+    if !is_grpc {
+        return Full::from(format!("{name}\n")).boxed();
+    }
+    let message = [&[0, 0, 0, 0, u8::try_from(name.len()).unwrap()], name.as_bytes()].concat();
+    let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), 0.into())]);
+    StreamBody::new(stream::iter([Frame::data(message.into()), Frame::trailers(trailers)].map(Ok))).boxed()
 }
 
 async fn answer(
     name: &'static str,
     request: Request<Incoming>,
     record: Record,
-) -> Result<Response<Full<Bytes>>, String> {
+) -> Result<Response<BoxBody<Bytes, Infallible>>, String> {
     let (head, body) = request.into_parts();
     let id = head.headers.get(ID).and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned();
     let orders = head.headers.get("x-do").and_then(|orders| orders.to_str().ok()).unwrap_or_default().to_owned();
@@ -106,10 +137,16 @@ async fn answer(
         seen.insert("host".to_owned(), authority.to_string());
     }
     let asked = Asked { backend: name, method: head.method.to_string(), path, headers: seen, body_bytes };
+    let is_first = !record.lock().unwrap().contains_key(&id);
     record.lock().unwrap().entry(id).or_default().push(asked);
 
-    let mut response = Response::builder().header("backend", name).header("content-type", "text/plain");
-    for order in orders.split(',').filter_map(|order| order.strip_suffix(name)?.strip_suffix('@')) {
+    let is_grpc = head.headers.get("content-type").is_some_and(|kind| kind == "application/grpc");
+    let content_type = if is_grpc { "application/grpc" } else { "text/plain" };
+    let mut response = Response::builder().header("backend", name).header("content-type", content_type);
+    let orders = orders.split(',').filter_map(|order| order.strip_suffix(name)?.strip_suffix('@'));
+    for order in
+        orders.filter_map(|order| order.strip_prefix("once-").map_or(Some(order), |once| is_first.then_some(once)))
+    {
         if order == "close" {
             return Err("asked to close".to_owned());
         } else if let Some(time) = order.strip_suffix("ms") {
@@ -120,5 +157,5 @@ async fn answer(
             response = response.status(order.parse::<u16>().unwrap());
         }
     }
-    Ok(response.body(Full::new(Bytes::from(format!("{name}\n")))).unwrap())
+    Ok(response.body(body_of(name, is_grpc)).unwrap())
 }

@@ -13,18 +13,26 @@
 //!
 //! Before `=>`: `50x` repeats the request. `gateway` sends it to the gateway's port 80, `gateway:8080` to another; otherwise it
 //! goes through the sidecar of a client. `NAME:VALUE` is a header, and `body:N` sends N bytes. Quotes hold a value with spaces.
+//! `text:TEXT` sends this body, and `http:2` speaks HTTP/2. A URL with `https://` speaks TLS: `sni:NAME` asks for another name than
+//! the host, and `cert:alice` shows a certificate. `tls:1.2`, `cipher:AES_128` and `curve:X25519` offer only what has this in its name.
 //!
-//! After `=>`: the status, and then, as far as they matter, the backend that answers, `asked:v1,v2` for all backends that got
+//! After `=>`: the status or `closed`, and then, as far as they matter, the backend that answers, `asked:v1,v2` for all backends that got
 //! the request, repeated or copied; `NAME:VALUE` for a header of the response, `>NAME:VALUE` for one that the backend saw,
-//! `>NAME` for one that it did not, and `>path:PATH`.
+//! `>NAME` for one that it did not, and `>path:PATH`. `<NAME` is a header that the response lacks, `text:PART` a part of its body, and
+//! `cert:shop` and `tls:1.3` are what the gateway chose. `asked:none` says that no backend got the request.
 //!
 //! The backends are in `shared.yaml`. The header `x-do:503@v1` makes v1 answer with this status, `x-do:300ms@v1` lets it wait,
-//! and `x-do:close@v1` lets it close the connection without an answer.
+//! and `x-do:close@v1` lets it close the connection without an answer. `x-do:once-503@v1` holds for the first attempt only.
+//! The backend `secure` speaks TLS. `certificates.rs` says how the configuration names certificates.
+//!
+//! Beside `requests`, `ready` lists requests that are repeated first, until they are as expected. `alone: true` gives a file a mesh
+//! of its own, for settings that would change the other cases.
 //!
 //! In the configuration, `{v1}` is a backend's port. A document with `{proxy}` is applied once for each gateway, `ours` and
 //! `envoy`. There `{port:8080}` is the port that requests name as `gateway:8080`. The Gateways `edge-ours` and `edge-envoy` serve port 80.
 
 use std::{
+    collections::BTreeMap,
     fmt, fs,
     hash::{DefaultHasher, Hash, Hasher},
     net::SocketAddr,
@@ -36,10 +44,15 @@ use serde::Deserialize;
 
 use super::{Peer, backends::Backends, outcome::Expected};
 
+/// The words of a request that look like headers, and say how it is sent.
+const OPTIONS: [&str; 8] = ["body", "cert", "cipher", "curve", "http", "sni", "text", "tls"];
+
 /// One file of cases.
 pub(super) struct File {
     pub(super) name: String,
     pub(super) cases: Vec<Case>,
+    pub(super) ready: Vec<Case>,
+    pub(super) is_alone: bool,
     pub(super) config: String,
 }
 
@@ -53,7 +66,8 @@ pub(super) struct Case {
     pub(super) host: String,
     pub(super) path: String,
     pub(super) headers: Vec<(String, String)>,
-    pub(super) body_bytes: usize,
+    pub(super) is_https: bool,
+    options: BTreeMap<String, String>,
     pub(super) expected: Expected,
     /// Why Envoy's outcome differs.
     pub(super) difference: Option<String>,
@@ -70,6 +84,10 @@ pub(super) enum Via {
 #[serde(deny_unknown_fields)]
 struct Table {
     requests: Vec<Row>,
+    #[serde(default)]
+    ready: Vec<Row>,
+    #[serde(default)]
+    alone: bool,
 }
 
 #[derive(Deserialize)]
@@ -89,8 +107,8 @@ impl File {
             Row::Request(request) => Case::parse(&name, &request, None),
             Row::Different { request, difference } => Case::parse(&name, &request, Some(difference)),
         };
-        let cases = table.requests.into_iter().map(case).collect();
-        Self { cases, config: config.to_owned(), name }
+        let [cases, ready] = [table.requests, table.ready].map(|rows| rows.into_iter().map(case).collect());
+        Self { cases, ready, is_alone: table.alone, config: config.to_owned(), name }
     }
 
     /// The ports of the gateways in this file.
@@ -116,9 +134,10 @@ impl Case {
             .map(|word| Via::Gateway(word.strip_prefix("gateway:").map_or(80, |port| port.parse().expect("a port"))));
         let method = words.next().unwrap();
         let url = words.next().unwrap_or_else(|| panic!("{text}: no URL"));
+        let (is_https, url) = (url.starts_with("https://"), url.trim_start_matches("https://"));
         let at = url.find('/').unwrap_or_else(|| panic!("{text}: the URL has no path"));
-        let mut headers: Vec<_> = words.map(|word| pair(&text, &word)).collect();
-        let body = headers.iter().position(|(name, _)| name == "body").map(|at| headers.remove(at).1);
+        let (options, headers): (Vec<_>, _) =
+            words.map(|word| pair(&text, &word)).partition(|(name, _)| OPTIONS.contains(&name.as_str()));
         Self {
             via: via.unwrap_or(Via::Sidecar),
             times: times.map_or(1, |word| word.trim_end_matches('x').parse().expect("a number")),
@@ -126,11 +145,26 @@ impl Case {
             host: url[..at].to_owned(),
             path: url[at..].to_owned(),
             headers,
-            body_bytes: body.map_or(0, |bytes| bytes.parse().expect("a number of bytes")),
+            is_https,
+            options: options.into_iter().collect(),
             expected: Expected::parse(expected).unwrap_or_else(|problem| panic!("{text}: {problem}")),
             difference,
             text,
         }
+    }
+
+    /// The value of one of [`OPTIONS`].
+    pub(super) fn option(&self, name: &str) -> Option<&str> {
+        self.options.get(name).map(String::as_str)
+    }
+
+    pub(super) fn is_http2(&self) -> bool {
+        self.option("http") == Some("2")
+    }
+
+    pub(super) fn body(&self) -> String {
+        let bytes = self.option("body").map_or(0, |bytes| bytes.parse().expect("a number of bytes"));
+        self.option("text").map_or_else(|| "x".repeat(bytes), str::to_owned)
     }
 
     /// Where the request is sent.

@@ -1,18 +1,26 @@
-//! Sends a request as a client, by HTTP/1.1 on a new connection.
+//! Sends a request as a client, on a new connection.
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
-use http::Request;
+use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
+use hyper::{
+    body::Incoming,
+    client::conn::{http1, http2},
+};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+};
 
-use super::{case::Case, outcome::headers};
+use super::{case::Case, outcome::headers, tls_client};
 
 /// The header by which backends tell requests apart.
 pub(super) const ID: &str = "x-case";
+/// The outcome of a connection that the proxy closes before a response, for example in the TLS handshake.
+pub(super) const CLOSED: &str = "closed";
 /// Longest wait for a response.
 const DEADLINE: Duration = Duration::from_secs(30);
 
@@ -31,18 +39,35 @@ pub(super) async fn exchange(case: &Case, to: &SocketAddr, id: &str) -> Result<A
 
 async fn send(case: &Case, to: &SocketAddr, id: &str) -> Result<Answer, String> {
     let stream = TcpStream::connect(to).await.map_err(|_| "no connection".to_owned())?;
-    let (mut client, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
-    tokio::spawn(connection);
-    let mut request =
-        Request::builder().method(&*case.method).uri(&*case.path).header("host", &*case.host).header(ID, id);
-    for (name, value) in &case.headers {
-        request = request.header(&**name, &**value);
+    let (response, mut all) = if case.is_https {
+        let (stream, agreed) = tls_client::connect(case, stream).await.ok_or(CLOSED)?;
+        (ask(case, stream, id).await, agreed)
+    } else {
+        (ask(case, stream, id).await, BTreeMap::new())
+    };
+    let (head, body) = response.map_err(|_| CLOSED)?.into_parts();
+    let body = body.collect().await.map_err(|_| "the response ends early".to_owned())?;
+    all.extend(body.trailers().into_iter().chain([&head.headers]).flat_map(headers));
+    let body = String::from_utf8_lossy(&body.to_bytes()).into_owned();
+    Ok(Answer { status: head.status.as_u16(), headers: all, body })
+}
+
+async fn ask(
+    case: &Case,
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    id: &str,
+) -> hyper::Result<Response<Incoming>> {
+    let request = Request::builder().method(&*case.method).header(ID, id);
+    let request = case.headers.iter().fold(request, |request, (name, value)| request.header(name, value));
+    let body = Full::new(Bytes::from(case.body()));
+    if case.is_http2() {
+        let (mut client, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
+        tokio::spawn(connection);
+        let url = format!("{}://{}{}", if case.is_https { "https" } else { "http" }, case.host, case.path);
+        client.send_request(request.uri(url).body(body).unwrap()).await
+    } else {
+        let (mut client, connection) = http1::handshake(TokioIo::new(stream)).await?;
+        tokio::spawn(connection);
+        client.send_request(request.uri(&case.path).header("host", &case.host).body(body).unwrap()).await
     }
-    let request =
-        request.body(Full::new(Bytes::from(vec![b'x'; case.body_bytes]))).map_err(|error| error.to_string())?;
-    let response = client.send_request(request).await.map_err(|_| "no response".to_owned())?;
-    let (head, body) = response.into_parts();
-    let body = body.collect().await.map_err(|_| "the response ends early".to_owned())?.to_bytes();
-    let body = String::from_utf8_lossy(&body).into_owned();
-    Ok(Answer { status: head.status.as_u16(), headers: headers(&head.headers), body })
 }

@@ -7,12 +7,14 @@ use std::{
 
 use http::HeaderMap;
 
-use super::{backends::Asked, exchange::Answer};
+use super::{
+    backends::Asked,
+    exchange::{Answer, CLOSED},
+};
 
-/// Headers that differ from one request to the next, or that name the proxy.
+/// Headers that differ from one request to the next.
 const IGNORED: &[&str] = &[
     "date",
-    "server",
     "traceparent",
     "tracestate",
     "x-b3-parentspanid",
@@ -21,12 +23,11 @@ const IGNORED: &[&str] = &[
     "x-b3-traceid",
     "x-case",
     "x-envoy-decorator-operation",
-    "x-envoy-original-path",
-    "x-envoy-upstream-service-time",
     // For a client on the same host, Envoy names the host's own address.
     "x-forwarded-for",
-    "x-request-id",
 ];
+/// Of these headers, only the presence counts. Their value is written as `*`.
+const PRESENT: &[&str] = &["x-envoy-upstream-service-time", "x-request-id"];
 
 /// What came of all requests of a case.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -39,10 +40,12 @@ pub(super) struct Outcome {
 /// What is expected of a case. Fields that are empty do not matter.
 #[derive(Debug, Default)]
 pub(super) struct Expected {
-    status: u16,
+    /// `None`: the connection is closed without a response.
+    status: Option<u16>,
+    text: String,
     backends: BTreeSet<String>,
-    asked: Vec<String>,
-    response: Vec<(String, String)>,
+    asked: Option<Vec<String>>,
+    response: Vec<(String, Option<String>)>,
     seen: Vec<(String, Option<String>)>,
 }
 
@@ -50,7 +53,8 @@ pub(super) struct Expected {
 pub(super) fn headers(all: &HeaderMap) -> BTreeMap<String, String> {
     let mut headers = BTreeMap::<String, String>::new();
     for (name, value) in all.iter().filter(|(name, _)| !IGNORED.contains(&name.as_str())) {
-        let value = String::from_utf8_lossy(value.as_bytes());
+        let value =
+            if PRESENT.contains(&name.as_str()) { "*".into() } else { String::from_utf8_lossy(value.as_bytes()) };
         let entry = headers.entry(name.to_string()).or_default();
         *entry = if entry.is_empty() { value.into_owned() } else { format!("{entry}, {value}") };
     }
@@ -61,7 +65,10 @@ impl Expected {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let words = shlex::split(text).ok_or("a quote is not closed")?;
         let mut words = words.into_iter();
-        let status = words.next().and_then(|status| status.parse().ok()).ok_or("no status after `=>`")?;
+        let status = match words.next().unwrap_or_default().as_str() {
+            CLOSED => None,
+            status => Some(status.parse().map_err(|_| "no status after `=>`")?),
+        };
         let mut expected = Self { status, ..Self::default() };
         for word in words {
             match (word.strip_prefix('>'), word.split_once(':')) {
@@ -69,24 +76,34 @@ impl Expected {
                     Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
                     None => (seen.to_owned(), None),
                 }),
-                (None, Some(("asked", backends))) => expected.asked = backends.split(',').map(str::to_owned).collect(),
-                (None, Some((name, value))) => expected.response.push((name.to_owned(), value.to_owned())),
+                (None, Some(("asked", "none"))) => expected.asked = Some(Vec::new()),
+                (None, Some(("asked", backends))) => {
+                    expected.asked.insert(backends.split(',').map(str::to_owned).collect()).sort()
+                }
+                (None, Some(("text", part))) => part.clone_into(&mut expected.text),
+                (None, Some((name, value))) => expected.response.push((name.to_owned(), Some(value.to_owned()))),
+                (None, None) if word.starts_with('<') => expected.response.push((word[1..].to_owned(), None)),
                 (None, None) => expected.backends = word.split('|').map(str::to_owned).collect(),
             }
         }
-        expected.asked.sort();
         Ok(expected)
     }
 
     /// Whether nothing is missing in the backends' record of one request.
     pub(super) fn is_complete(&self, asked: &[Asked]) -> bool {
-        asked.len() >= self.asked.len()
+        asked.len() >= self.asked.as_ref().map_or(0, Vec::len)
     }
 }
 
 impl Outcome {
-    /// Adds one request's.
-    pub(super) fn add(&mut self, answer: Result<Answer, String>, asked: Vec<Asked>) {
+    /// Adds one request's. It was sent to `port`, which is another one for each proxy. Headers get `PORT` in its place.
+    pub(super) fn add(&mut self, mut answer: Result<Answer, String>, mut asked: Vec<Asked>, port: u16) {
+        let seen = asked.iter_mut().map(|asked| &mut asked.headers);
+        for (name, value) in answer.iter_mut().map(|answer| &mut answer.headers).chain(seen).flatten() {
+            if matches!(&**name, "location" | "x-forwarded-port") {
+                *value = value.replace(&port.to_string(), "PORT");
+            }
+        }
         // The text of a proxy's own answer is for people: each proxy has its own.
         let answer = answer.map(|answer| {
             let is_own = !answer.headers.contains_key("backend") && answer.status >= 400;
@@ -104,17 +121,20 @@ impl Outcome {
     pub(super) fn unlike(&self, expected: &Expected) -> Option<String> {
         let mut backends = BTreeSet::new();
         for answer in &self.answers {
-            let answer = answer.as_ref().map_or_else(|problem| Err(problem.clone()), Ok);
             let answer = match answer {
                 Ok(answer) => answer,
-                Err(problem) => return Some(problem),
+                Err(problem) if problem == CLOSED && expected.status.is_none() => continue,
+                Err(problem) => return Some(problem.clone()),
             };
-            if answer.status != expected.status {
-                return Some(format!("status {} instead of {}", answer.status, expected.status));
+            if !answer.body.contains(&expected.text) {
+                return Some(format!("the body lacks {:?}", expected.text));
+            }
+            if Some(answer.status) != expected.status {
+                return Some(format!("status {} instead of {:?}", answer.status, expected.status));
             }
             for (name, value) in &expected.response {
                 let found = answer.headers.get(name);
-                if found != Some(value) {
+                if found != value.as_ref() {
                     return Some(format!("the response's {name} is {found:?} instead of {value:?}"));
                 }
             }
@@ -129,7 +149,7 @@ impl Outcome {
 
 fn unlike(asked: &[Asked], expected: &Expected) -> Option<String> {
     let backends: Vec<_> = asked.iter().map(|asked| asked.backend).collect();
-    if !expected.asked.is_empty() && backends != expected.asked {
+    if expected.asked.as_ref().is_some_and(|asked| backends != *asked) {
         return Some(format!("the backends {backends:?} were asked instead of {:?}", expected.asked));
     }
     let first = asked.first();

@@ -1,0 +1,98 @@
+//! The certificates of the cases, made anew in each run. The authority `ca` issues all but `stranger`, and has revoked `revoked`.
+//!
+//! The certificate `NAME` is for `NAME.test` and `spiffe://partner.test/NAME`. Only `rsa` has an RSA key.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::Path,
+    sync::{Arc, LazyLock},
+};
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType, IsCa, KeyIdMethod,
+    KeyPair, PublicKeyData, RevokedCertParams, SanType, SerialNumber, date_time_ymd,
+};
+use sha2::{Digest, Sha256};
+use tokio_rustls::rustls::{
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    sign::{CertifiedKey, SingleCertAndKey},
+};
+
+const NAMES: [&str; 8] = ["alice", "bob", "other", "revoked", "rsa", "secure", "shop", "stranger"];
+
+/// `NAME.crt`, `NAME.key` and `ca.crl` in PEM; `NAME.hash` and `NAME.spki` as a Gateway names a client.
+static TEXTS: LazyLock<BTreeMap<String, String>> = LazyLock::new(|| {
+    let [ca, unknown] = ["ca", "unknown"].map(authority);
+    let mut texts = BTreeMap::from([("ca.crt".to_owned(), ca.pem()), ("ca.crl".to_owned(), revocations(&ca))]);
+    for name in NAMES {
+        let algorithm = if name == "rsa" { &rcgen::PKCS_RSA_SHA256 } else { &rcgen::PKCS_ECDSA_P256_SHA256 };
+        let key = KeyPair::generate_for(algorithm).unwrap();
+        let certificate = wanted(name).signed_by(&key, if name == "stranger" { &unknown } else { &ca }).unwrap();
+        let hash: Vec<_> = Sha256::digest(certificate.der()).iter().map(|byte| format!("{byte:02X}")).collect();
+        let spki = STANDARD.encode(Sha256::digest(key.subject_public_key_info()));
+        let parts =
+            [("crt", certificate.pem()), ("key", key.serialize_pem()), ("hash", hash.join(":")), ("spki", spki)];
+        texts.extend(parts.map(|(part, text)| (format!("{name}.{part}"), text)));
+    }
+    texts
+});
+
+fn wanted(name: &str) -> CertificateParams {
+    let mut wanted = CertificateParams::new([format!("{name}.test")]).unwrap();
+    wanted.subject_alt_names.push(SanType::URI(format!("spiffe://partner.test/{name}").try_into().unwrap()));
+    wanted.distinguished_name.push(DnType::CommonName, name);
+    wanted.distinguished_name.push(DnType::OrganizationName, "Partner");
+    wanted.serial_number = Some(SerialNumber::from_slice(name.as_bytes()));
+    wanted
+}
+
+fn authority(name: &str) -> CertifiedIssuer<'static, KeyPair> {
+    let mut wanted = wanted(name);
+    wanted.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    CertifiedIssuer::self_signed(wanted, KeyPair::generate().unwrap()).unwrap()
+}
+
+fn revocations(ca: &CertifiedIssuer<'_, KeyPair>) -> String {
+    let (serial_number, revocation_time) = (SerialNumber::from_slice(b"revoked"), date_time_ymd(2020, 1, 1));
+    let list = CertificateRevocationListParams {
+        this_update: revocation_time,
+        next_update: date_time_ymd(4000, 1, 1),
+        crl_number: 1.into(),
+        issuing_distribution_point: None,
+        revoked_certs: vec![RevokedCertParams {
+            serial_number,
+            revocation_time,
+            reason_code: None,
+            invalidity_date: None,
+        }],
+        key_identifier_method: KeyIdMethod::Sha256,
+    };
+    list.signed_by(ca).unwrap().pem().unwrap()
+}
+
+/// Fills in `{text:NAME.crt}`, and `{file:NAME.crt}` with a file in `folder`.
+pub(super) fn render(config: String, folder: &Path) -> String {
+    TEXTS.iter().fold(config, |config, (name, text)| {
+        let (placeholder, path) = (format!("{{file:{name}}}"), folder.join(format!("case-{name}")));
+        if config.contains(&placeholder) {
+            fs::write(&path, text).unwrap();
+        }
+        config.replace(&placeholder, path.to_str().unwrap()).replace(&format!("{{text:{name}}}"), &format!("{text:?}"))
+    })
+}
+
+fn certificate(name: &str) -> CertificateDer<'static> {
+    CertificateDer::from_pem_slice(TEXTS[&format!("{name}.crt")].as_bytes()).unwrap()
+}
+
+/// A certificate with its key, for a client or a server.
+pub(super) fn identity(name: &str) -> Arc<SingleCertAndKey> {
+    let key = PrivateKeyDer::from_pem_slice(TEXTS[&format!("{name}.key")].as_bytes()).unwrap();
+    Arc::new(CertifiedKey::from_der(vec![certificate(name)], key, &tls::provider()).unwrap().into())
+}
+
+pub(super) fn name_of(shown: &CertificateDer<'_>) -> &'static str {
+    NAMES.into_iter().find(|name| certificate(name) == *shown).unwrap_or("unknown")
+}
