@@ -172,7 +172,8 @@ impl Redirect {
         };
         let query = query.filter(|_| !self.strip_query && !rewritten.contains('?'));
         let query = query.map(|query| format!("?{query}")).unwrap_or_default();
-        format!("{}://{host}{port}{rewritten}{query}", self.scheme.as_deref().unwrap_or(scheme))
+        let slash = if rewritten.starts_with('/') { "" } else { "/" };
+        format!("{}://{host}{port}{slash}{rewritten}{query}", self.scheme.as_deref().unwrap_or(scheme))
     }
 }
 

@@ -14,7 +14,7 @@ use super::{
     layers::{self, Handle},
     mirror,
     normalize::{Malformed, Rules, normalize},
-    reply::{Failure, plain},
+    reply::{Failure, direct_reply, plain},
     report::Report,
     rewrite::{Rewrite, rewrite_response},
 };
@@ -191,7 +191,9 @@ async fn act(
     report: &mut Report,
 ) -> Outcome {
     match (&route.action, destination) {
-        (Action::Direct(direct), _) => Ok(plain(direct.status, answer_text(route, direct, &received.head))),
+        (Action::Direct(direct), _) => {
+            Ok(direct_reply(direct.status, answer_text(route, direct, &received.head), is_grpc(&received.head.headers)))
+        }
         (Action::Redirect(to), _) => redirect(to, &RequestView::new(&received.head, &connection.downstream.info)),
         (Action::Forward(_), None) => Err(Failure::NoRoute),
         (Action::Forward(_), Some(destination)) => forward(connection, route, destination, received, report).await,

@@ -165,9 +165,9 @@ mod tests {
         for (frames, expected) in [(2, Some(Bytes::from("abab"))), (3, None)] {
             let (tee, body) = tee(room.clone(), None);
             if (0..frames).all(|_| tee.pass(&Frame::data("ab".into()))) {
-                tee.finish()
+                tee.finish();
             } else {
-                drop(tee)
+                drop(tee);
             }
             assert_eq!(body.collect().await.ok().map(http_body_util::Collected::to_bytes), expected);
             assert_eq!(room.available_permits(), 2 * FRAME_BYTES_MIN);

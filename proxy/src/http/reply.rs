@@ -143,12 +143,19 @@ pub(crate) fn plain(status: StatusCode, text: Bytes) -> Response<ResponseBody> {
     response
 }
 
+/// A route's direct response. A gRPC client gets it as a gRPC status.
+pub(super) fn direct_reply(status: StatusCode, text: Bytes, grpc_client: bool) -> Response<ResponseBody> {
+    if grpc_client { grpc_reply(grpc_status(status), &text) } else { plain(status, text) }
+}
+
 fn grpc_reply(code: u32, text: &[u8]) -> Response<ResponseBody> {
     let mut response = Response::new(ResponseBody::full(Bytes::new()));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     headers.insert("grpc-status", HeaderValue::from(code));
-    if let Ok(message) = HeaderValue::from_bytes(text) {
+    if let Ok(message) = HeaderValue::from_bytes(text)
+        && !text.is_empty()
+    {
         headers.insert("grpc-message", message);
     }
     response

@@ -84,10 +84,10 @@ fn should_retry(policy: &RetryPolicy, outcome: &Outcome) -> bool {
     let any_error = on.any_5xx || on.gateway_error;
     match outcome {
         Ok(response) => policy.retries_response(response.status(), response.headers()),
-        Err(Failure::Connect(_)) => any_error || on.reset || on.connect_failure,
+        Err(Failure::Connect(_)) => any_error || on.reset || on.reset_before_request || on.connect_failure,
         Err(Failure::Unsent) => any_error || on.reset || on.reset_before_request,
         Err(Failure::RefusedStream) => any_error || on.reset || on.refused_stream,
-        Err(Failure::Reset | Failure::TryTimeout) => any_error || on.reset,
+        Err(Failure::Reset | Failure::BadResponse | Failure::TryTimeout) => any_error || on.reset,
         Err(_) => false,
     }
 }
