@@ -68,7 +68,7 @@ message! {
         /// For the TLS of the mesh.
         #[serde(rename = "meshMTLS")]
         mesh_mtls: Option<TlsConfig>,
-        /// For all other TLS: that of gateways, and of callers to servers outside of the mesh.
+        /// For the servers of gateways.
         tls_defaults: Option<TlsConfig>,
         /// How long a sidecar waits for a caller's first bytes, to find out whether they are HTTP. By default it does not wait.
         protocol_detection_timeout: Option<GoDuration>,
