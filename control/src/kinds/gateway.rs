@@ -42,6 +42,7 @@ message! {
 }
 
 message! {
+    #[expect(clippy::struct_field_names, reason = "the names are those of Istio")]
     Port {
         number: u32,
         protocol: GatewayProtocol,
