@@ -76,11 +76,13 @@ impl Delegate {
     /// Each entry of the delegate, merged with the root's. `None` stands for one that is left out.
     fn merged(&self, snapshot: &Snapshot, root: &Id, entry: &HttpRoute) -> Result<Vec<Option<HttpRoute>>, Unusable> {
         let id = self.id(root);
-        let service = snapshot.get(&id).and_then(|stored| stored.spec::<VirtualService>()).ok_or(Unusable::Missing)?;
+        let stored = snapshot.get(&id).ok_or(Unusable::Missing)?;
+        let service = stored.spec::<VirtualService>().ok_or(Unusable::Missing)?;
         if !service.is_delegate() {
             return Err(Unusable::HasHosts);
         }
-        if !visible(&service.export_to, &id.namespace, &root.namespace) {
+        let by_settings = snapshot.export_by_settings(stored, &service.export_to);
+        if !visible(by_settings.as_deref().unwrap_or(&service.export_to), &id.namespace, &root.namespace) {
             return Err(Unusable::Hidden);
         }
         let outer = with_full_names(entry, &root.namespace);
