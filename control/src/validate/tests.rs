@@ -86,7 +86,7 @@ fn each_resource_is_checked_by_itself() {
             "  http:\n  - route: [{destination: {host: a}}]\n    headers: {request: {set: {x: \"%y\"}}}\n",
             8,
             "spec.http[0].headers.request.set.x",
-            "not supported yet",
+            "do not know %y%",
         ),
         ("  http:\n  - redirect: {redirectCode: 200}\n", 7, "spec.http[0].redirect.redirectCode", "must be 301"),
         ("  http:\n  - redirect: {uri: /x}\n    timeout: 1s\n", 8, "spec.http[0].timeout", "only together with route"),

@@ -145,7 +145,14 @@ pub(crate) fn plain(status: StatusCode, text: Bytes) -> Response<ResponseBody> {
 
 /// A route's direct response. A gRPC client gets it as a gRPC status.
 pub(super) fn direct_reply(status: StatusCode, text: Bytes, grpc_client: bool) -> Response<ResponseBody> {
-    if grpc_client { grpc_reply(grpc_status(status), &text) } else { plain(status, text) }
+    if grpc_client {
+        return grpc_reply(grpc_status(status), &text);
+    }
+    // The response to HEAD has no body that would tell its length.
+    let length = (!text.is_empty()).then(|| (header::CONTENT_LENGTH, HeaderValue::from(text.len())));
+    let mut response = plain(status, text);
+    response.headers_mut().extend(length);
+    response
 }
 
 fn grpc_reply(code: u32, text: &[u8]) -> Response<ResponseBody> {

@@ -133,6 +133,11 @@ async fn answer(
     let body_bytes = body.collect().await.map_or(0, |body| body.to_bytes().len());
     let path = head.uri.path_and_query().map(ToString::to_string).unwrap_or_default();
     let mut seen = headers(&head.headers);
+    let is_grpc = head.headers.get("content-type").is_some_and(|kind| kind == "application/grpc");
+    // These requests mean the same with and without a length.
+    if body_bytes == 0 || is_grpc {
+        seen.remove("content-length");
+    }
     if let Some(authority) = head.uri.authority() {
         seen.insert("host".to_owned(), authority.to_string());
     }
@@ -140,7 +145,6 @@ async fn answer(
     let is_first = !record.lock().unwrap().contains_key(&id);
     record.lock().unwrap().entry(id).or_default().push(asked);
 
-    let is_grpc = head.headers.get("content-type").is_some_and(|kind| kind == "application/grpc");
     let content_type = if is_grpc { "application/grpc" } else { "text/plain" };
     let mut response = Response::builder().header("backend", name).header("content-type", content_type);
     let orders = orders.split(',').filter_map(|order| order.strip_suffix(name)?.strip_suffix('@'));

@@ -23,6 +23,8 @@ const IGNORED: &[&str] = &[
     "x-b3-traceid",
     "x-case",
     "x-envoy-decorator-operation",
+    // Envoy marks copies for mirrors as internal, whoever sent the request. Ours does not: applications trust the header.
+    "x-envoy-internal",
     // For a client on the same host, Envoy names the host's own address.
     "x-forwarded-for",
 ];

@@ -172,8 +172,7 @@ impl Name {
     fn find(&self, http: &HttpRecord, headers: &HeaderMap) -> Option<String> {
         let text = match self {
             Self::Header(name) => {
-                let values = headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes()));
-                return values.reduce(|all, next| all + "," + next).map(String::from);
+                return headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
             }
             Self::Method => &http.method,
             Self::Path => &http.path,

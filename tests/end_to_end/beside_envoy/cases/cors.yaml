@@ -16,10 +16,14 @@ requests:
 - GET cors.test/any origin:null => 200 access-control-allow-origin:null <access-control-allow-credentials
 - OPTIONS cors.test/any origin:https://c.test access-control-request-method:PATCH access-control-request-headers:x-a
   => 200 access-control-allow-methods:PATCH access-control-allow-headers:x-a
-- OPTIONS cors.test/any origin:https://c.test access-control-request-method:PATCH => 200 <access-control-allow-headers
+- request: OPTIONS cors.test/any origin:https://c.test access-control-request-method:PATCH => 200 <access-control-allow-headers
+  difference: Envoy sends the header without a value.
 - OPTIONS cors.test/ignore origin:https://evil.test access-control-request-method:PUT => 200 asked:none <access-control-allow-origin
 - GET cors.test/ignore origin:https://evil.test => 200 v1
-- GET cors.test/direct origin:https://a.test => 200 access-control-allow-origin:https://a.test
+- request: GET cors.test/direct origin:https://a.test => 200 access-control-allow-origin:https://a.test
+  difference: Envoy ignores the policy of a route that does not forward.
+- request: OPTIONS cors.test/vary origin:https://a.test access-control-request-method:PUT => 200 vary:origin
+  difference: Envoy sets a route's headers in all its own answers but this one.
 - OPTIONS cors.test/without origin:https://a.test access-control-request-method:PUT => 200 v2
 ---
 apiVersion: networking.istio.io/v1
@@ -31,7 +35,6 @@ spec:
   http:
   - match: [{uri: {prefix: /any}}]
     corsPolicy: {allowOrigin: ["*"], allowMethods: ["*"], allowHeaders: ["*"], allowCredentials: false}
-    headers: {response: {add: {vary: origin}}}
     route: [{destination: {host: echo.test, subset: v1}}]
   - match: [{uri: {prefix: /ignore}}]
     corsPolicy: {allowOrigins: [{exact: "https://a.test"}], unmatchedPreflights: IGNORE}
@@ -39,6 +42,10 @@ spec:
   - match: [{uri: {prefix: /direct}}]
     corsPolicy: {allowOrigins: [{exact: "https://a.test"}]}
     directResponse: {status: 200}
+  - match: [{uri: {prefix: /vary}}]
+    corsPolicy: {allowOrigins: [{exact: "https://a.test"}]}
+    headers: {response: {add: {vary: origin}}}
+    route: [{destination: {host: echo.test, subset: v1}}]
   - match: [{uri: {prefix: /without}}]
     route: [{destination: {host: echo.test, subset: v2}}]
   - corsPolicy:

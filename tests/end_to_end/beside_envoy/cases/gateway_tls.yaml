@@ -107,7 +107,7 @@ spec:
   - port: {number: {port:7443}, protocol: HTTPS}
     bind: 127.0.0.1
     hosts: [both.tls.test]
-    tls: {mode: SIMPLE, credentialNames: [tls-rsa, tls-shop]}
+    tls: {mode: SIMPLE, credentialNames: [tls-shop, tls-rsa]}
   - port: {number: {port:7443}, protocol: HTTPS}
     bind: 127.0.0.1
     hosts: [mesh.tls.test]

@@ -16,10 +16,11 @@ requests:
 - GET headers.test/variables x-tenant:blue => 200 >x-copy:blue ">x-way:GET HTTP/1.1 blue." >x-short:bl x-tenant:blue
 - PUT headers.test/variables http:2 => 200 >x-copy ">x-way:PUT HTTP/2 ." <x-tenant
 - GET headers.test/variables x-team:red => 200 >x-copy:red
-- GET headers.test/variables x-tenant:a x-tenant:b => 200 >x-copy:a,b
+- GET headers.test/variables x-tenant:a x-tenant:b => 200 >x-copy:a
 - GET headers.test/variables x-tenant:%PROTOCOL% => 200 >x-copy:%PROTOCOL%
 - GET headers.test/variables?page=7 x-do:404@v1 => 404 >x-page:7 x-code:404 x-from:v1
-- POST headers.test/variables body:1 x-do:close@v1 => 503 x-code:503 x-flags:UC <x-from
+- request: POST headers.test/variables body:1 x-do:close@v1 => 503 x-code:503 x-flags:UC <x-from
+  difference: In its own answers, Envoy writes 0 for the status.
 - GET headers.test/moved x-old:1 => 200 >x-old >x-new
 - GET headers.test/direct x-tenant:blue => 200 x-tenant:blue
 ---
