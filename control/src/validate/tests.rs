@@ -89,7 +89,12 @@ fn each_resource_is_checked_by_itself() {
             "do not know %y%",
         ),
         ("  http:\n  - redirect: {redirectCode: 200}\n", 7, "spec.http[0].redirect.redirectCode", "must be 301"),
-        ("  http:\n  - redirect: {uri: /x}\n    timeout: 1s\n", 8, "spec.http[0].timeout", "only together with route"),
+        (
+            "  http:\n  - redirect: {uri: /x}\n    rewrite: {uri: /}\n",
+            8,
+            "spec.http[0].rewrite",
+            "only together with route",
+        ),
     ];
     for (rest, line, field, message) in cases {
         let found = problems(&nothing(), &format!("{VS}{rest}{SERVICE}"));
