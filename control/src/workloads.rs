@@ -13,6 +13,7 @@
 //! - If the proxy leaves, the workload is removed at once.
 
 mod address;
+mod follow;
 mod labels;
 mod owner;
 mod registrations;
@@ -23,8 +24,9 @@ use client::{Client, ClientError, Code, Compare, Get, KeyValue, Op, Put, Txn};
 use futures_util::{Stream, stream};
 use parking_lot::Mutex;
 use proto::mesh::{
-    AwaitProxiesRequest, AwaitProxiesResponse, RegisterRequest, RegisterResponse, RegistrationEntriesRequest,
-    RegistrationEntriesResponse, Server, ServersRequest, ServersResponse, Workload, register_request, workloads_server,
+    AwaitProxiesRequest, AwaitProxiesResponse, ProbesRequest, ProbesResponse, RegisterRequest, RegisterResponse,
+    RegistrationEntriesRequest, RegistrationEntriesResponse, Server, ServersRequest, ServersResponse, Workload,
+    register_request, workloads_server,
 };
 use tls::PeerInfo;
 use tokio::{
@@ -43,7 +45,11 @@ use crate::{
     callers::{KEYS_MAX, LogLimiter, OpenStream, StreamLimiter, too_much},
     compile::{Compiled, TLS_MODE_LABEL},
     directory::{Directory, NO_LEADER, ServerEntry},
-    kinds::{Kind, Spec, workload_entry::WorkloadEntry},
+    kinds::{
+        Kind, Spec,
+        workload_entry::WorkloadEntry,
+        workload_group::{WorkloadGroup, complete_entry},
+    },
     model::{Id, Resource},
     validate::{is_dns_name, validate_workload},
 };
@@ -88,6 +94,7 @@ struct Shared {
     registrations: StreamLimiter,
     followers: StreamLimiter,
     identities: StreamLimiter,
+    probes: StreamLimiter,
     waiting: StreamLimiter,
     /// The bytes that each account has written.
     written: Mutex<RateLimiter<SpiffeId>>,
@@ -101,6 +108,7 @@ impl Workloads {
             registrations: streams(),
             followers: streams(),
             identities: streams(),
+            probes: streams(),
             waiting: streams(),
             written: Mutex::new(RateLimiter::new(written, Duration::from_hours(1), KEYS_MAX)),
             config,
@@ -113,6 +121,7 @@ type Responses<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 #[tonic::async_trait]
 impl workloads_server::Workloads for Workloads {
     type RegisterStream = Responses<RegisterResponse>;
+    type ProbesStream = Responses<ProbesResponse>;
     type ServersStream = Responses<ServersResponse>;
     type RegistrationEntriesStream = Responses<RegistrationEntriesResponse>;
 
@@ -167,6 +176,21 @@ impl workloads_server::Workloads for Workloads {
         Ok(Response::new(registrations::follow(&self.0.config, open)))
     }
 
+    async fn probes(&self, request: Request<ProbesRequest>) -> Result<Response<Self::ProbesStream>, Status> {
+        let open = self.0.probes.open(&request)?;
+        let max = self.0.config.limits.workload_bytes_max;
+        if prost::Message::encoded_len(request.get_ref()) > max {
+            return Err(Status::invalid_argument(format!("the labels take more than {max} bytes")));
+        }
+        let labels = BTreeMap::from_iter(request.into_inner().labels);
+        Ok(Response::new(follow::follow(&self.0.config, open, move |compiled, proxy| {
+            let probe = proxy.account().and_then(|(namespace, account)| {
+                WorkloadGroup::probe_of(compiled, namespace.as_str(), account.as_str(), &labels)
+            });
+            ProbesResponse { probe }
+        })))
+    }
+
     async fn await_proxies(
         &self,
         request: Request<AwaitProxiesRequest>,
@@ -191,6 +215,9 @@ impl workloads_server::Workloads for Workloads {
 
 /// A registered workload.
 struct Registered {
+    /// As the proxy describes it.
+    described: Resource,
+    /// As it is stored, with what its group adds.
     resource: Resource,
     lease: LeaseId,
 }
@@ -254,13 +281,30 @@ impl Registration {
             let text = format!("{} cannot register a workload of service account {account}", self.peer());
             return Err(Status::permission_denied(text));
         }
+        if workload.address.parse::<std::net::IpAddr>().is_err() {
+            return Err(Status::invalid_argument(format!("spec.address: {:?} is not an IP address", workload.address)));
+        }
         check_address(&workload.address, self.info.as_ref().map(|peer| peer.addr))?;
         let resource = resource(workload)?;
         if let Some(problem) = validate_workload(&resource).into_iter().next() {
             return Err(Status::invalid_argument(format!("{}: {}", problem.field, problem.message)));
         }
+        self.replace(resource).await
+    }
+
+    /// The workload with what its group adds now.
+    fn with_group(&self, described: Resource) -> Resource {
+        let compiled = self.shared.config.compiled.borrow().clone();
+        match compiled {
+            Some(compiled) => complete_entry(&compiled.snapshot, described),
+            None => described,
+        }
+    }
+
+    /// Stores the workload in place of the one that the stream has registered.
+    async fn replace(&mut self, described: Resource) -> Result<Duration, Status> {
         let earlier = self.registered.take();
-        let ttl = self.store(resource).await?;
+        let ttl = self.store(described).await?;
         if let Some(earlier) = earlier
             && self.registered.as_ref().is_some_and(|held| held.lease != earlier.lease)
         {
@@ -270,13 +314,14 @@ impl Registration {
     }
 
     /// Writes the workload with a new lease. If it is registered unchanged, by this or another member, its lease goes on.
-    async fn store(&mut self, resource: Resource) -> Result<Duration, Status> {
+    async fn store(&mut self, described: Resource) -> Result<Duration, Status> {
+        let resource = self.with_group(described.clone());
         let found = self.entry(&resource).await?;
         if let Some((lease, ttl)) = self.unchanged(&resource, found.as_ref()).await? {
             if self.may_log() {
                 info!(peer = %self.peer(), workload = %resource.id, %lease, "registration goes on here");
             }
-            self.registered = Some(Registered { resource, lease });
+            self.registered = Some(Registered { described, resource, lease });
             return Ok(ttl);
         }
         self.allow(&resource, found.as_ref()).await?;
@@ -289,7 +334,7 @@ impl Registration {
         if self.may_log() {
             info!(peer = %self.peer(), workload = %resource.id, lease = %granted.id, "workload registered");
         }
-        self.registered = Some(Registered { resource, lease: granted.id });
+        self.registered = Some(Registered { described, resource, lease: granted.id });
         Ok(granted.ttl)
     }
 
@@ -372,8 +417,13 @@ impl Registration {
     }
 
     /// Renews the lease. If the workload's entry is gone, because its lease expired or somebody deleted it, the workload is
-    /// registered again.
+    /// registered again. So it is after a change of its group.
     async fn renew(&mut self) -> Result<Duration, Status> {
+        if let Some(held) = &self.registered
+            && self.with_group(held.described.clone()) != held.resource
+        {
+            return self.replace(held.described.clone()).await;
+        }
         let Some(held) = self.registered.take() else {
             return Err(Status::internal("no workload is registered on this stream"));
         };
@@ -386,7 +436,7 @@ impl Registration {
                 if self.may_log() {
                     warn!(workload = %held.resource.id, lease = %held.lease, "the entry of a workload is gone, registering it again");
                 }
-                self.store(held.resource).await
+                self.store(held.described).await
             }
             Err(error) => {
                 self.registered = Some(held);

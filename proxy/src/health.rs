@@ -4,12 +4,17 @@
 //! - A refused connection is enough to be unhealthy. Other failures must repeat, since a busy workload may be slow.
 //! - If a request finds the workload's port closed, the next check is made at once.
 
-use std::{io, net::Ipv4Addr, pin::pin, str::FromStr, time::Duration};
+use std::{
+    io,
+    net::{Ipv4Addr, SocketAddr},
+    str::FromStr,
+    time::Duration,
+};
 
-use bytes::Bytes;
-use http::{Request, StatusCode, Uri, header};
-use http_body_util::{BodyExt, Empty, Full, Limited};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use http::{
+    HeaderMap, Uri,
+    uri::{Authority, PathAndQuery, Scheme},
+};
 use tokio::{
     net::TcpStream,
     sync::{Notify, watch},
@@ -18,7 +23,8 @@ use tokio::{
 
 use crate::{
     capture::AppNetwork,
-    config::grpc,
+    config::{CheckMethod, HttpCheck},
+    probe,
     settings::{Config, InboundPort, Limits},
     telemetry::{Part, Problems},
 };
@@ -94,12 +100,8 @@ enum Failure {
     Refused { port: u16 },
     #[error("port {port}: {source}")]
     Io { port: u16, source: io::Error },
-    #[error("port {port}: {source}")]
-    Http { port: u16, source: hyper::Error },
-    #[error("port {port} answers with status {status}")]
-    Status { port: u16, status: StatusCode },
-    #[error("port {port}: the health service does not answer SERVING")]
-    NotServing { port: u16 },
+    #[error("port {port} {source}")]
+    Answer { port: u16, source: probe::Failure },
     #[error("there is no answer within {0:?}")]
     Timeout(Duration),
 }
@@ -188,15 +190,21 @@ impl HealthChecker {
                 }
                 Ok(())
             }
-            HealthCheck::Http { port, path } => match port.or(self.app_ports.first().copied()) {
-                Some(port) => get(&self.app, port, path).await,
-                None => Ok(()),
-            },
-            HealthCheck::Grpc { port, service } => match port.or(self.app_ports.first().copied()) {
-                Some(port) => ask_health_service(&self.app, port, service).await,
-                None => Ok(()),
-            },
+            HealthCheck::Http { port, path } => {
+                let path = path.parse().unwrap_or_else(|_| PathAndQuery::from_static("/"));
+                self.ask(*port, |host| CheckMethod::Http(HttpCheck::readiness(host, path, HeaderMap::new()))).await
+            }
+            HealthCheck::Grpc { port, service } => {
+                self.ask(*port, |authority| CheckMethod::Grpc { authority, service: service.clone() }).await
+            }
         }
+    }
+
+    async fn ask(&self, port: Option<u16>, method: impl FnOnce(Authority) -> CheckMethod) -> Result<(), Failure> {
+        let Some(port) = port.or(self.app_ports.first().copied()) else { return Ok(()) };
+        let method = method(authority((Ipv4Addr::LOCALHOST, port).into()));
+        let stream = connect(&self.app, port).await?;
+        probe::run(&method, stream, Scheme::HTTP).await.map_err(|source| Failure::Answer { port, source })
     }
 }
 
@@ -207,68 +215,9 @@ async fn connect(app: &AppNetwork, port: u16) -> Result<TcpStream, Failure> {
     })
 }
 
-async fn get(app: &AppNetwork, port: u16, path: &str) -> Result<(), Failure> {
-    let failed = |source| Failure::Http { port, source };
-    let stream = connect(app, port).await?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(failed)?;
-    let request = Request::get(path)
-        .header(header::HOST, format!("127.0.0.1:{port}"))
-        .header(header::USER_AGENT, "meshstore-health-check")
-        .body(Empty::<Bytes>::new())
-        .expect("the path is valid");
-    let response = while_connected(connection, sender.send_request(request)).await;
-    let status = response.map_err(failed)?.status();
-    if status.is_success() || status.is_redirection() { Ok(()) } else { Err(Failure::Status { port, status }) }
-}
-
-/// Source: `grpc.health.v1.HealthCheckRequest`.
-#[derive(Clone, PartialEq, prost::Message)]
-struct HealthCheckRequest {
-    #[prost(string, tag = "1")]
-    service: String,
-}
-
-/// Source: `grpc.health.v1.HealthCheckResponse`.
-#[derive(Clone, PartialEq, prost::Message)]
-struct HealthCheckResponse {
-    #[prost(int32, tag = "1")]
-    status: i32,
-}
-
-/// Source: `grpc.health.v1.HealthCheckResponse.ServingStatus.SERVING`.
-const SERVING: i32 = 1;
-/// The longest answer that is read.
-const ANSWER_BYTES_MAX: usize = 1024;
-
-async fn ask_health_service(app: &AppNetwork, port: u16, service: &str) -> Result<(), Failure> {
-    let failed = |source| Failure::Http { port, source };
-    let stream = TokioIo::new(connect(app, port).await?);
-    let (mut sender, connection) =
-        hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.map_err(failed)?;
-    let message = grpc::frame(&HealthCheckRequest { service: service.to_owned() });
-    let request = Request::post(format!("http://127.0.0.1:{port}/grpc.health.v1.Health/Check"))
-        .header(header::CONTENT_TYPE, "application/grpc")
-        .header(header::TE, "trailers")
-        .body(Full::new(message))
-        .expect("the port is a number");
-    let answer = async {
-        let response = sender.send_request(request).await.map_err(failed)?;
-        let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
-        let bytes = body.map_err(|_| Failure::NotServing { port })?.to_bytes();
-        let response: Option<HealthCheckResponse> = grpc::message(&bytes);
-        let is_serving = response.is_some_and(|response| response.status == SERVING);
-        if is_serving { Ok(()) } else { Err(Failure::NotServing { port }) }
-    };
-    while_connected(connection, answer).await
-}
-
-/// Waits for `answer`, which needs the connection to be polled. The connection's own errors reach the answer, too.
-async fn while_connected<T>(connection: impl Future, answer: impl Future<Output = T>) -> T {
-    let (mut connection, mut answer) = (pin!(connection), pin!(answer));
-    tokio::select! {
-        answer = &mut answer => answer,
-        _ended = &mut connection => answer.await,
-    }
+/// The host by which a check names the workload.
+pub(crate) fn authority(address: SocketAddr) -> Authority {
+    address.to_string().parse().unwrap_or_else(|_| Authority::from_static("localhost"))
 }
 
 #[cfg(test)]

@@ -33,6 +33,8 @@ mod http;
 mod http1;
 mod identity;
 mod listener;
+mod probe;
+mod readiness;
 mod register;
 mod resolve;
 mod run;

@@ -4,7 +4,7 @@
 //! In:   the connection to the mesh, the open listeners, and the workload's health.
 //! Out:  the workload's entry in the mesh.
 //!
-//! - The workload is registered while it serves: its inbound listeners are open, and it is healthy.
+//! - The workload is registered while it serves: its inbound listeners are open, it is healthy, and its group's probe passes.
 //! - The registration belongs to the workload. It moves to another member without a gap.
 //! - A workload that stops serving leaves at once. Its entry does not have to expire.
 
@@ -27,6 +27,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status, Streaming};
 
 use crate::{
+    capture::AppNetwork,
+    readiness::Readiness,
     servers::{Link, Links},
     settings::Config,
     telemetry::{Part, Problems},
@@ -65,17 +67,27 @@ impl Registration {
     ///
     /// # Errors
     /// The server's refusal, if the workload was never registered and its settings or its token have to change.
-    pub(crate) async fn run(mut self, stop: CancellationToken) -> Result<i64, Status> {
+    pub(crate) async fn run(self, stop: CancellationToken) -> Result<i64, Status> {
+        let (ready, is_ready) = watch::channel(false);
+        let app = AppNetwork::new(self.config.capture.as_ref());
+        let readiness = Readiness { labels: labels(&self.config), app, problems: self.problems.clone(), ready };
+        tokio::select! {
+            never = Box::pin(readiness.run(self.links.clone())) => match never {},
+            end = self.register(&is_ready, stop) => end,
+        }
+    }
+
+    async fn register(mut self, ready: &watch::Receiver<bool>, stop: CancellationToken) -> Result<i64, Status> {
         let (mut is_listed, mut left_revision, mut wait) = (false, 0, BACK_OFF.0);
         let (mut was_registered, mut name_taken) = (false, None::<Instant>);
         loop {
-            if !is_listed && stop.run_until_cancelled(self.until_serving(true)).await.is_none() {
+            if !is_listed && stop.run_until_cancelled(self.until_serving(ready, true)).await.is_none() {
                 return Ok(left_revision);
             }
             let link = self.links.next().await;
             // A request without an answer may have arrived.
             is_listed = true;
-            match self.keep(&link, &mut was_registered, &stop).await {
+            match self.keep(&link, ready, &mut was_registered, &stop).await {
                 Ok(End::Left(revision)) => (is_listed, left_revision) = (false, revision),
                 Ok(End::Moved) => wait = BACK_OFF.0,
                 Err(_) if link.lost.is_cancelled() => {}
@@ -103,19 +115,20 @@ impl Registration {
     }
 
     /// Waits until the workload serves, or until it does not.
-    async fn until_serving(&self, wanted: bool) {
-        let (mut open, mut healthy) = (self.open.clone(), self.healthy.clone());
+    async fn until_serving(&self, ready: &watch::Receiver<bool>, wanted: bool) {
+        let (mut open, mut healthy, mut ready) = (self.open.clone(), self.healthy.clone(), ready.clone());
         loop {
             let is_open = {
                 let open = open.borrow_and_update();
                 self.config.inbound.iter().all(|port| open.contains(&port.bind))
             };
-            if (is_open && *healthy.borrow_and_update()) == wanted {
+            if (is_open && *healthy.borrow_and_update() && *ready.borrow_and_update()) == wanted {
                 return;
             }
             let changed = tokio::select! {
                 changed = open.changed() => changed,
                 changed = healthy.changed() => changed,
+                changed = ready.changed() => changed,
             };
             if changed.is_err() {
                 // The proxy is stopping.
@@ -125,7 +138,13 @@ impl Registration {
     }
 
     /// Registers the workload on this connection and keeps it alive, until it stops serving.
-    async fn keep(&self, link: &Link, was_registered: &mut bool, stop: &CancellationToken) -> Result<End, Status> {
+    async fn keep(
+        &self,
+        link: &Link,
+        ready: &watch::Receiver<bool>,
+        was_registered: &mut bool,
+        stop: &CancellationToken,
+    ) -> Result<End, Status> {
         let (requests, mut queue) = mpsc::channel::<RegisterRequest>(1);
         let send = async |request: Request| {
             let sent = requests.send(RegisterRequest { request: Some(request) }).await;
@@ -146,7 +165,7 @@ impl Registration {
                 response = next(&mut responses) => drop(response?),
                 () = sleep(ttl / KEEP_ALIVES) => send(Request::KeepAlive(KeepAlive {})).await?,
                 () = link.lost.cancelled() => return Ok(End::Moved),
-                () = self.until_serving(false) => break,
+                () = self.until_serving(ready, false) => break,
                 () = stop.cancelled() => break,
             }
         }
@@ -163,6 +182,10 @@ impl Registration {
         tracing::info!("workload left the mesh");
         Ok(End::Left(revision))
     }
+}
+
+fn labels(config: &Config) -> HashMap<String, String> {
+    config.labels.clone().into_iter().chain(app_ports(config)).collect()
 }
 
 /// The labels that tell clients the workload's own ports. A `PeerAuthentication` may name them.
@@ -193,7 +216,7 @@ fn workload(config: &Config, server: SocketAddr) -> Workload {
         name: config.name.clone(),
         namespace: config.namespace.to_string(),
         service_account: config.service_account.to_string(),
-        labels: config.labels.clone().into_iter().chain(app_ports(config)).collect(),
+        labels: labels(config),
         address: IpAddr::to_string(&address),
         ports,
         ..Workload::default()

@@ -95,16 +95,15 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyErr
     let credentials = identity.credentials();
     let own_id = config.spiffe_id(&credentials.trust_domain()).to_string();
     let own = OwnWorkload { workload: own_workload(&config), principal: own_id.clone() };
-    let telemetry =
-        Telemetry::new(own, &config.limits, config.access_log.as_ref()).map_err(cannot("open the access log"))?;
-    let telemetry = Arc::new(telemetry);
+    let telemetry = Telemetry::new(own, &config.limits, config.access_log.as_ref());
+    let telemetry = Arc::new(telemetry.map_err(cannot("open the access log"))?);
     let resolver = Resolver::new(config.dns_resolver).map_err(io::Error::other).map_err(cannot("set up DNS"))?;
-    let clusters = || ClusterBuilder::new(credentials.clone(), telemetry.clone(), config.limits.clone());
+    let clusters = ClusterBuilder::new(credentials.clone(), telemetry.clone(), config.limits.clone());
     let shared = Arc::new(Shared {
         snapshot: ArcSwap::from_pointee(Snapshot::default()),
         awaited_hosts: AwaitedHosts::default(),
         telemetry: telemetry.clone(),
-        requested_hosts: RequestedHosts::new(resolver.clone(), clusters(), config.limits.requested_hosts_max),
+        requested_hosts: RequestedHosts::new(resolver.clone(), clusters.clone(), config.limits.requested_hosts_max),
         credentials: credentials.clone(),
         connections: OpenConnections::new(config.limits.client_connections()),
         limits: config.limits.clone(),
@@ -116,7 +115,7 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyErr
     let ready = Arc::new(SharedFlag::default());
     let names = Names::new(resolver.clone(), shared.telemetry.clone(), config.limits.dns_endpoints_max);
     let app = AppNetwork::new(config.capture.as_ref());
-    let builder = SnapshotBuilder::new(clusters().with_app(app), names, config.limits.warming);
+    let builder = SnapshotBuilder::new(clusters.with_app(app), names, config.limits.warming);
     let mut client =
         Client::new(config.clone(), builder, workers.clone(), shared.clone(), identity.trust(), ready.clone());
 

@@ -1,82 +1,109 @@
 //! Endpoints: the addresses of a host's workloads.
 //!
 //! - Every group of endpoints has a locality and a weight. gRPC ignores groups without them.
-//! - Endpoints are ordered by locality and address, so that equal sets of workloads give equal bytes.
+//! - Endpoints are ordered by priority, locality and address, so that equal sets of workloads give equal bytes.
 
 use std::collections::BTreeMap;
 
 use proto::envoy::config::{
-    core::v3::{Address, Locality},
+    core::v3::{Address, Locality as WireLocality},
     endpoint::v3::{ClusterLoadAssignment, Endpoint, LbEndpoint, LocalityLbEndpoints, lb_endpoint},
 };
 use types::TrustDomain;
 
-use super::wire::{fields, metadata, number, socket, text};
+use super::{
+    cluster::Destination,
+    wire::{fields, metadata, number, socket, text},
+};
 use crate::{
     kinds::{
-        peer_authentication::{MutualTlsMode, Policies, mode},
-        workload_entry::WorkloadEntry,
+        destination_rule::{Distance, Locality},
+        peer_authentication::{MutualTlsMode, mode},
+        workload_entry::{WorkloadEntry, app_ports},
     },
-    mesh::{Host, Port, Target, selects},
+    mesh::{Host, Port, Resolution, Target, selects},
     model::Id,
 };
 
 /// A workload with this label has a proxy that supports mutual TLS.
 pub(crate) const TLS_MODE_LABEL: &str = "security.istio.io/tlsMode";
 const TLS_MODE: &str = "istio";
-/// With the name of a port: the label with the workload's own number of that port.
-const APP_PORT_LABEL: &str = "app-port.meshstore.io/";
 /// The metadata of an endpoint that selects its transport socket.
 const SOCKET_MATCH: &str = "envoy.transport_socket_match";
+/// The weight of a locality that gets one percent of the requests. It leaves room to divide a share.
+const PERCENT_WEIGHT: u64 = 100;
 
-/// The endpoints of `host` with these `labels`, on `port`. `policies` say which of them accept mutual TLS.
-pub(super) fn assignment(
-    cluster: &str,
-    host: &Host,
-    port: &Port,
-    labels: &BTreeMap<String, String>,
-    policies: &Policies,
-) -> ClusterLoadAssignment {
-    let mut localities = BTreeMap::<&str, Vec<(String, LbEndpoint)>>::new();
-    for (id, workload) in host.endpoints() {
-        if let Some(number) = port.at(workload).filter(|_| selects(labels, &workload.labels)) {
-            let key = format!("{}:{number}", workload.address);
-            let accepts_tls = supports_mtls(workload)
-                && mode(policies, &workload.labels, &policy_ports(port, workload, number)) != MutualTlsMode::Disable;
-            let endpoint = endpoint(id, workload, socket(&*workload.address, number), accepts_tls);
-            localities.entry(&*workload.locality).or_default().push((key, endpoint));
-        }
+/// The endpoints of a destination, in the priorities and with the weights that they have for its caller.
+pub(super) fn assignment(destination: &Destination<'_>) -> ClusterLoadAssignment {
+    let Destination { policy, caller, snapshot, .. } = destination;
+    let setting = policy.locality(&snapshot.settings);
+    let mut priorities = BTreeMap::<Distance, BTreeMap<Locality<'_>, Vec<LbEndpoint>>>::new();
+    for (workload, endpoint) in by_address(destination).into_values() {
+        let distance = setting.as_ref().map(|setting| setting.distance(&caller.labels, workload)).unwrap_or_default();
+        priorities.entry(distance).or_default().entry(workload.locality()).or_default().push(endpoint);
     }
-    let endpoints = localities.into_iter().map(|(locality, group)| locality_group(locality, group)).collect();
-    ClusterLoadAssignment { cluster_name: cluster.to_owned(), endpoints, ..Default::default() }
+    let shares = setting.as_ref().and_then(|setting| setting.shares(&caller.labels));
+    let mut endpoints = Vec::new();
+    for (priority, localities) in (0..).zip(priorities.into_values()) {
+        let weights = locality_weights(&localities, shares);
+        endpoints.extend(localities.into_iter().filter_map(|(locality, lb_endpoints)| {
+            let [region, zone, sub_zone] = locality.0.map(str::to_owned);
+            Some(LocalityLbEndpoints {
+                load_balancing_weight: number(u32::try_from(*weights.get(&locality)?).unwrap_or(u32::MAX)),
+                locality: Some(WireLocality { region, zone, sub_zone }),
+                lb_endpoints,
+                priority,
+                ..Default::default()
+            })
+        }));
+    }
+    ClusterLoadAssignment { cluster_name: destination.name(), endpoints, ..Default::default() }
 }
 
-fn locality_group(locality: &str, mut group: Vec<(String, LbEndpoint)>) -> LocalityLbEndpoints {
-    group.sort_by(|(left, _), (right, _)| left.cmp(right));
-    group.dedup_by(|(later, _), (earlier, _)| later == earlier);
-    let lb_endpoints: Vec<_> = group.into_iter().map(|(_, endpoint)| endpoint).collect();
-    let weights = lb_endpoints.iter().filter_map(|endpoint| endpoint.load_balancing_weight);
-    let weight = weights.fold(0_u32, |sum, weight| sum.saturating_add(weight.value));
-    let mut parts = locality.split('/').map(str::to_owned);
-    let mut next = || parts.next().unwrap_or_default();
-    LocalityLbEndpoints {
-        locality: Some(Locality { region: next(), zone: next(), sub_zone: next() }),
-        lb_endpoints,
-        load_balancing_weight: number(weight),
-        ..Default::default()
+/// The workloads that serve a destination. Of several with the same address, the first counts.
+fn by_address<'a>(destination: &Destination<'a>) -> BTreeMap<String, (&'a WorkloadEntry, LbEndpoint)> {
+    let Destination { host, port, subset, peer_authentications: policies, .. } = *destination;
+    let mut found = BTreeMap::new();
+    for (id, workload) in host.endpoints() {
+        let serves = subset.is_none_or(|subset| selects(&subset.labels, &workload.labels))
+            && (host.resolution != Resolution::Static || workload.has_ip());
+        let Some(number) = port.at(workload).filter(|_| serves) else { continue };
+        let accepts_tls = supports_mtls(workload)
+            && mode(policies, &workload.labels, &policy_ports(port, workload, number)) != MutualTlsMode::Disable;
+        let endpoint = endpoint(id, workload, socket(&*workload.address, number), accepts_tls);
+        found.entry(format!("{}:{number}", workload.address)).or_insert((workload, endpoint));
     }
+    found
+}
+
+/// The weight of a locality is that of its endpoints. With `shares`, the localities of each pattern divide its share by these
+/// weights, and all others are left out.
+fn locality_weights<'a>(
+    localities: &BTreeMap<Locality<'a>, Vec<LbEndpoint>>,
+    shares: Option<&BTreeMap<String, u32>>,
+) -> BTreeMap<Locality<'a>, u64> {
+    let weight = |endpoint: &LbEndpoint| endpoint.load_balancing_weight.map_or(1, |weight| u64::from(weight.value));
+    let sizes = localities.iter().map(|(locality, endpoints)| (*locality, endpoints.iter().map(weight).sum::<u64>()));
+    let Some(shares) = shares else { return sizes.collect() };
+    let mut weights = BTreeMap::new();
+    for (pattern, percent) in shares.iter().filter(|(_, percent)| **percent > 0) {
+        let within = sizes.clone().filter(|(locality, _)| locality.is_in(pattern));
+        let total: u64 = within.clone().map(|(_, size)| size).sum();
+        let share = u64::from(*percent) * PERCENT_WEIGHT;
+        weights.extend(within.map(|(locality, size)| (locality, share.saturating_mul(size).div_ceil(total))));
+    }
+    weights
 }
 
 /// The numbers by which a policy may name a port: that of the workload itself, and `number`, that of its proxy. Proxies
 /// register the former as a label.
 fn policy_ports(port: &Port, workload: &WorkloadEntry, number: u16) -> [u16; 2] {
-    let names = workload.ports.iter().filter(|(_, port)| **port == u32::from(number)).map(|(name, _)| name);
-    let registered = names.filter_map(|name| workload.labels.get(&format!("{APP_PORT_LABEL}{name}"))?.parse().ok());
+    let registered = app_ports(&workload.labels).find(|(name, _)| workload.ports.get(*name) == Some(&number.into()));
     let target = match port.target {
         Target::Number(target) => target,
         Target::Name(_) => number,
     };
-    [registered.into_iter().next().unwrap_or(target), number]
+    [registered.map_or(target, |(_, port)| port), number]
 }
 
 fn endpoint(id: Option<&Id>, workload: &WorkloadEntry, address: Address, accepts_tls: bool) -> LbEndpoint {

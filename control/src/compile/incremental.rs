@@ -70,7 +70,7 @@ const RESOURCES: &[(&str, &str, &[&str])] = &[
         "networking.istio.io/v1/WorkloadEntry",
         "default/two",
         &[
-            "address: 10.0.0.2, labels: {app: a, version: v2}",
+            "address: 10.0.0.2, locality: eu/a, labels: {app: a, version: v2}",
             "address: 10.0.0.3, labels: {app: a, version: v1, security.istio.io/tlsMode: istio}, serviceAccount: two",
         ],
     ),
@@ -109,6 +109,8 @@ const RESOURCES: &[(&str, &str, &[&str])] = &[
         "default/a",
         &[
             "host: a, subsets: [{name: v1, labels: {version: v1}}]",
+            "host: a, workloadSelector: {matchLabels: {version: v1}}, trafficPolicy: {tls: {mode: DISABLE}}",
+            "host: a, trafficPolicy: {outlierDetection: {}, loadBalancer: {localityLbSetting: {failoverPriority: [version]}}}",
             "host: a, trafficPolicy: {loadBalancer: {simple: RANDOM}}",
             "host: '*.example.com', trafficPolicy: {connectionPool: {http: {h2UpgradePolicy: UPGRADE}}}",
         ],
@@ -136,6 +138,12 @@ const RESOURCES: &[(&str, &str, &[&str])] = &[
             "outboundTrafficPolicy: {mode: REGISTRY_ONLY}, workloadSelector: {labels: {app: a}}",
             "egress: [{hosts: ['./*']}], outboundTrafficPolicy: {mode: ALLOW_ANY, egressProxy: {host: b, port: {number: 80}}}",
         ],
+    ),
+    ("meshstore.io/v1/HealthCheck", "default/a", &["host: a, tcp: {}", "host: '*', http: {path: /}"]),
+    (
+        "networking.istio.io/v1/WorkloadGroup",
+        "default/a",
+        &["template: {locality: eu/a}", "template: {locality: us, labels: {app: b}}"],
     ),
     ("security.istio.io/v1/PeerAuthentication", "default/own", &["mtls: {mode: STRICT}", "mtls: {mode: DISABLE}"]),
     ("security.istio.io/v1/AuthorizationPolicy", "default/own", &["rules: [{}]", "selector: {matchLabels: {app: a}}"]),

@@ -50,8 +50,10 @@ use types::{Revision, TrustDomain};
 use crate::{
     kinds::{
         Kind,
+        destination_rule::Caller,
         peer_authentication::PeerAuthentications,
         sidecar::{Sidecar, selector_labels},
+        workload_group::complete_proxy,
     },
     mesh::{Changes, Mesh, Read, Reads, Snapshot, recording},
 };
@@ -141,8 +143,8 @@ pub(crate) struct Compiled {
     peer_authentications: Arc<PeerAuthentications>,
     /// The compiled hosts of all revisions that are in use.
     pool: Arc<Pool>,
-    /// Clusters and endpoints, by the namespace of the client.
-    views: Mutex<BTreeMap<String, Arc<View>>>,
+    /// Clusters and endpoints, by caller.
+    views: Mutex<BTreeMap<Caller, Arc<View>>>,
     table_pool: Arc<TablePool>,
     /// The labels of clients that some rule asks for. Routes depend on them.
     source_labels: Vec<String>,
@@ -196,8 +198,8 @@ impl Compiled {
         };
         if let Some(earlier) = earlier {
             let in_use: Vec<_> = earlier.views.lock().iter().map(|(name, view)| (name.clone(), view.clone())).collect();
-            for (namespace, view) in in_use {
-                compiled.view(&namespace, Some(&view));
+            for (caller, view) in in_use {
+                compiled.view(&caller, Some(&view));
             }
         }
         compiled
@@ -214,6 +216,7 @@ impl Compiled {
 
     /// Compiles the configuration of `proxy`. Resources that did not change are taken from `last`, its last configuration.
     pub(crate) fn for_proxy(&self, proxy: &Proxy, last: Option<&ProxyConfig>) -> ProxyConfig {
+        let proxy = &*complete_proxy(&self.snapshot, proxy);
         let unchanged = last.filter(|last| last.own.is_current(&self.changes));
         let (own, origin) = match unchanged {
             Some(last) => {
@@ -249,7 +252,7 @@ impl Compiled {
     fn shared(&self, proxy: &Proxy, extent: &Extent) -> [Arc<Named>; 3] {
         match extent {
             Extent::Whole(tables) => {
-                let view = self.view(&proxy.namespace, None);
+                let view = self.view(&self.caller(proxy), None);
                 [&view.clusters, &view.endpoints, &tables.named].map(Arc::clone)
             }
             Extent::OnDemand(used) => [&used.clusters, &used.endpoints, &used.routes].map(Arc::clone),
@@ -272,7 +275,7 @@ impl Compiled {
         let proxy = &inbound::with_ingress(proxy, sidecar);
         let authorization =
             Authorization::of(&self.snapshot, &self.catalog, namespace, labels, &self.trust_domain, *role);
-        let (clusters, mut listeners, secrets) = match proxy.role {
+        let (clusters, mut listeners, mut secrets) = match proxy.role {
             Role::Sidecar => {
                 let mut listeners = outbound::listeners(&self.mesh, proxy);
                 listeners.extend(inbound::listeners(
@@ -285,7 +288,7 @@ impl Compiled {
                 ));
                 let mut clusters = inbound::clusters(&self.catalog, proxy, sidecar);
                 let routes_requests = proxy.http_proxy_port.is_some() || sidecar.is_some_and(Sidecar::has_http_egress);
-                clusters.extend(routes_requests.then(cluster::passthrough));
+                clusters.extend(routes_requests.then(|| cluster::passthrough(&self.snapshot.settings)));
                 (clusters, listeners, Vec::new())
             }
             Role::Gateway => {
@@ -293,6 +296,8 @@ impl Compiled {
                 (Vec::new(), gateways.listeners(&authorization), gateways.secrets())
             }
         };
+        secrets.extend(cluster::transport::secrets(&self.mesh, proxy));
+        cluster::tcp::add_to_listeners(&mut listeners, &self.mesh, proxy);
         telemetry::add(&mut listeners, proxy, &self.snapshot, &self.catalog, &self.trust_domain);
         let clusters = self.encode(&clusters, |cluster| &cluster.name, own(ResourceType::Cluster));
         let listeners = self.encode(&listeners, |listener| &listener.name, own(ResourceType::Listener));
@@ -316,12 +321,17 @@ impl Compiled {
         named(messages.iter().map(|message| Encoded::new(name(message), message, self.revision())), earlier)
     }
 
-    fn view(&self, namespace: &str, earlier: Option<&Arc<View>>) -> Arc<View> {
-        if let Some(view) = self.views.lock().get(namespace) {
+    fn view(&self, caller: &Caller, earlier: Option<&Arc<View>>) -> Arc<View> {
+        if let Some(view) = self.views.lock().get(caller) {
             return view.clone();
         }
-        let view = Arc::new(View::new(namespace, self.inputs(), &self.pool, earlier));
-        self.views.lock().insert(namespace.to_owned(), view.clone());
+        let view = Arc::new(View::new(caller, self.inputs(), &self.pool, earlier));
+        let mut views = self.views.lock();
+        if earlier.is_none() {
+            // Proxies choose their labels, so a new view replaces those with labels that are no longer in use.
+            views.retain(|caller, view| caller.labels.is_empty() || view.is_used());
+        }
+        views.insert(caller.clone(), view.clone());
         view
     }
 

@@ -138,7 +138,7 @@ impl Compiled {
         match last.hosts.get_key_value(name) {
             Some((name, host)) if host.origin.is_current(&self.changes) => (name.clone(), host.clone()),
             _ => {
-                let (compiled, reads) = view::host(&proxy.namespace, name, self.inputs(), &self.pool);
+                let (compiled, reads) = view::host(&self.caller(proxy), name, self.inputs(), &self.pool);
                 (name.into(), UsedHost { compiled, origin: Origin::new(reads, &self.changes) })
             }
         }

@@ -30,12 +30,9 @@ use proto::envoy::{
 
 use super::{
     resource::Encoded,
-    wire::{edit, exactly, starting_with, transport_socket},
+    wire::{edit, exactly, from_ads, starting_with, transport_socket},
 };
-use crate::{
-    kinds::destination_rule::{ClientTls, ClientTlsMode},
-    mesh::Protocol,
-};
+use crate::{kinds::destination_rule::ClientTls, mesh::Protocol};
 
 pub(super) use server::{downstream, edge, istio_mutual};
 
@@ -68,8 +65,18 @@ pub(super) fn upstream(accept: &Accept, server_name: String, protocol: Protocol)
     )
 }
 
+/// What a client takes from a `Secret` instead of from files.
+#[derive(Default)]
+pub(super) struct Credential {
+    /// PEM.
+    pub(super) authorities: Option<Vec<u8>>,
+    pub(super) revocations: Option<Vec<u8>>,
+    /// The name of the secret whose certificate the client shows.
+    pub(super) certificate: Option<String>,
+}
+
 /// The TLS settings of a client towards `host`, which is outside of the mesh.
-pub(super) fn web(settings: &ClientTls, host: &str, protocol: Protocol) -> TransportSocket {
+pub(super) fn web(settings: &ClientTls, credential: Credential, host: &str, protocol: Protocol) -> TransportSocket {
     // A certificate for all names of a wildcard is valid for this one.
     let host = host.replacen('*', "any", 1);
     let names =
@@ -80,8 +87,16 @@ pub(super) fn web(settings: &ClientTls, host: &str, protocol: Protocol) -> Trans
         ..Default::default()
     };
     let roots = Some(&settings.ca_certificates).filter(|file| !file.is_empty()).map_or(SYSTEM_ROOTS, String::as_str);
+    let crl = if settings.ca_crl.is_empty() {
+        credential.revocations.and_then(inline)
+    } else {
+        file_source(&settings.ca_crl)
+    };
+    let from_secret = |name: &String| SdsSecretConfig { name: certificate_name(name), sds_config: Some(from_ads()) };
     let validation = CertificateValidationContext {
-        trusted_ca: file_source(roots),
+        trusted_ca: credential.authorities.map_or_else(|| file_source(roots), inline),
+        only_verify_leaf_cert_crl: crl.is_some(),
+        crl,
         match_typed_subject_alt_names: names.into_iter().map(dns).collect(),
         ..Default::default()
     };
@@ -92,7 +107,8 @@ pub(super) fn web(settings: &ClientTls, host: &str, protocol: Protocol) -> Trans
     };
     let common = CommonTlsContext {
         tls_params: Some(versions()),
-        tls_certificates: (settings.mode == ClientTlsMode::Mutual).then_some(certificate).into_iter().collect(),
+        tls_certificates: (!settings.private_key.is_empty()).then_some(certificate).into_iter().collect(),
+        tls_certificate_sds_secret_configs: credential.certificate.iter().map(from_secret).collect(),
         alpn_protocols: client_alpn(protocol),
         validation_context_type: (!settings.insecure_skip_verify)
             .then_some(ValidationContextType::ValidationContext(validation)),

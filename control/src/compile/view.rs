@@ -1,6 +1,6 @@
-//! The clusters and endpoints for the clients of one namespace.
+//! The clusters and endpoints for equal callers.
 //!
-//! - A host is compiled once for all namespaces that follow the same destination rules for it.
+//! - A host is compiled once for all callers that follow the same destination rules for it, unless those tell them apart.
 //! - It is compiled again only if its resource, its rules, its workloads or something else that it was compiled from changed.
 //! - The next view costs as much as what changed. Without an earlier one, all hosts are compiled.
 
@@ -13,19 +13,20 @@ use parking_lot::Mutex;
 use types::TrustDomain;
 
 use super::{
-    Origin, cluster, endpoint,
-    names::outbound_cluster,
+    Origin,
+    cluster::{self, Destination},
+    endpoint,
     resource::{Encoded, Named, named, replaced},
 };
 use crate::{
     kinds::{
-        destination_rule::{Merged, Subset},
+        destination_rule::{Caller, Merged, Subset},
         peer_authentication::PeerAuthentications,
     },
-    mesh::{Changes, Host, Mesh, OrderedMap, Port, Read, Reads, Resolution, Stored, recording},
+    mesh::{Changes, Host, Mesh, OrderedMap, Port, Read, Reads, Stored, recording},
 };
 
-/// All clusters and endpoints for the clients of one namespace.
+/// All clusters and endpoints for equal callers.
 #[derive(Debug)]
 pub(super) struct View {
     pub(super) clusters: Arc<Named>,
@@ -54,6 +55,8 @@ pub(super) struct CompiledHost {
     /// The destination rules, and the policies for mutual TLS.
     rules: [Vec<Arc<Stored>>; 3],
     workloads: Vec<Arc<Stored>>,
+    /// What the rules ask of a caller.
+    caller: Caller,
     /// Everything else.
     origin: Origin,
     pub(super) clusters: Vec<Arc<Encoded>>,
@@ -85,16 +88,18 @@ struct Compilations {
 }
 
 impl Pool {
-    fn get(&self, host: &Host, rules: [Vec<Arc<Stored>>; 3], inputs: Inputs<'_>) -> Arc<CompiledHost> {
+    fn get(&self, host: &Host, rules: [Vec<Arc<Stored>>; 3], caller: Caller, inputs: Inputs<'_>) -> Arc<CompiledHost> {
         let fits = |compiled: &Arc<CompiledHost>| {
-            compiled.is_of(host, &rules) && compiled.origin.is_current(&inputs.mesh.changes)
+            compiled.is_of(host, &rules)
+                && compiled.caller == caller
+                && compiled.origin.is_current(&inputs.mesh.changes)
         };
         let known = self.0.lock().hosts.get(&host.name).and_then(|all| all.iter().filter_map(Weak::upgrade).find(fits));
         if let Some(compiled) = known {
             compiled.origin.reads.note();
             return compiled;
         }
-        let compiled = Arc::new(compile_host(host, rules, inputs));
+        let compiled = Arc::new(compile_host(host, rules, caller, inputs));
         let mut known = self.0.lock();
         let same_name = known.hosts.entry(host.name.clone()).or_default();
         same_name.retain(|compiled| compiled.strong_count() > 0);
@@ -113,27 +118,28 @@ impl Compilations {
     }
 }
 
-/// The host `name` as the clients of `namespace` see it, with what it was compiled from.
-pub(super) fn host(namespace: &str, name: &str, inputs: Inputs<'_>, pool: &Pool) -> (Option<Arc<CompiledHost>>, Reads) {
+/// The host `name` as `caller` sees it, with what it was compiled from.
+pub(super) fn host(caller: &Caller, name: &str, inputs: Inputs<'_>, pool: &Pool) -> (Option<Arc<CompiledHost>>, Reads) {
     recording(|| {
-        let Mesh { catalog, destination_rules, .. } = inputs.mesh;
-        let host = catalog.find(name, namespace)?;
-        let rules = destination_rules.of(&host.name, host.namespace(), namespace);
+        let Mesh { snapshot, catalog, destination_rules, .. } = inputs.mesh;
+        let host = catalog.find(name, &caller.namespace)?;
+        let rules = destination_rules.followed(&host.name, host.namespace(), caller);
+        let relevant = Merged(&rules).relevant(caller, &snapshot.settings);
         let [now, before] = inputs.peer_authentications.of(host.namespace());
-        Some(pool.get(host, [rules, now, before], inputs))
+        Some(pool.get(host, [rules, now, before], relevant, inputs))
     })
 }
 
 impl View {
-    /// Compiles the view of `namespace`. What did not change is taken from `earlier`.
-    pub(super) fn new(namespace: &str, inputs: Inputs<'_>, pool: &Pool, earlier: Option<&Arc<Self>>) -> Self {
+    /// Compiles the view of `caller`. What did not change is taken from `earlier`.
+    pub(super) fn new(caller: &Caller, inputs: Inputs<'_>, pool: &Pool, earlier: Option<&Arc<Self>>) -> Self {
         let changed = earlier.and_then(|earlier| Some((earlier, earlier.changed_hosts(&inputs.mesh.changes)?)));
         if let Some((earlier, changed)) = changed {
-            return earlier.next(namespace, &changed, inputs, pool);
+            return earlier.next(caller, &changed, inputs, pool);
         }
         let (mut hosts, mut common) = (OrderedMap::default(), BTreeSet::new());
-        for seen in inputs.mesh.catalog.seen_by(namespace) {
-            let (compiled, reads) = host(namespace, &seen.name, inputs, pool);
+        for seen in inputs.mesh.catalog.seen_by(&caller.namespace) {
+            let (compiled, reads) = host(caller, &seen.name, inputs, pool);
             add_common(&mut common, &seen.name, &reads);
             hosts.extend(compiled.map(|compiled| (seen.name.clone(), compiled)));
         }
@@ -148,6 +154,11 @@ impl View {
         }
     }
 
+    /// Whether a proxy has its clusters.
+    pub(super) fn is_used(&self) -> bool {
+        Arc::strong_count(&self.clusters) > 1
+    }
+
     /// The names of the hosts that may differ now. `None` if all may.
     fn changed_hosts(&self, history: &Changes) -> Option<Vec<String>> {
         let changed = history.since(&self.changes)?;
@@ -157,11 +168,11 @@ impl View {
     }
 
     /// The view after some hosts have changed.
-    fn next(&self, namespace: &str, changed: &[String], inputs: Inputs<'_>, pool: &Pool) -> Self {
+    fn next(&self, caller: &Caller, changed: &[String], inputs: Inputs<'_>, pool: &Pool) -> Self {
         let (mut hosts, mut common) = (self.hosts.clone(), self.common.clone());
         let (mut clusters, mut endpoints) = (Vec::new(), Vec::new());
         for name in changed {
-            let (now, reads) = host(namespace, name, inputs, pool);
+            let (now, reads) = host(caller, name, inputs, pool);
             add_common(Arc::make_mut(&mut common), name, &reads);
             let before = hosts.get(name).cloned();
             let gone = |all: &[Arc<Encoded>]| all.iter().map(|old| (old.name.clone(), None)).collect::<Vec<_>>();
@@ -200,31 +211,35 @@ fn add_common(common: &mut BTreeSet<Read>, host: &str, reads: &Reads) {
     }
 }
 
-fn compile_host(host: &Host, rules: [Vec<Arc<Stored>>; 3], inputs: Inputs<'_>) -> CompiledHost {
-    let ((clusters, endpoints), reads) = recording(|| compile(host, &rules, inputs));
+fn compile_host(host: &Host, rules: [Vec<Arc<Stored>>; 3], caller: Caller, inputs: Inputs<'_>) -> CompiledHost {
+    let ((clusters, endpoints), reads) = recording(|| compile(host, &rules, &caller, inputs));
     let (declared, workloads) = (host.stored.clone(), host.workloads.clone());
     let origin = Origin::new(reads, &inputs.mesh.changes);
-    CompiledHost { declared, ports: host.ports.clone(), rules, workloads, origin, clusters, endpoints }
+    CompiledHost { declared, ports: host.ports.clone(), rules, workloads, caller, origin, clusters, endpoints }
 }
 
 /// The clusters and endpoints of a host.
-fn compile(host: &Host, rules: &[Vec<Arc<Stored>>; 3], inputs: Inputs<'_>) -> (Vec<Arc<Encoded>>, Vec<Arc<Encoded>>) {
-    let revision = inputs.mesh.snapshot.revision;
+fn compile(
+    host: &Host,
+    rules: &[Vec<Arc<Stored>>; 3],
+    caller: &Caller,
+    inputs: Inputs<'_>,
+) -> (Vec<Arc<Encoded>>, Vec<Arc<Encoded>>) {
+    let Inputs { mesh: Mesh { snapshot, .. }, trust_domain, .. } = inputs;
     let [destination_rules, now, before] = rules;
-    let policies = &[now.clone(), before.clone()];
+    let peer_authentications = &[now.clone(), before.clone()];
     let merged = Merged(destination_rules);
     let subsets: Vec<Option<&Subset>> = std::iter::once(None).chain(merged.subsets().into_iter().map(Some)).collect();
     let (mut clusters, mut endpoints) = (Vec::new(), Vec::new());
     for port in &host.ports {
-        for subset in &subsets {
-            let policy = merged.policy(port.number, *subset);
-            let message = cluster::outbound(host, port, *subset, &policy, policies, inputs.trust_domain);
-            clusters.push(Encoded::new(&message.name, &message, revision));
-            if host.resolution == Resolution::Static {
-                let name = outbound_cluster(port.number, subset.map_or("", |subset| &subset.name), &host.name);
-                let labels = subset.map(|subset| subset.labels.clone()).unwrap_or_default();
-                let message = endpoint::assignment(&name, host, port, &labels, policies);
-                endpoints.push(Encoded::new(&name, &message, revision));
+        for subset in subsets.iter().copied() {
+            let policy = merged.policy(port, subset);
+            let destination =
+                Destination { host, port, subset, policy, caller, peer_authentications, snapshot, trust_domain };
+            let cluster = cluster::outbound(&destination);
+            clusters.push(Encoded::new(&cluster.name, &cluster, snapshot.revision));
+            if cluster.eds_cluster_config.is_some() {
+                endpoints.push(Encoded::new(&cluster.name, &endpoint::assignment(&destination), snapshot.revision));
             }
         }
     }

@@ -8,7 +8,7 @@ use crate::{
     kinds::{
         Spec,
         authorization_policy::{Action, AuthorizationPolicy, is_dry_run},
-        destination_rule::{ClientTlsMode, DestinationRule, SimpleLb, TrafficPolicy},
+        destination_rule::{ClientTlsMode, DestinationRule, LoadBalancer, SimpleLb, TrafficPolicy},
         gateway::Gateway,
         objective::Objective,
         peer_authentication::{MatchLabels, MutualTlsMode, PeerAuthentication, holds_for},
@@ -43,6 +43,7 @@ impl<'a> Subject<'a> {
         match &stored.resource.spec {
             Spec::Service(_) | Spec::ServiceEntry(_) => self.declaration(stored),
             Spec::VirtualService(service) => self.virtual_service(stored, service),
+            Spec::HealthCheck(_) => self.health_check(stored),
             Spec::DestinationRule(rule) => self.destination_rule(stored, rule),
             Spec::Gateway(gateway) => self.gateway(stored, gateway),
             Spec::PeerAuthentication(policy) => self.peer_authentication(stored, policy),
@@ -52,6 +53,7 @@ impl<'a> Subject<'a> {
             Spec::Telemetry(telemetry) => self.telemetry(stored, telemetry),
             Spec::Objective(objective) => self.objective(stored, objective),
             Spec::WorkloadEntry(_)
+            | Spec::WorkloadGroup(_)
             | Spec::Secret(_)
             | Spec::ConfigMap(_)
             | Spec::RegistrationEntry(_)
@@ -98,13 +100,22 @@ impl<'a> Subject<'a> {
             let names: Vec<_> = rule.subsets.iter().map(|subset| &*subset.name).collect();
             does.push(format!("know the subsets {}", names.join(", ")));
         }
-        let callers = if namespace == owner || namespace == ROOT_NAMESPACE {
+        let callers = if rule.selector().is_some() {
+            format!("Selected callers in {namespace}")
+        } else if namespace == owner || namespace == ROOT_NAMESPACE {
             "Callers".to_owned()
         } else {
             format!("Callers in {namespace}")
         };
         let does = if does.is_empty() { "use the default settings".to_owned() } else { does.join(", ") };
         Some(format!("{callers} {does}."))
+    }
+
+    fn health_check(&self, stored: &Arc<Stored>) -> Option<String> {
+        let rules = &self.compiled.destination_rules;
+        let made = rules.health_checks(&self.host.name, self.host.namespace(), &stored.id().namespace);
+        let is_made = made.iter().any(|check| Arc::ptr_eq(check, stored));
+        is_made.then(|| "Callers check each endpoint, and avoid those that fail.".to_owned())
     }
 
     /// A gateway matters if one of its virtual services leads here.
@@ -242,7 +253,7 @@ fn policy_settings(policy: &TrafficPolicy) -> Vec<String> {
         ClientTlsMode::Simple | ClientTlsMode::Mutual => "use TLS of their own settings",
     });
     let settings = [
-        policy.load_balancer.as_ref().and_then(|balancer| balancing(balancer.simple)).map(str::to_owned),
+        policy.load_balancer.as_deref().and_then(balancing).map(str::to_owned),
         (connections > 0).then(|| format!("open at most {connections} connections")),
         pool.and_then(|pool| pool.http.as_ref()).map(|_| "limit their requests".to_owned()),
         policy.outlier_detection.as_ref().map(|_| "avoid failing endpoints".to_owned()),
@@ -252,9 +263,10 @@ fn policy_settings(policy: &TrafficPolicy) -> Vec<String> {
     settings.into_iter().flatten().collect()
 }
 
-fn balancing(policy: SimpleLb) -> Option<&'static str> {
-    match policy {
-        SimpleLb::Unspecified => None,
+fn balancing(balancer: &LoadBalancer) -> Option<&'static str> {
+    match balancer.simple {
+        SimpleLb::Unspecified => balancer.consistent_hash.as_ref().map(|_| "choose endpoints by a hash"),
+        SimpleLb::Passthrough => Some("do not balance the load"),
         SimpleLb::LeastConn | SimpleLb::LeastRequest => Some("prefer endpoints with fewer requests"),
         SimpleLb::Random => Some("choose endpoints at random"),
         SimpleLb::RoundRobin => Some("take endpoints in turn"),

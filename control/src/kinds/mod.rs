@@ -27,6 +27,7 @@ pub(crate) mod authorization_policy;
 pub(crate) mod config_map;
 pub(crate) mod destination_rule;
 pub(crate) mod gateway;
+pub(crate) mod health_check;
 pub(crate) mod objective;
 pub(crate) mod peer_authentication;
 pub(crate) mod registration_entry;
@@ -39,6 +40,7 @@ pub(crate) mod telemetry;
 pub(crate) mod telemetry_backend;
 pub(crate) mod virtual_service;
 pub(crate) mod workload_entry;
+pub(crate) mod workload_group;
 
 #[cfg(test)]
 mod documentation;
@@ -117,8 +119,10 @@ table::kinds! {
     service::Service
     service_entry::ServiceEntry
     workload_entry::WorkloadEntry
+    workload_group::WorkloadGroup
     virtual_service::VirtualService
     destination_rule::DestinationRule
+    health_check::HealthCheck
     gateway::Gateway
     secret::Secret
     peer_authentication::PeerAuthentication

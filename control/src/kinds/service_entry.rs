@@ -6,10 +6,10 @@ use std::{
 };
 
 use super::{
-    ConfigKind, Names, NotSupported,
+    ConfigKind, Names,
     names::{NETWORKING, NETWORKING_VERSIONS},
     service::TCP_ONLY,
-    workload_entry::{FIELDS_NOT_SUPPORTED, WorkloadEntry, check_workload},
+    workload_entry::{WorkloadEntry, check_workload},
 };
 use crate::{
     mesh::{self, Host, Port, Protocol, Source, Stored, Target},
@@ -71,8 +71,6 @@ impl ConfigKind for ServiceEntry {
         short: &["se"],
     };
 
-    const NOT_SUPPORTED: &'static [NotSupported] = &[FIELDS_NOT_SUPPORTED];
-
     fn validate(&self, check: &mut Check) {
         check.hosts("spec.hosts", &self.hosts);
         check.export_to("spec.exportTo", &self.export_to);
@@ -93,8 +91,8 @@ impl ConfigKind for ServiceEntry {
         }
         if let Some(selector) = &self.workload_selector {
             check.labels("spec.workloadSelector.labels", &selector.labels);
-            if !matches!(self.resolution, Resolution::Static | Resolution::None) {
-                check.issue("spec.resolution", "workloadSelector needs resolution STATIC", "use STATIC");
+            if !matches!(self.resolution, Resolution::Static | Resolution::None | Resolution::Dns) {
+                check.issue("spec.resolution", "workloadSelector needs resolution STATIC or DNS", "use STATIC");
             }
         }
         check_dns(check, self);

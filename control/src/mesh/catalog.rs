@@ -19,7 +19,7 @@ use crate::{
         Kind,
         service::Service,
         service_entry::{ServiceEntry, join_ports},
-        workload_entry::WorkloadEntry,
+        workload_entry::{WorkloadEntry, with_all_labels},
     },
     model::Id,
 };
@@ -265,7 +265,7 @@ impl Catalog {
         }
         let mut found = HashMap::<&str, Vec<Arc<Stored>>>::new();
         for namespace in added.iter().map(|one| &*one.namespace).collect::<HashSet<_>>() {
-            for stored in snapshot.all_in::<WorkloadEntry>(namespace) {
+            for stored in snapshot.all_in::<WorkloadEntry>(namespace).map(with_all_labels) {
                 let Some(entry) = stored.spec::<WorkloadEntry>() else { continue };
                 let hosts = entry.labels.iter().filter_map(|(label, value)| by_label.get(&(namespace, label, value)));
                 hosts.flatten().for_each(|host| found.entry(host).or_default().push(stored.clone()));
@@ -280,14 +280,14 @@ impl Catalog {
     fn update_workloads(&mut self, changed: &[ChangedResource], added: &HashSet<Selecting>) {
         let mut affected = HashMap::<String, Vec<&ChangedResource>>::new();
         for change in changed.iter().filter(|change| change.key.kind == Kind::WorkloadEntry) {
-            let states = change.before.iter().chain(&change.after);
-            let hosts = states.flat_map(|stored| self.selecting(stored)).filter(|one| !added.contains(*one));
+            let states: Vec<_> = change.before.iter().chain(&change.after).map(with_all_labels).collect();
+            let hosts = states.iter().flat_map(|stored| self.selecting(stored)).filter(|one| !added.contains(*one));
             for host in hosts.map(|one| one.host.clone()).collect::<HashSet<_>>() {
                 affected.entry(host).or_default().push(change);
             }
         }
         for (host, changes) in affected {
-            let now: Vec<_> = changes.iter().filter_map(|change| change.after.clone()).collect();
+            let now: Vec<_> = changes.iter().filter_map(|change| change.after.as_ref().map(with_all_labels)).collect();
             let ids: HashSet<_> = changes.iter().map(|change| &change.key).collect();
             self.replace_workloads(&host, &now, |stored| ids.contains(stored.id()));
         }
@@ -318,7 +318,7 @@ impl Catalog {
             let kept = host.workloads.iter().filter(|stored| !is_gone(stored));
             let mut now: Vec<_> = kept.chain(workloads.iter().filter(selects)).cloned().collect();
             now.sort_by(|left, right| left.id().cmp(right.id()));
-            now.dedup_by(|left, right| Arc::ptr_eq(left, right));
+            now.dedup_by(|left, right| left.id() == right.id() && left.modified == right.modified);
             Arc::new(Host { workloads: now, ..Host::clone(host) })
         });
         let replaced = replaced.collect();

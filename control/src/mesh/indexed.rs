@@ -3,7 +3,14 @@
 use std::sync::Arc;
 
 use super::{Catalog, Changes, Read, Snapshot, host_names::HostNames};
-use crate::kinds::{destination_rule::DestinationRules, virtual_service::VirtualServices};
+use crate::{
+    compile::Proxy,
+    kinds::{
+        Kind,
+        destination_rule::{Caller, DestinationRules},
+        virtual_service::VirtualServices,
+    },
+};
 
 /// The configuration at one revision, with its indexes. Clones share everything.
 #[derive(Clone, Debug)]
@@ -41,6 +48,10 @@ impl Mesh {
         if changed.is_empty() {
             return mesh;
         }
+        // A group changes the labels of proxies, on which everything may depend.
+        if changed.iter().any(|change| change.key.kind == Kind::WorkloadGroup) {
+            history.change_all();
+        }
         for change in &changed {
             history.change(Read::Kind(change.key.kind));
             history.change(Read::Resource(change.key.clone()));
@@ -51,6 +62,11 @@ impl Mesh {
         Arc::make_mut(&mut mesh.destination_rules).update(&changed, history);
         Arc::make_mut(&mut mesh.virtual_services).update(&changed, history);
         mesh
+    }
+
+    /// A proxy, as far as destination rules tell proxies apart.
+    pub(crate) fn caller(&self, proxy: &Proxy) -> Caller {
+        self.destination_rules.caller(proxy, &self.snapshot.settings)
     }
 
     /// The same configuration, with another part changed that is not of the snapshot.

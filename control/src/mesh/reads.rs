@@ -26,6 +26,8 @@ pub(crate) enum Read {
     Kind(Kind),
     /// One resource.
     Resource(Id),
+    /// The destination rules that name a secret with a client certificate.
+    ClientCertificates,
     /// All hosts, with their workloads.
     Hosts,
     /// A host by its full name, with its workloads, destination rules and virtual services.

@@ -110,10 +110,11 @@ impl Snapshot {
     }
 
     /// All resources of one kind in one namespace, ordered by name.
-    pub(super) fn all_in<'a, T: Typed + 'static>(
+    pub(crate) fn all_in<'a, T: Typed + 'static>(
         &'a self,
         namespace: &'a str,
     ) -> impl Iterator<Item = &'a Arc<Stored>> {
+        note(|| Read::Kind(T::KIND));
         let first = Id { kind: T::KIND, namespace: namespace.to_owned(), name: String::new() };
         let of_kind = self.kinds.get(&T::KIND);
         let from_first = of_kind.into_iter().flat_map(move |of_kind| of_kind.from(&first));

@@ -139,9 +139,9 @@ fn other_kinds_are_checked_too() {
             "needs a name",
         ),
         (
-            "apiVersion: networking.istio.io/v1\nkind: WorkloadEntry\nmetadata: {name: a}\nspec: {address: a.com}\n",
+            "apiVersion: networking.istio.io/v1\nkind: WorkloadEntry\nmetadata: {name: a}\nspec: {address: a_b}\n",
             "spec.address",
-            "not an IP address",
+            "neither an IP address",
         ),
         (
             "apiVersion: networking.istio.io/v1\nkind: ServiceEntry\nmetadata: {name: a}\nspec: {hosts: [a.com], endpoints: [{address: 10.0.0.1}]}\n",

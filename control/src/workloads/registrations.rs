@@ -2,17 +2,14 @@
 
 use std::sync::Arc;
 
-use futures_util::stream;
 use proto::mesh::{RegistrationEntriesResponse, RegistrationEntry};
 use tokio::sync::watch;
-use tonic::Status;
 use types::SpiffeId;
 
 use super::{Config, Responses};
 use crate::{
     callers::OpenStream,
     compile::Compiled,
-    directory::NO_LEADER,
     kinds::registration_entry::{Registered, registered},
 };
 
@@ -34,29 +31,9 @@ impl Registrations {
 
 /// The entries for one proxy: at once, and again after each change.
 pub(super) fn follow(config: &Config, open: OpenStream) -> Responses<RegistrationEntriesResponse> {
-    let (mut compiled, leader_lost) = (config.compiled.clone(), Box::pin(config.directory.clone().leader_lost()));
-    compiled.mark_changed();
-    let state = (compiled, None, leader_lost, config.stop.clone(), open);
-    Box::pin(stream::unfold(Some(state), |state| async {
-        let (mut compiled, known, mut leader_lost, stop, open) = state?;
-        let stopping = || Status::unavailable("the server is stopping");
-        loop {
-            tokio::select! {
-                replaced = open.replaced() => return Some((Err(replaced), None)),
-                () = stop.cancelled() => return Some((Err(stopping()), None)),
-                () = &mut leader_lost => return Some((Err(Status::unavailable(NO_LEADER)), None)),
-                changed = compiled.changed() => if changed.is_err() {
-                    return Some((Err(stopping()), None));
-                },
-            }
-            let current = compiled.borrow_and_update().clone();
-            let current = current.map(|current| registered(&current.snapshot, open.account()));
-            if let Some(current) = current.filter(|current| known.as_ref() != Some(current)) {
-                let response = RegistrationEntriesResponse { entries: current.iter().map(wire).collect() };
-                return Some((Ok(response), Some((compiled, Some(current), leader_lost, stop, open))));
-            }
-        }
-    }))
+    super::follow::follow(config, open, |compiled, proxy| RegistrationEntriesResponse {
+        entries: registered(&compiled.snapshot, proxy).iter().map(wire).collect(),
+    })
 }
 
 fn wire(entry: &Registered) -> RegistrationEntry {

@@ -306,6 +306,66 @@ pub struct RegistrationEntry {
     #[prost(string, repeated, tag = "3")]
     pub selectors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProbesRequest {
+    /// As in the workload's registration.
+    #[prost(map = "string, string", tag = "1")]
+    pub labels: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProbesResponse {
+    /// Unset if the workload has no probe.
+    #[prost(message, optional, tag = "1")]
+    pub probe: ::core::option::Option<Probe>,
+}
+/// How a proxy finds out whether its workload is ready. The server has filled in all defaults.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Probe {
+    #[prost(uint32, tag = "1")]
+    pub initial_delay_seconds: u32,
+    #[prost(uint32, tag = "2")]
+    pub timeout_seconds: u32,
+    #[prost(uint32, tag = "3")]
+    pub period_seconds: u32,
+    #[prost(uint32, tag = "4")]
+    pub success_threshold: u32,
+    #[prost(uint32, tag = "5")]
+    pub failure_threshold: u32,
+    /// IP:PORT, in the workload's network.
+    #[prost(string, tag = "6")]
+    pub address: ::prost::alloc::string::String,
+    /// Without a request, an accepted connection is enough.
+    #[prost(oneof = "probe::Request", tags = "7, 8")]
+    pub request: ::core::option::Option<probe::Request>,
+}
+/// Nested message and enum types in `Probe`.
+pub mod probe {
+    /// Without a request, an accepted connection is enough.
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Request {
+        #[prost(message, tag = "7")]
+        Http(super::HttpProbe),
+        /// The service that gRPC's health service is asked for.
+        #[prost(string, tag = "8")]
+        GrpcService(::prost::alloc::string::String),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HttpProbe {
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(map = "string, string", tag = "2")]
+    pub headers: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// HTTPS. The certificate is not checked.
+    #[prost(bool, tag = "3")]
+    pub tls: bool,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Server {
     /// The name of the member.
@@ -1006,6 +1066,31 @@ pub mod workloads_client {
                 );
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Returns the readiness probe of the workload's WorkloadGroup, and again after each change.
+        pub async fn probes(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ProbesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ProbesResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.Workloads/Probes",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.mesh.v1.Workloads", "Probes"));
+            self.inner.server_streaming(req, path, codec).await
+        }
         /// Returns when all proxies that are connected to this member have the endpoints of a revision.
         pub async fn await_proxies(
             &mut self,
@@ -1086,6 +1171,17 @@ pub mod workloads_server {
             tonic::Response<Self::RegistrationEntriesStream>,
             tonic::Status,
         >;
+        /// Server streaming response type for the Probes method.
+        type ProbesStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::ProbesResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Returns the readiness probe of the workload's WorkloadGroup, and again after each change.
+        async fn probes(
+            &self,
+            request: tonic::Request<super::ProbesRequest>,
+        ) -> std::result::Result<tonic::Response<Self::ProbesStream>, tonic::Status>;
         /// Returns when all proxies that are connected to this member have the endpoints of a revision.
         async fn await_proxies(
             &self,
@@ -1299,6 +1395,52 @@ pub mod workloads_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RegistrationEntriesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.mesh.v1.Workloads/Probes" => {
+                    #[allow(non_camel_case_types)]
+                    struct ProbesSvc<T: Workloads>(pub Arc<T>);
+                    impl<
+                        T: Workloads,
+                    > tonic::server::ServerStreamingService<super::ProbesRequest>
+                    for ProbesSvc<T> {
+                        type Response = super::ProbesResponse;
+                        type ResponseStream = T::ProbesStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ProbesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Workloads>::probes(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ProbesSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

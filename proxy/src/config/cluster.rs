@@ -1,45 +1,51 @@
 //! Reads xDS clusters and their endpoints. `upstream` uses them.
 
+mod balancing;
+mod hash_key;
+mod health_check;
+mod limits;
+mod options;
+
 use std::{collections::BTreeMap, mem, net::SocketAddr, sync::Arc, time::Duration};
 
 use prost::Name;
 use proto::envoy::{
     config::{
         cluster::v3::{
-            CircuitBreakers, Cluster, OutlierDetection, UpstreamConnectionOptions,
-            circuit_breakers::Thresholds as WireThresholds,
-            cluster::{ClusterDiscoveryType, CommonLbConfig, CustomClusterType, DiscoveryType, LbConfig, LbPolicy},
+            Cluster, UpstreamConnectionOptions,
+            cluster::{ClusterDiscoveryType, CustomClusterType, DiscoveryType},
         },
         core::v3::{Address, HealthStatus, Metadata},
         endpoint::v3::{ClusterLoadAssignment, LbEndpoint, lb_endpoint::HostIdentifier},
     },
-    extensions::{
-        clusters::dynamic_forward_proxy::v3::{
-            ClusterConfig as ForwardProxy, cluster_config::ClusterImplementationSpecifier,
-        },
-        upstreams::http::v3::{
-            HttpProtocolOptions,
-            http_protocol_options::{UpstreamProtocolOptions, explicit_http_config::ProtocolConfig},
-        },
+    extensions::clusters::dynamic_forward_proxy::v3::{
+        ClusterConfig as ForwardProxy, cluster_config::ClusterImplementationSpecifier,
     },
 };
 use proto::google::protobuf::{UInt32Value, Value, value::Kind};
 
+pub(crate) use self::{
+    balancing::{Algorithm, Balancing, HashTable},
+    hash_key::{hash_of_ip, xxhash},
+    health_check::{ActiveCheck, CheckMethod, HttpCheck},
+    limits::{Outlier, RetryBudget, Thresholds},
+    options::Protocol,
+};
+use self::{
+    limits::{outlier, thresholds},
+    options::{HttpOptions, TcpOptions},
+};
 use super::{
     dns::{self, Dns, DnsType, Family},
     tls_context::{self, Transport},
     wire::{
-        Invalid, Within, duration, flag, metadata_strings, number, optional_duration, reject_unread_fields,
-        socket_address, struct_strings, unpack,
+        Invalid, Within, duration, metadata_strings, number, optional_duration, reject_unread_fields, socket_address,
+        struct_strings, unpack,
     },
 };
 
-const HTTP_OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
 /// Envoy's default connect timeout.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Envoy's default limits of circuit breakers.
-const CONNECTIONS_MAX: u32 = 1_024;
-const RETRIES_MAX: u32 = 3;
 /// The largest values that Linux accepts for TCP keepalive.
 const KEEPALIVE_PROBES_MAX: u32 = 127;
 const KEEPALIVE_SECONDS_MAX: u32 = 32_767;
@@ -49,19 +55,17 @@ const KEEPALIVE_SECONDS_MAX: u32 = 32_767;
 pub(crate) struct ClusterConfig {
     pub(crate) name: Arc<str>,
     pub(crate) discovery: Discovery,
-    pub(crate) balance: Balance,
+    pub(crate) balancing: Balancing,
     pub(crate) connect_timeout: Duration,
     pub(crate) keepalive: Option<Keepalive>,
-    pub(crate) idle_timeout: Option<Duration>,
-    pub(crate) requests_per_connection: Option<u32>,
-    pub(crate) protocol: Protocol,
+    pub(crate) http: HttpOptions,
+    pub(crate) tcp: TcpOptions,
     /// The first entry whose labels an endpoint has decides its transport.
     pub(crate) transport_matches: Vec<TransportMatch>,
     pub(crate) transport: Transport,
     pub(crate) thresholds: Thresholds,
     pub(crate) outlier: Option<Outlier>,
-    /// With a smaller share of healthy endpoints, in percent, health is ignored.
-    pub(crate) panic_percent: u32,
+    pub(crate) health_check: Option<Arc<ActiveCheck>>,
     pub(crate) service: Service,
 }
 
@@ -80,55 +84,12 @@ pub(crate) enum Discovery {
     Requested(Family),
 }
 
-/// How an endpoint is chosen.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Balance {
-    RoundRobin,
-    /// The least busy of this many random endpoints.
-    LeastRequest(u32),
-    Random,
-}
-
-/// The HTTP version that endpoints speak.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Protocol {
-    Http1,
-    Http2,
-    /// The client's version.
-    Downstream,
-    /// The version that ALPN negotiates; HTTP/1.1 without TLS.
-    Negotiated,
-}
-
 /// TCP keepalive. Absent values keep the system's defaults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Keepalive {
     pub(crate) probes: Option<u32>,
     pub(crate) idle: Option<Duration>,
     pub(crate) interval: Option<Duration>,
-}
-
-/// Circuit breakers.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Thresholds {
-    pub(crate) connections: u32,
-    pub(crate) pending: u32,
-    pub(crate) requests: u32,
-    pub(crate) retries: u32,
-    /// A share of the active requests, in percent, and a number that is always allowed. Replaces `retries`.
-    pub(crate) retry_budget: Option<(f64, u32)>,
-}
-
-/// Outlier detection: when a failing endpoint is ejected.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Outlier {
-    pub(crate) consecutive_5xx: Option<u32>,
-    pub(crate) consecutive_gateway: Option<u32>,
-    pub(crate) interval: Duration,
-    pub(crate) base_ejection: Duration,
-    pub(crate) max_ejection: Duration,
-    pub(crate) max_ejection_percent: u32,
-    pub(crate) always_eject_one: bool,
 }
 
 /// The service of a cluster, as telemetry labels it.
@@ -144,11 +105,20 @@ pub(crate) struct Service {
 pub(crate) struct EndpointConfig<A = SocketAddr> {
     pub(crate) address: A,
     pub(crate) weight: u32,
-    pub(crate) priority: u32,
+    pub(crate) locality: Locality,
     pub(crate) healthy: bool,
     /// The labels that choose the transport.
     pub(crate) transport_labels: BTreeMap<String, String>,
     pub(crate) workload: Workload,
+}
+
+/// The group of an endpoint in its load assignment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Locality {
+    pub(crate) priority: u32,
+    /// Its place in the assignment.
+    pub(crate) index: usize,
+    pub(crate) weight: u32,
 }
 
 /// The workload of an endpoint, as telemetry labels it. Empty fields are unknown.
@@ -162,26 +132,21 @@ pub(crate) struct Workload {
 }
 
 impl ClusterConfig {
-    #[expect(deprecated, reason = "control planes still send the old forms")]
     pub(crate) fn compile(mut wire: Cluster) -> Result<Self, Invalid> {
         let name: Arc<str> = mem::take(&mut wire.name).into();
-        let options = http_options(&mut wire)?;
         let config = Self {
             discovery: discovery(&name, &mut wire)?,
-            balance: balance(&mut wire)?,
+            balancing: Balancing::compile(&mut wire)?,
             connect_timeout: optional_duration("connect_timeout", wire.connect_timeout.take())?
                 .unwrap_or(CONNECT_TIMEOUT),
             keepalive: keepalive(wire.upstream_connection_options.take())?,
-            idle_timeout: options.idle_timeout,
-            requests_per_connection: number(wire.max_requests_per_connection.take())
-                .or(options.requests_per_connection)
-                .filter(|max| *max > 0),
-            protocol: options.protocol,
+            http: HttpOptions::compile(&mut wire)?,
+            tcp: TcpOptions::compile(wire.metadata.as_ref())?,
+            health_check: ActiveCheck::compile(&mut wire).within(|| "health_checks".to_owned())?.map(Arc::new),
             transport_matches: transport_matches(&mut wire)?,
             transport: wire.transport_socket.take().map_or(Ok(Transport::Plain), tls_context::upstream)?,
             thresholds: thresholds(wire.circuit_breakers.take())?,
             outlier: wire.outlier_detection.take().map(outlier).transpose()?,
-            panic_percent: common_lb(wire.common_lb_config.take())?,
             service: service(wire.metadata.take().as_ref()),
             name,
         };
@@ -199,6 +164,11 @@ impl ClusterConfig {
     pub(crate) fn unserved_port(&self) -> Option<&str> {
         let (port, _) = self.name.strip_prefix("inbound|")?.split_once('|')?;
         self.service.host.is_empty().then_some(port)
+    }
+
+    /// The secret with the certificate that the proxy shows to the endpoints.
+    pub(crate) fn secret_name(&self) -> Option<&Arc<str>> {
+        if let Transport::Web(web) = &self.transport { web.secret.as_ref() } else { None }
     }
 
     /// The transport of an endpoint with these labels.
@@ -272,53 +242,6 @@ fn keepalive(wire: Option<UpstreamConnectionOptions>) -> Result<Option<Keepalive
     Ok((!off).then(|| Keepalive { probes, idle: seconds(idle), interval: seconds(interval) }))
 }
 
-fn balance(wire: &mut Cluster) -> Result<Balance, Invalid> {
-    let policy = LbPolicy::try_from(mem::take(&mut wire.lb_policy));
-    match (policy, wire.lb_config.take()) {
-        (Ok(LbPolicy::RoundRobin), None) => Ok(Balance::RoundRobin),
-        // A cluster that chooses itself has the addresses of one host at a time.
-        (Ok(LbPolicy::Random | LbPolicy::ClusterProvided), None) => Ok(Balance::Random),
-        (Ok(LbPolicy::LeastRequest), None) => Ok(Balance::LeastRequest(2)),
-        (Ok(LbPolicy::LeastRequest), Some(LbConfig::LeastRequestLbConfig(mut config))) => {
-            let choices = number(config.choice_count.take()).unwrap_or(2).clamp(2, 100);
-            reject_unread_fields(&config)?;
-            Ok(Balance::LeastRequest(choices))
-        }
-        (policy, config) => Err(Invalid::Unsupported(format!("Cluster.lb_policy {policy:?} with {config:?}"))),
-    }
-}
-
-struct HttpOptions {
-    protocol: Protocol,
-    idle_timeout: Option<Duration>,
-    requests_per_connection: Option<u32>,
-}
-
-fn http_options(wire: &mut Cluster) -> Result<HttpOptions, Invalid> {
-    let Some(any) = wire.typed_extension_protocol_options.remove(HTTP_OPTIONS) else {
-        return Ok(HttpOptions { protocol: Protocol::Http1, idle_timeout: None, requests_per_connection: None });
-    };
-    let mut options: HttpProtocolOptions = unpack(&any)?;
-    let mut common = options.common_http_protocol_options.take().unwrap_or_default();
-    let idle_timeout = optional_duration("idle_timeout", common.idle_timeout.take())?;
-    let requests_per_connection = number(common.max_requests_per_connection.take());
-    reject_unread_fields(&common)?;
-    let protocol = match options.upstream_protocol_options.take() {
-        None => Protocol::Http1,
-        Some(UpstreamProtocolOptions::ExplicitHttpConfig(explicit)) => match explicit.protocol_config {
-            None | Some(ProtocolConfig::HttpProtocolOptions(_)) => Protocol::Http1,
-            Some(ProtocolConfig::Http2ProtocolOptions(_)) => Protocol::Http2,
-            Some(ProtocolConfig::Http3ProtocolOptions(_)) => {
-                return Err(Invalid::Unsupported("HTTP/3".to_owned()));
-            }
-        },
-        Some(UpstreamProtocolOptions::UseDownstreamProtocolConfig(_)) => Protocol::Downstream,
-        Some(UpstreamProtocolOptions::AutoConfig(_)) => Protocol::Negotiated,
-    };
-    reject_unread_fields(&options)?;
-    Ok(HttpOptions { protocol, idle_timeout, requests_per_connection })
-}
-
 fn transport_matches(wire: &mut Cluster) -> Result<Vec<TransportMatch>, Invalid> {
     let matches = mem::take(&mut wire.transport_socket_matches).into_iter();
     let compile = matches.map(|wire| {
@@ -330,71 +253,6 @@ fn transport_matches(wire: &mut Cluster) -> Result<Vec<TransportMatch>, Invalid>
         Ok((labels, tls_context::upstream(socket).within(|| format!("transport_socket_matches {:?}", wire.name))?))
     });
     compile.collect()
-}
-
-fn thresholds(wire: Option<CircuitBreakers>) -> Result<Thresholds, Invalid> {
-    let mut breakers = wire.unwrap_or_default();
-    let mut wire = match breakers.thresholds.len() {
-        0 => WireThresholds::default(),
-        1 => breakers.thresholds.remove(0),
-        _ => return Err(Invalid::Unsupported("circuit breaker thresholds for more than one priority".to_owned())),
-    };
-    reject_unread_fields(&breakers)?;
-    let budget = wire.retry_budget.take().map(|budget| {
-        let percent = budget.budget_percent.map_or(20.0, |percent| percent.value);
-        (percent, number(budget.min_retry_concurrency).unwrap_or(3))
-    });
-    let thresholds = Thresholds {
-        connections: number(wire.max_connections.take()).unwrap_or(CONNECTIONS_MAX),
-        pending: number(wire.max_pending_requests.take()).unwrap_or(CONNECTIONS_MAX),
-        requests: number(wire.max_requests.take()).unwrap_or(CONNECTIONS_MAX),
-        retries: number(wire.max_retries.take()).unwrap_or(RETRIES_MAX),
-        retry_budget: budget,
-    };
-    wire.track_remaining = false;
-    reject_unread_fields(&wire)?;
-    Ok(thresholds)
-}
-
-fn outlier(mut wire: OutlierDetection) -> Result<Outlier, Invalid> {
-    let enforced = |percent: Option<u32>, default: u32| match percent.unwrap_or(default) {
-        0 => Ok(false),
-        100 => Ok(true),
-        _ => Err(Invalid::Unsupported("an enforcing percentage of outlier detection other than 0 and 100".to_owned())),
-    };
-    let five = number(wire.consecutive_5xx.take()).unwrap_or(5);
-    let gateway = number(wire.consecutive_gateway_failure.take()).unwrap_or(5);
-    let enforce_five = enforced(number(wire.enforcing_consecutive_5xx.take()), 100)?;
-    let enforce_gateway = enforced(number(wire.enforcing_consecutive_gateway_failure.take()), 0)?;
-    if number(wire.enforcing_success_rate.take()).unwrap_or(0) != 0 {
-        return Err(Invalid::Unsupported("OutlierDetection.enforcing_success_rate".to_owned()));
-    }
-    let seconds = |wire: Option<_>, field, default| {
-        optional_duration(field, wire).map(|given| given.unwrap_or(Duration::from_secs(default)))
-    };
-    let base_ejection = seconds(wire.base_ejection_time.take(), "base_ejection_time", 30)?;
-    let outlier = Outlier {
-        consecutive_5xx: Some(five).filter(|count| enforce_five && *count > 0),
-        consecutive_gateway: Some(gateway).filter(|count| enforce_gateway && *count > 0),
-        interval: seconds(wire.interval.take(), "interval", 10)?,
-        base_ejection,
-        max_ejection: seconds(wire.max_ejection_time.take(), "max_ejection_time", 300)?.max(base_ejection),
-        max_ejection_percent: number(wire.max_ejection_percent.take()).unwrap_or(10),
-        always_eject_one: flag(wire.always_eject_one_host.take()),
-    };
-    reject_unread_fields(&wire)?;
-    Ok(outlier)
-}
-
-/// The panic threshold, percent.
-fn common_lb(wire: Option<CommonLbConfig>) -> Result<u32, Invalid> {
-    let mut wire = wire.unwrap_or_default();
-    let percent = wire.healthy_panic_threshold.take().map_or(50.0, |percent| percent.value);
-    wire.update_merge_window = None;
-    reject_unread_fields(&wire)?;
-    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "clamped to 0..=100")]
-    let percent = percent.clamp(0.0, 100.0) as u32;
-    Ok(percent)
 }
 
 /// The first service of Istio's `istio` metadata.
@@ -418,12 +276,17 @@ pub(super) fn endpoints_at<A>(
     place: impl Fn(Option<Address>) -> Result<A, Invalid>,
 ) -> Result<Vec<EndpointConfig<A>>, Invalid> {
     let mut endpoints = Vec::new();
-    for locality in mem::take(&mut wire.endpoints) {
+    for (index, locality) in mem::take(&mut wire.endpoints).into_iter().enumerate() {
         if locality.lb_config.is_some() {
             return Err(Invalid::Unsupported("LocalityLbEndpoints.lb_config".to_owned()));
         }
+        let group = Locality {
+            priority: locality.priority,
+            index,
+            weight: number(locality.load_balancing_weight).unwrap_or(0),
+        };
         for endpoint in locality.lb_endpoints {
-            endpoints.push(endpoint_config(endpoint, locality.priority, &place)?);
+            endpoints.push(endpoint_config(endpoint, group, &place)?);
         }
     }
     wire.cluster_name.clear();
@@ -437,7 +300,7 @@ pub(super) fn endpoints_at<A>(
 
 fn endpoint_config<A>(
     wire: LbEndpoint,
-    priority: u32,
+    locality: Locality,
     place: impl Fn(Option<Address>) -> Result<A, Invalid>,
 ) -> Result<EndpointConfig<A>, Invalid> {
     let Some(HostIdentifier::Endpoint(endpoint)) = wire.host_identifier else {
@@ -448,7 +311,7 @@ fn endpoint_config<A>(
     Ok(EndpointConfig {
         address: place(endpoint.address)?,
         weight: number(wire.load_balancing_weight).unwrap_or(1).max(1),
-        priority,
+        locality,
         healthy: matches!(health, HealthStatus::Unknown | HealthStatus::Healthy | HealthStatus::Degraded),
         transport_labels: metadata_strings(metadata, "envoy.transport_socket_match"),
         workload: Workload::parse(metadata_strings(metadata, "istio").remove("workload").as_deref()),
@@ -461,7 +324,7 @@ impl<A> EndpointConfig<A> {
         EndpointConfig {
             address,
             weight: self.weight,
-            priority: self.priority,
+            locality: self.locality,
             healthy: self.healthy,
             transport_labels: self.transport_labels.clone(),
             workload: self.workload.clone(),

@@ -47,8 +47,8 @@ pub(crate) use access_log::{LogConfig, LogTarget};
 pub(crate) use action::{Action, Direct, Forward, Redirect, Target};
 pub(crate) use client_certificate::ClientCertificate;
 pub(crate) use cluster::{
-    Balance, ClusterConfig, Discovery, EndpointConfig, Keepalive, Outlier, Protocol, Service, Thresholds, Workload,
-    endpoints,
+    ActiveCheck, Algorithm, Balancing, CheckMethod, ClusterConfig, Discovery, EndpointConfig, HashTable, HttpCheck,
+    Keepalive, Locality, Outlier, Protocol, RetryBudget, Service, Thresholds, Workload, endpoints, hash_of_ip, xxhash,
 };
 #[cfg(test)]
 pub(crate) use dns::HostPort;

@@ -32,7 +32,7 @@ use types::SpiffeId;
 use super::{
     EdgeTls,
     secret::MESH_ROOTS,
-    wire::{Invalid, flag, reject_unread_fields, unpack},
+    wire::{Invalid, flag, inline, reject_unread_fields, unpack},
 };
 
 const OWN_CERTIFICATE: &str = "default";
@@ -56,6 +56,10 @@ pub(crate) struct WebTls {
     pub(crate) names: Vec<String>,
     /// The files of the proxy's certificate and key.
     pub(crate) identity: Option<(PathBuf, PathBuf)>,
+    /// The secret with the proxy's certificate and key, instead of files.
+    pub(crate) secret: Option<Arc<str>>,
+    /// The file with revocation lists, if `trust` is a file.
+    pub(crate) revocations: Option<PathBuf>,
     pub(crate) alpn: Vec<Vec<u8>>,
 }
 
@@ -147,10 +151,10 @@ pub(crate) fn upstream(mut socket: TransportSocket) -> Result<Transport, Invalid
     Ok(Transport::Tls(UpstreamTls { sni, peers, alpn: common.alpn }))
 }
 
-/// Whether a context is for servers outside of the mesh: it refers to no secret.
+/// Whether a context is for servers outside of the mesh: it does not refer to the certificates of the mesh.
 fn is_web(common: &CommonTlsContext) -> bool {
     let by_file = matches!(common.validation_context_type, None | Some(ValidationContextType::ValidationContext(_)));
-    by_file && common.tls_certificate_sds_secret_configs.is_empty()
+    by_file && common.tls_certificate_sds_secret_configs.iter().all(|secret| secret.sds_config.is_some())
 }
 
 fn web(mut context: UpstreamTlsContext) -> Result<WebTls, Invalid> {
@@ -167,27 +171,45 @@ fn web(mut context: UpstreamTlsContext) -> Result<WebTls, Invalid> {
     if !certificates.is_empty() {
         return Err(Invalid::Unsupported("more than one certificate in a TLS context".to_owned()));
     }
-    let (trust, names) = match common.validation_context_type.take() {
+    let secret = match common.tls_certificate_sds_secret_configs.pop().map(certificate).transpose()? {
+        Some(Certificate::Secret(name)) => Some(name),
+        Some(Certificate::Own) | None => None,
+    };
+    let ((trust, revocations), names) = match common.validation_context_type.take() {
         Some(ValidationContextType::ValidationContext(mut validation)) => {
-            let roots = file("trusted_ca", validation.trusted_ca.take())?;
+            let trust = trust(&mut validation)?;
             let names = mem::take(&mut validation.match_typed_subject_alt_names);
             reject_unread_fields(&validation)?;
-            let trust = if roots == Path::new(SYSTEM_ROOTS) { Trust::System } else { Trust::File(roots) };
             (trust, names.into_iter().map(dns_name).collect::<Result<_, _>>()?)
         }
-        _ => (Trust::Unchecked, Vec::new()),
+        _ => ((Trust::Unchecked, None), Vec::new()),
     };
     check_versions(common.tls_params.take())?;
     let web = WebTls {
         sni: Some(mem::take(&mut context.sni)).filter(|sni| !sni.is_empty()),
         trust,
         names,
+        secret,
+        revocations,
         identity: identity.transpose()?,
         alpn: mem::take(&mut common.alpn_protocols).into_iter().map(String::into_bytes).collect(),
     };
     reject_unread_fields(&common)?;
     reject_unread_fields(&context)?;
     Ok(web)
+}
+
+/// The authorities of servers, and the file with their revocation lists.
+fn trust(wire: &mut CertificateValidationContext) -> Result<(Trust, Option<PathBuf>), Invalid> {
+    let (roots, lists) = (wire.trusted_ca.take(), wire.crl.take());
+    // The lists are never used for authorities.
+    wire.only_verify_leaf_cert_crl = false;
+    let Ok(path) = file("trusted_ca", roots.clone()) else {
+        let (authorities, revocations) = (inline("trusted_ca", roots)?.into(), inline("crl", lists)?.into());
+        return Ok((Trust::Pem { authorities, revocations }, None));
+    };
+    let lists = lists.map(|lists| file("crl", Some(lists))).transpose()?;
+    Ok((if path == Path::new(SYSTEM_ROOTS) && lists.is_none() { Trust::System } else { Trust::File(path) }, lists))
 }
 
 pub(super) fn file(field: &'static str, source: Option<DataSource>) -> Result<PathBuf, Invalid> {

@@ -23,7 +23,7 @@ use crate::{
     resolve::{Names, Resolver},
     settings::Limits,
     telemetry::{OwnWorkload, Telemetry},
-    upstream::ClusterBuilder,
+    upstream::{ClusterBuilder, Preference},
     xds::{RESOURCE_TYPES, ResourceType, Snapshot, SnapshotBuilder},
 };
 
@@ -64,8 +64,9 @@ pub fn configuration(resources: &[Resource], edits: &[u8]) {
     }
     let snapshot = builder.build(start + Duration::from_mins(1)).snapshot;
     for cluster in snapshot.clusters.values() {
-        cluster.balancer.pick(start, |_| false);
-        cluster.balancer.pick(start, |_| true);
+        cluster.balancer.pick(start, Preference::default());
+        let tried: Vec<_> = cluster.balancer.endpoints().map(|endpoint| endpoint.address).collect();
+        cluster.balancer.pick(start, Preference { hash: Some(u64::MAX), tried: &tried });
     }
     for any in resources.iter().filter_map(|resource| resource.resource.as_ref()) {
         if any.type_url == RouteConfiguration::type_url()

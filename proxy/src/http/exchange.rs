@@ -38,6 +38,8 @@ pub(crate) struct Exchange {
     pub(crate) count_attempts: bool,
     /// The circuit breaker's permit for the next attempt.
     pub(crate) permit: Option<Permit>,
+    /// Of the request's key, for consistent hashing.
+    pub(crate) hash: Option<u64>,
     pub(crate) tried: Vec<SocketAddr>,
     pub(crate) stats: AttemptStats,
 }
@@ -75,6 +77,7 @@ impl Exchange {
             replay_bytes_max: 0,
             count_attempts: false,
             permit: None,
+            hash: None,
             tried: Vec::new(),
             stats: AttemptStats::default(),
         }

@@ -10,7 +10,10 @@ use super::{
     connection::HttpConnection,
     exchange::{AttemptStats, Exchange, Outcome},
     filters, grpc_web,
-    headers::{join_cookies, mark_upgrade, set_forwarded, strip_hop_by_hop, strip_internal, upgrade},
+    headers::{
+        client_at_edge, client_behind_proxies, join_cookies, mark_upgrade, set_forwarded, strip_hop_by_hop,
+        strip_internal, upgrade,
+    },
     layers::{self, Handle},
     mirror,
     normalize::{Malformed, Rules, normalize},
@@ -231,6 +234,7 @@ async fn forward(
     } else if request.method() != Method::CONNECT {
         mirror::send_copies(connection, forward, &mut request);
     }
+    let (hash, cookie) = cluster.as_ref().ok().and_then(|cluster| hash(connection, cluster, &request)).unzip();
     let mut exchange = Exchange {
         request: Some(request),
         meter,
@@ -243,6 +247,7 @@ async fn forward(
         replay_bytes_max: connection.shared.limits.replay_bytes_max,
         count_attempts: route.attempt_count,
         permit: None,
+        hash,
         tried: Vec::new(),
         stats: AttemptStats { spans: report.sent_spans(), ..AttemptStats::default() },
     };
@@ -255,11 +260,26 @@ async fn forward(
     if let Some(meter) = &exchange.meter {
         meter.answered();
     }
+    if let Some(cookie) = cookie.flatten() {
+        response.headers_mut().append(header::SET_COOKIE, cookie);
+    }
     if is_sent && envoy_headers {
         let time = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         response.headers_mut().insert(UPSTREAM_TIME, HeaderValue::from(time));
     }
     Ok(response)
+}
+
+/// The request's hash if its cluster uses consistent hashing, and the cookie that the client gets for later requests.
+fn hash(
+    connection: &HttpConnection,
+    cluster: &Cluster,
+    request: &Request<RequestBody>,
+) -> Option<(u64, Option<HeaderValue>)> {
+    cluster.config.http.hash_key.as_ref()?.hash(request, || {
+        let client = if connection.config.edge { client_at_edge } else { client_behind_proxies };
+        client(request.headers()).unwrap_or(connection.downstream.info.peer_address.ip())
+    })
 }
 
 /// The cluster itself, or that of the host that the request names. A captured request goes where its client wanted to connect.

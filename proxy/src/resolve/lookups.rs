@@ -175,7 +175,7 @@ mod tests {
         EndpointConfig {
             address: HostPort { host: host.into(), port },
             weight,
-            priority: 0,
+            locality: crate::config::Locality::default(),
             healthy: true,
             transport_labels: Map::new(),
             workload: Workload::default(),

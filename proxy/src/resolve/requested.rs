@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use super::{Resolver, resolver::Answer};
 use crate::{
-    config::{ClusterConfig, Discovery, EndpointConfig, Family, Service, Workload},
+    config::{ClusterConfig, Discovery, EndpointConfig, Family, Locality, Service, Workload},
     upstream::{Cluster, ClusterBuilder},
 };
 
@@ -168,7 +168,7 @@ fn endpoint(address: SocketAddr) -> EndpointConfig {
     EndpointConfig {
         address,
         weight: 1,
-        priority: 0,
+        locality: Locality::default(),
         healthy: true,
         transport_labels: std::collections::BTreeMap::new(),
         workload: Workload::default(),

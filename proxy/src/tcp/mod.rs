@@ -6,10 +6,7 @@
 mod metered;
 mod report;
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
@@ -74,7 +71,9 @@ pub(crate) async fn serve_cluster(
     let mut report = Report::begin(shared, worker, config, downstream, &name);
     report.key.destination = cluster.as_ref().map(|cluster| cluster.labels).unwrap_or_default();
     let forwarded = match cluster {
-        Some(cluster) => forward(shared, config, &cluster, &mut report, drain, client).await,
+        Some(cluster) => {
+            forward(shared, config, &cluster, downstream.info.peer_address.ip(), &mut report, drain, client).await
+        }
         None => Err(Failure::NoCluster),
     };
     if let Err(failure) = forwarded {
@@ -89,20 +88,21 @@ async fn forward(
     shared: &Shared,
     config: &TcpConfig,
     cluster: &Arc<Cluster>,
+    source: std::net::IpAddr,
     report: &mut Report<'_>,
     drain: CancellationToken,
     client: Io,
 ) -> Result<(), Failure> {
     let limit = cluster.config.thresholds.connections;
     let _permit = cluster.breakers.acquire(Resource::Connections, limit).ok_or(Failure::Overflow)?;
-    let endpoint = cluster.balancer.pick(Instant::now(), |_| false).ok_or(Failure::NoHealthy)?.clone();
+    let endpoint = cluster.choose_for(source).await.ok_or(Failure::NoHealthy)?.clone();
     let _busy = endpoint.busy();
     report.upstream = Some(endpoint.address);
-    let connected = endpoint.connect().await.inspect_err(|_| cluster.note_failure(&endpoint))?;
+    let connected = cluster.open_stream(&endpoint).await?;
     client.reset_on_close(false);
     report.key.destination = endpoint.labels(connected.peer.map(|peer| peer.to_string()));
     report.opened();
-    let idle = config.idle_timeout.unwrap_or(shared.limits.tcp_idle_timeout);
+    let idle = cluster.config.tcp.idle_timeout.or(config.idle_timeout).unwrap_or(shared.limits.tcp_idle_timeout);
     join(shared, client, connected.io, idle, &drain, &report.meter).await;
     Ok(())
 }

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 pub(crate) enum Part {
     Listeners,
     Application,
+    Readiness,
     Registration,
     Service,
 }

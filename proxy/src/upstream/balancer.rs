@@ -1,252 +1,138 @@
 //! Load balancing: chooses the endpoint of a request.
 //!
-//! - Requests go to the first priority that has a usable endpoint.
-//! - Endpoints that could not be reached a short time ago are the last choice.
-//! - Round robin follows a schedule that contains each endpoint as often as its weight says, evenly spread.
+//! - A request follows a plan, which is made of the endpoints that are healthy. The first request after a change makes the next
+//!   plan. So a choice does not depend on the number of endpoints, and a cluster that nobody calls has no plan.
+//! - Within a priority, endpoints that could not be reached a short time ago are the last choice.
+
+mod group;
+mod hashing;
+mod plan;
+mod priorities;
+mod schedule;
 
 use std::{
-    cmp::Reverse,
-    collections::BTreeMap,
+    net::SocketAddr,
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicU64, Ordering},
     },
     time::Instant,
 };
 
-use super::Endpoint;
-use crate::config::Balance;
+use arc_swap::ArcSwapOption;
+use tokio::sync::Notify;
 
-/// Longest round-robin schedule; weights are scaled down to fit.
-const SCHEDULE_MAX: u64 = 4_096;
+use self::plan::Plan;
+use super::{
+    Endpoint,
+    health_check::{Checker, Verdict},
+};
+use crate::config::{Balancing, Locality};
 
 /// The endpoints of one cluster, and how one is chosen.
 #[derive(Debug)]
 pub(crate) struct Balancer {
-    balance: Balance,
-    panic_percent: usize,
-    priorities: Vec<Priority>,
-}
-
-#[derive(Debug)]
-struct Priority {
-    slots: Vec<Slot>,
-    schedule: Vec<u32>,
-    /// Cumulative weights of the slots.
-    sums: Vec<u64>,
-    equal_weights: bool,
-    next: AtomicUsize,
+    settings: Balancing,
+    /// Ordered by priority and locality.
+    pub(super) slots: Vec<Slot>,
+    pub(super) changes: Arc<HealthChanges>,
+    plan: ArcSwapOption<Plan>,
 }
 
 /// An endpoint with its settings for load balancing.
 #[derive(Debug)]
-pub(crate) struct Slot {
-    pub(crate) endpoint: Arc<Endpoint>,
-    pub(crate) weight: u32,
-    pub(crate) healthy: bool,
+pub(super) struct Slot {
+    pub(super) endpoint: Arc<Endpoint>,
+    pub(super) weight: u32,
+    pub(super) locality: Locality,
+    /// What the server says.
+    pub(super) healthy: bool,
+    /// When its address became part of the cluster.
+    pub(super) joined: Instant,
+    pub(super) checker: Option<Arc<Checker>>,
+}
+
+/// Announces that the health of an endpoint has changed. All versions of a cluster share it, as they share endpoints.
+#[derive(Debug, Default)]
+pub(super) struct HealthChanges {
+    count: AtomicU64,
+    announced: Notify,
+}
+
+/// What a request or connection asks of its endpoint.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Preference<'a> {
+    /// The hash of its key. Without one, consistent hashing chooses at random.
+    pub(crate) hash: Option<u64>,
+    /// The endpoints of earlier attempts. They are chosen only for want of others.
+    pub(crate) tried: &'a [SocketAddr],
+}
+
+impl HealthChanges {
+    pub(super) fn announce(&self) {
+        self.count.fetch_add(1, Ordering::Release);
+        self.announced.notify_waiters();
+    }
+}
+
+impl Slot {
+    /// Since when the endpoint serves, which is where its slow start begins. `None` if it is unhealthy.
+    fn healthy_since(&self, now: Instant) -> Option<Instant> {
+        let since = match self.checker.as_ref().map(|checker| checker.verdict()) {
+            None => self.joined,
+            Some(Verdict::Healthy { recovered }) => recovered.unwrap_or(self.joined),
+            Some(Verdict::Pending | Verdict::Unhealthy(_)) => return None,
+        };
+        (self.healthy && !self.endpoint.health.is_ejected(now)).then_some(since)
+    }
+
+    /// Why the endpoint is avoided at the moment, if it is.
+    pub(super) fn reason(&self, now: Instant) -> Option<String> {
+        match self.checker.as_ref().map(|checker| checker.verdict()) {
+            Some(Verdict::Unhealthy(failure)) => Some(format!("fails its health check: it {failure}")),
+            _ => self.endpoint.health.reason(now),
+        }
+    }
 }
 
 impl Balancer {
-    /// `priorities`: the slots of each priority, the most preferred first.
-    pub(crate) fn new(balance: Balance, panic_percent: u32, priorities: Vec<Vec<Slot>>) -> Self {
-        let panic_percent = usize::try_from(panic_percent).unwrap_or(100);
-        let priorities = priorities.into_iter().filter(|slots| !slots.is_empty()).map(Priority::new).collect();
-        Self { balance, panic_percent, priorities }
+    pub(super) fn new(settings: Balancing, mut slots: Vec<Slot>, changes: Arc<HealthChanges>) -> Self {
+        slots.sort_by_key(|slot| slot.locality);
+        Self { settings, slots, changes, plan: ArcSwapOption::empty() }
     }
 
     pub(crate) fn endpoints(&self) -> impl Iterator<Item = &Arc<Endpoint>> {
-        self.priorities.iter().flat_map(|priority| &priority.slots).map(|slot| &slot.endpoint)
+        self.slots.iter().map(|slot| &slot.endpoint)
     }
 
-    /// Chooses a usable endpoint, if possible one that `avoid` does not reject. `None` if no endpoint is usable.
-    pub(crate) fn pick(&self, now: Instant, avoid: impl Fn(&Endpoint) -> bool) -> Option<&Arc<Endpoint>> {
-        for priority in &self.priorities {
-            let usable = |slot: &Slot| slot.healthy && !slot.endpoint.health.is_ejected(now);
-            let wanted = |slot: &Slot| usable(slot) && !avoid(&slot.endpoint);
-            let reachable = |slot: &Slot| wanted(slot) && !slot.endpoint.health.is_unreachable(now);
-            let best = priority.pick(self.balance, reachable).or_else(|| priority.pick(self.balance, wanted));
-            if let Some(found) = best {
-                if self.panic_percent == 0 || !priority.panics(self.panic_percent, usable) {
-                    return Some(found);
-                }
-                return priority.pick(self.balance, |_| true);
-            }
-            if let Some(found) = priority.pick(self.balance, usable) {
-                return Some(found);
+    /// Chooses an endpoint. If none is healthy yet, waits for the first health checks, which have a timeout.
+    pub(crate) async fn choose(&self, preference: Preference<'_>) -> Option<&Arc<Endpoint>> {
+        if let Some(endpoint) = self.pick(Instant::now(), preference) {
+            return Some(endpoint);
+        }
+        loop {
+            let changed = self.changes.announced.notified();
+            let is_pending = self.has_pending();
+            match self.pick(Instant::now(), preference) {
+                None if is_pending => changed.await,
+                found => return found,
             }
         }
-        let first = self.priorities.first()?;
-        (self.panic_percent > 0).then(|| first.pick(self.balance, |_| true)).flatten()
     }
-}
 
-impl Priority {
-    fn new(slots: Vec<Slot>) -> Self {
-        let weights: Vec<u64> = slots.iter().map(|slot| u64::from(slot.weight)).collect();
-        let sums = weights.iter().scan(0, |sum, weight| {
-            *sum += weight;
-            Some(*sum)
-        });
-        Self {
-            sums: sums.collect(),
-            schedule: schedule(&weights),
-            equal_weights: weights.windows(2).all(|pair| pair[0] == pair[1]),
-            next: AtomicUsize::new(rand::random_range(0..1 << 16)),
-            slots,
+    fn has_pending(&self) -> bool {
+        self.slots.iter().flat_map(|slot| &slot.checker).any(|checker| matches!(checker.verdict(), Verdict::Pending))
+    }
+
+    /// Chooses an endpoint. `None` if none is healthy.
+    pub(crate) fn pick(&self, now: Instant, preference: Preference<'_>) -> Option<&Arc<Endpoint>> {
+        let (plan, changes) = (self.plan.load(), self.changes.count.load(Ordering::Acquire));
+        if let Some(plan) = plan.as_ref().filter(|plan| plan.holds(changes, now)) {
+            return plan.pick(&self.slots, now, preference);
         }
-    }
-
-    fn panics(&self, percent: usize, usable: impl Fn(&Slot) -> bool) -> bool {
-        self.slots.iter().filter(|slot| usable(slot)).count() * 100 < percent * self.slots.len()
-    }
-
-    fn pick(&self, balance: Balance, usable: impl Fn(&Slot) -> bool) -> Option<&Arc<Endpoint>> {
-        let slot = match balance {
-            Balance::RoundRobin => self.scheduled(&usable),
-            Balance::Random => self.drawn(&usable),
-            Balance::LeastRequest(choices) => self.least_busy(choices, &usable),
-        };
-        slot.map(|slot| &slot.endpoint)
-    }
-
-    fn scheduled(&self, usable: impl Fn(&Slot) -> bool) -> Option<&Slot> {
-        let start = self.next.fetch_add(1, Relaxed);
-        let at =
-            |offset: usize| &self.slots[self.schedule[(start.wrapping_add(offset)) % self.schedule.len()] as usize];
-        (0..self.schedule.len()).map(at).find(|slot| usable(slot))
-    }
-
-    fn drawn(&self, usable: impl Fn(&Slot) -> bool) -> Option<&Slot> {
-        let start = self.draw();
-        (0..self.slots.len()).map(|offset| &self.slots[(start + offset) % self.slots.len()]).find(|slot| usable(slot))
-    }
-
-    fn draw(&self) -> usize {
-        if self.equal_weights {
-            return rand::random_range(0..self.slots.len());
-        }
-        let drawn = rand::random_range(0..self.sums[self.sums.len() - 1]);
-        self.sums.partition_point(|sum| *sum <= drawn)
-    }
-
-    fn least_busy(&self, choices: u32, usable: impl Fn(&Slot) -> bool) -> Option<&Slot> {
-        let mut best = self.drawn(&usable)?;
-        for _ in 1..choices {
-            let other = &self.slots[self.draw()];
-            if usable(other) && busy(other) < busy(best) {
-                best = other;
-            }
-        }
-        Some(best)
-    }
-}
-
-fn busy(slot: &Slot) -> u32 {
-    slot.endpoint.active.load(Relaxed)
-}
-
-/// One round of smooth weighted round robin: each index occurs as often as its weight, as evenly spread as possible.
-fn schedule(weights: &[u64]) -> Vec<u32> {
-    let weights = scaled(weights);
-    let total: i64 = weights.iter().sum();
-    let mut turns = turns(&weights);
-    let next = |_| {
-        for turn in &mut turns {
-            turn.credit += turn.weight;
-        }
-        let chosen = turns.iter_mut().max_by_key(|turn| (turn.credit, Reverse(turn.slots[turn.next])))?;
-        Some(chosen.take(total))
-    };
-    (0..total).filter_map(next).collect()
-}
-
-/// Divides weights by their common divisor, and scales them down so that the schedule is not too long.
-fn scaled(weights: &[u64]) -> Vec<i64> {
-    let divisor = weights.iter().copied().fold(0, gcd).max(1);
-    let total: u64 = weights.iter().sum::<u64>() / divisor;
-    let scale = |weight: &u64| (weight / divisor * SCHEDULE_MAX.min(total) / total.max(1)).max(1);
-    weights.iter().map(|weight| i64::try_from(scale(weight)).unwrap_or(1)).collect()
-}
-
-/// Slots of the same weight, which take turns in order. Only the next slot of each group has to be compared with other
-/// groups, so that many slots cost little.
-struct Turn {
-    weight: i64,
-    slots: Vec<u32>,
-    next: usize,
-    /// The credit of the next slot and those after it. The slots before it have already paid.
-    credit: i64,
-}
-
-impl Turn {
-    fn take(&mut self, price: i64) -> u32 {
-        let slot = self.slots[self.next];
-        self.next += 1;
-        if self.next == self.slots.len() {
-            self.next = 0;
-            self.credit -= price;
-        }
-        slot
-    }
-}
-
-fn turns(weights: &[i64]) -> Vec<Turn> {
-    let mut by_weight: BTreeMap<i64, Vec<u32>> = BTreeMap::new();
-    for (slot, weight) in weights.iter().enumerate() {
-        by_weight.entry(*weight).or_default().push(u32::try_from(slot).unwrap_or(u32::MAX));
-    }
-    by_weight.into_iter().map(|(weight, slots)| Turn { weight, slots, next: 0, credit: 0 }).collect()
-}
-
-fn gcd(a: u64, b: u64) -> u64 {
-    if b == 0 { a } else { gcd(b, a % b) }
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::{collection::vec, prelude::*};
-
-    use super::*;
-
-    /// The textbook algorithm: in each step every slot gains its weight, and the slot with most credit pays the total.
-    fn textbook(weights: &[u64]) -> Vec<u32> {
-        let weights = scaled(weights);
-        let total: i64 = weights.iter().sum();
-        let mut credit = vec![0; weights.len()];
-        let mut next = |_| {
-            credit.iter_mut().zip(&weights).for_each(|(credit, weight)| *credit += weight);
-            let chosen = (0..credit.len()).max_by_key(|at| (credit[*at], Reverse(*at))).expect("there are weights");
-            credit[chosen] -= total;
-            u32::try_from(chosen).expect("few")
-        };
-        (0..total).map(&mut next).collect()
-    }
-
-    #[test]
-    fn a_schedule_follows_the_weights() {
-        assert_eq!(schedule(&[1, 1, 1]), [0, 1, 2]);
-        assert_eq!(schedule(&[10, 10]), [0, 1]);
-        assert_eq!(schedule(&[5, 1, 1]), [0, 0, 1, 0, 2, 0, 0]);
-        let long = schedule(&[1_000_000, 1]);
-        assert!(long.len() as u64 <= SCHEDULE_MAX + 1 && long.contains(&1));
-        assert_eq!(schedule(&[]), [] as [u32; 0]);
-    }
-
-    #[test]
-    fn many_slots_occur_as_often_as_their_weight() {
-        let weights: Vec<u64> = (0..100_000).map(|slot| if slot == 7 { 1_000_000 } else { 1 }).collect();
-        let mut occurrences = vec![0; weights.len()];
-        for slot in schedule(&weights) {
-            occurrences[slot as usize] += 1;
-        }
-        assert_eq!(occurrences, scaled(&weights));
-        assert!(occurrences[7] > 3_000, "{}", occurrences[7]);
-    }
-
-    proptest! {
-        #[test]
-        fn schedules_equal_the_textbook_ones(weights in vec(prop_oneof![3 => 1..5_u64, 1 => 1..1_000_u64], 1..40)) {
-            prop_assert_eq!(schedule(&weights), textbook(&weights));
-        }
+        // Several workers may do this at once. That costs less than making them wait for each other.
+        let next = Arc::new(Plan::new(&self.settings, &self.slots, changes, now, plan.as_deref()));
+        self.plan.store(Some(next.clone()));
+        next.pick(&self.slots, now, preference)
     }
 }

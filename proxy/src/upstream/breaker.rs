@@ -1,9 +1,16 @@
 //! Circuit breakers: limits on connections, requests and retries of a cluster.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU32, Ordering::Relaxed},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
 };
+
+use parking_lot::Mutex;
+
+use crate::config::{RetryBudget, Thresholds};
 
 /// What a circuit breaker counts.
 #[derive(Clone, Copy, Debug)]
@@ -16,7 +23,25 @@ pub(crate) enum Resource {
 
 /// The counts of one cluster, over all workers.
 #[derive(Debug, Default)]
-pub(crate) struct Breakers([AtomicU32; 4]);
+pub(crate) struct Breakers {
+    active: [AtomicU32; 4],
+    /// Only for a retry budget with an interval.
+    recent: Mutex<RecentRequests>,
+}
+
+/// Estimates the requests of the last interval. The count decays exponentially, which is exact at a steady rate.
+#[derive(Debug, Default)]
+struct RecentRequests {
+    count: f64,
+    counted: Option<Instant>,
+}
+
+impl RecentRequests {
+    fn at(&self, now: Instant, interval: Duration) -> f64 {
+        let passed = self.counted.map(|counted| now.saturating_duration_since(counted)).unwrap_or_default();
+        self.count * (-passed.div_duration_f64(interval)).exp()
+    }
+}
 
 /// One unit of a resource. Dropping it releases the unit.
 #[derive(Debug)]
@@ -34,24 +59,60 @@ impl Breakers {
 
     /// Takes one unit, whatever the limit.
     pub(crate) fn acquire_regardless(self: &Arc<Self>, resource: Resource) -> Permit {
-        self.0[resource as usize].fetch_add(1, Relaxed);
+        self.active[resource as usize].fetch_add(1, Relaxed);
         Permit { breakers: self.clone(), resource }
     }
 
-    pub(crate) fn active(&self, resource: Resource) -> u32 {
-        self.0[resource as usize].load(Relaxed)
+    /// Counts a request for the retry budget. Its retries do not count.
+    pub(crate) fn note_request(&self, thresholds: &Thresholds) {
+        if let Some(RetryBudget { interval: Some(interval), .. }) = thresholds.retry_budget {
+            let (mut recent, now) = (self.recent.lock(), Instant::now());
+            *recent = RecentRequests { count: recent.at(now, interval) + 1.0, counted: Some(now) };
+        }
+    }
+
+    /// Takes one retry, if the limit or the budget allows it.
+    pub(crate) fn acquire_retry(self: &Arc<Self>, thresholds: &Thresholds) -> Option<Permit> {
+        let Some(budget) = thresholds.retry_budget else { return self.acquire(Resource::Retries, thresholds.retries) };
+        let requests = match budget.interval {
+            Some(interval) => self.recent.lock().at(Instant::now(), interval).round(),
+            // Those that wait for a connection are among them.
+            None => self.active(Resource::Requests).into(),
+        };
+        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a share of a count, saturating")]
+        let share = (requests * budget.percent / 100.0) as u32;
+        self.acquire(Resource::Retries, share.max(budget.at_least))
+    }
+
+    fn active(&self, resource: Resource) -> u32 {
+        self.active[resource as usize].load(Relaxed)
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.breakers.0[self.resource as usize].fetch_sub(1, Relaxed);
+        self.breakers.active[self.resource as usize].fetch_sub(1, Relaxed);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_budget_allows_retries_for_a_share_of_the_requests() {
+        for (interval, active, finished, expected) in
+            [(None, 0, 50, 3), (None, 25, 50, 5), (Some(Duration::from_hours(24)), 0, 50, 10)]
+        {
+            let retry_budget = Some(RetryBudget { percent: 20.0, at_least: 3, interval });
+            let thresholds = Thresholds { connections: 1, pending: 1, requests: 1, retries: 1, retry_budget };
+            let breakers = Arc::new(Breakers::default());
+            (0..finished).for_each(|_| breakers.note_request(&thresholds));
+            let _active: Vec<_> = (0..active).map(|_| breakers.acquire_regardless(Resource::Requests)).collect();
+            let retries: Vec<_> = std::iter::from_fn(|| breakers.acquire_retry(&thresholds)).collect();
+            assert_eq!(retries.len(), expected, "{interval:?}, {active} active");
+        }
+    }
 
     #[test]
     fn a_limit_holds_and_dropped_permits_are_released() {

@@ -1,25 +1,30 @@
 //! Builds clusters from their configuration. Unchanged endpoints keep their state.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::HashMap,
     fmt,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     sync::Arc,
     time::Instant,
 };
 
 use tls::{Credentials, Expect};
+use tokio::time::timeout;
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 
 use super::{
-    Balancer, Breakers, Endpoint,
-    balancer::Slot,
+    Balancer, Breakers, ConnectFailure, Endpoint,
+    balancer::{HealthChanges, Preference, Slot},
+    connect::Connected,
     endpoint::{ConnectionSettings, Connector},
+    health_check::Checker,
     outlier::{RequestResult, may_eject},
+    tunnel,
+    web_tls::{self, ClientCertificates},
 };
 use crate::{
     capture::AppNetwork,
-    config::{ClusterConfig, Discovery, DnsType, EndpointConfig, PeerLabels, Peers, Transport, WebTls, Workload},
+    config::{ClusterConfig, Discovery, DnsType, EndpointConfig, PeerLabels, Peers, Transport, Workload, hash_of_ip},
     settings::Limits,
     telemetry::{PeerLabelsId, Telemetry},
 };
@@ -44,29 +49,59 @@ impl fmt::Debug for Cluster {
 }
 
 impl Cluster {
-    /// Records the result of a request, and ejects the endpoint if it has failed too often.
-    pub(crate) fn note(&self, endpoint: &Endpoint, result: RequestResult) {
+    /// Records a result for outlier detection, and ejects the endpoint if it has failed too often.
+    pub(super) fn note(&self, endpoint: &Endpoint, result: RequestResult) {
         let Some(outlier) = &self.config.outlier else { return };
         if !endpoint.health.note(outlier, result) {
             return;
         }
-        let now = Instant::now();
-        let ejected = self.balancer.endpoints().filter(|endpoint| endpoint.health.is_ejected(now)).count();
-        if may_eject(outlier, ejected, self.endpoints.len()) {
-            endpoint.health.eject(outlier, now);
+        let (all, ejected) = self.health();
+        if may_eject(outlier, ejected, all) {
+            endpoint.health.eject(outlier, Instant::now());
+            self.balancer.changes.announce();
             tracing::info!(cluster = %self.config.name, endpoint = %endpoint.address, "endpoint ejected");
         }
     }
 
-    /// Records a failed connection.
-    pub(crate) fn note_failure(&self, endpoint: &Endpoint) {
-        self.note(endpoint, RequestResult::NoResponse);
+    /// Records a response.
+    pub(super) fn note_response(&self, endpoint: &Endpoint, head: &http::response::Parts) {
+        if self.config.outlier.is_some() {
+            self.note(endpoint, RequestResult::of_response(head, self.config.http.error_statuses.as_deref()));
+        }
+    }
+
+    /// Records that the endpoint at `address` did not respond in time.
+    pub(crate) fn note_timeout(&self, address: SocketAddr) {
+        if let Some(endpoint) = self.balancer.endpoints().find(|endpoint| endpoint.address == address) {
+            self.note(endpoint, RequestResult::NoResponse);
+        }
+    }
+
+    /// Chooses the endpoint of a connection that is not HTTP, for the client at `source`.
+    pub(crate) async fn choose_for(&self, source: IpAddr) -> Option<&Arc<Endpoint>> {
+        let hash = self.config.tcp.hashes_source.then(|| hash_of_ip(source));
+        self.balancer.choose(Preference { hash, ..Preference::default() }).await
+    }
+
+    /// Opens a connection for bytes that are forwarded as they are, and records the result.
+    pub(crate) async fn open_stream(&self, endpoint: &Endpoint) -> Result<Connected, ConnectFailure> {
+        let open = async {
+            let mut connected = endpoint.connect(false).await?;
+            if let Some(target) = &self.config.tcp.tunnel {
+                let opened = timeout(self.config.connect_timeout, tunnel::open(&mut connected.io, target)).await;
+                opened.map_err(|_| ConnectFailure::Timeout)??;
+            }
+            Ok(connected)
+        };
+        let opened = open.await;
+        self.note(endpoint, if opened.is_ok() { RequestResult::Success } else { RequestResult::NoResponse });
+        opened
     }
 
     /// Closes connections that have been idle for too long, on every worker.
     pub(crate) fn sweep(&self, now: Instant) {
         for endpoint in self.balancer.endpoints() {
-            endpoint.pools.iter().for_each(|pool| pool.sweep(now, endpoint.connector.settings.idle_timeout));
+            endpoint.pools.iter().for_each(|pool| pool.sweep(now, &endpoint.connector.settings));
         }
     }
 
@@ -82,7 +117,7 @@ impl Cluster {
 
     /// The endpoints that get no requests now, or only for want of others, with the reason.
     pub(crate) fn avoided(&self, now: Instant) -> impl Iterator<Item = (SocketAddr, String)> {
-        self.balancer.endpoints().filter_map(move |endpoint| Some((endpoint.address, endpoint.health.reason(now)?)))
+        self.balancer.slots.iter().filter_map(move |slot| Some((slot.endpoint.address, slot.reason(now)?)))
     }
 
     /// The numbers of all endpoints and of ejected ones, for the admin server.
@@ -94,7 +129,9 @@ impl Cluster {
 }
 
 /// Builds clusters.
+#[derive(Clone)]
 pub(crate) struct ClusterBuilder {
+    pub(crate) certificates: ClientCertificates,
     credentials: Credentials,
     telemetry: Arc<Telemetry>,
     limits: Limits,
@@ -105,7 +142,14 @@ pub(crate) struct ClusterBuilder {
 
 impl ClusterBuilder {
     pub(crate) fn new(credentials: Credentials, telemetry: Arc<Telemetry>, limits: Limits) -> Self {
-        Self { credentials, telemetry, limits, epoch: Instant::now(), app: AppNetwork::default() }
+        Self {
+            certificates: ClientCertificates::default(),
+            credentials,
+            telemetry,
+            limits,
+            epoch: Instant::now(),
+            app: AppNetwork::default(),
+        }
     }
 
     /// The workload is in this network.
@@ -126,19 +170,38 @@ impl ClusterBuilder {
         {
             return old.clone();
         }
-        let kept: HashMap<SocketAddr, &Arc<Endpoint>> =
-            old.iter().flat_map(|old| old.balancer.endpoints()).map(|endpoint| (endpoint.address, endpoint)).collect();
+        let changes = old.map(|old| old.balancer.changes.clone()).unwrap_or_default();
+        let slots = self.slots(config, endpoints, old.map(Arc::as_ref), &changes);
+        let labels = PeerLabels { service: config.service.clone(), ..PeerLabels::default() };
+        Arc::new(Cluster {
+            balancer: Balancer::new(config.balancing, slots, changes),
+            breakers: old.map(|old| old.breakers.clone()).unwrap_or_default(),
+            labels: self.telemetry.peer_labels(labels),
+            config: config.clone(),
+            endpoints: endpoints.clone(),
+        })
+    }
+
+    fn slots(
+        &self,
+        config: &ClusterConfig,
+        endpoints: &[EndpointConfig],
+        old: Option<&Cluster>,
+        changes: &Arc<HealthChanges>,
+    ) -> Vec<Slot> {
+        let known: HashMap<SocketAddr, &Slot> =
+            old.iter().flat_map(|old| &old.balancer.slots).map(|slot| (slot.endpoint.address, slot)).collect();
         let logical = old.and_then(|old| old.logical(config));
-        let mut connectors = HashMap::new();
-        let mut priorities: BTreeMap<u32, Vec<Slot>> = BTreeMap::new();
-        for wire in endpoints.iter() {
+        let (mut connectors, mut slots, now) = (HashMap::new(), Vec::with_capacity(endpoints.len()), Instant::now());
+        for wire in endpoints {
+            let before = known.get(&wire.address).copied();
             let settings = self.connection_settings(config, config.transport_of(&wire.transport_labels));
             let same = |endpoint: &&Arc<Endpoint>| {
                 endpoint.connector.settings == settings
                     && endpoint.workload == wire.workload
                     && endpoint.service == config.service
             };
-            let endpoint = match kept.get(&wire.address).copied().or(logical).filter(same) {
+            let endpoint = match before.map(|slot| &slot.endpoint).or(logical).filter(same) {
                 Some(kept) if kept.address == wire.address => kept.clone(),
                 Some(kept) => Arc::new(kept.moved(wire.address, self.epoch)),
                 None => {
@@ -148,17 +211,21 @@ impl ClusterBuilder {
                     self.endpoint(config, wire, connector.clone())
                 }
             };
-            let slot = Slot { endpoint, weight: wire.weight, healthy: wire.healthy };
-            priorities.entry(wire.priority).or_default().push(slot);
+            if old.is_some_and(|old| old.config.outlier != config.outlier) {
+                endpoint.health.readmit();
+            }
+            let checker = checker(config, &endpoint, before, changes);
+            let joined = before.map_or(now, |slot| slot.joined);
+            slots.push(Slot {
+                endpoint,
+                weight: wire.weight,
+                locality: wire.locality,
+                healthy: wire.healthy,
+                joined,
+                checker,
+            });
         }
-        let labels = PeerLabels { service: config.service.clone(), ..PeerLabels::default() };
-        Arc::new(Cluster {
-            balancer: Balancer::new(config.balance, config.panic_percent, priorities.into_values().collect()),
-            breakers: old.map(|old| old.breakers.clone()).unwrap_or_default(),
-            labels: self.telemetry.peer_labels(labels),
-            config: config.clone(),
-            endpoints: endpoints.clone(),
-        })
+        slots
     }
 
     fn endpoint(&self, config: &ClusterConfig, wire: &EndpointConfig, connector: Arc<Connector>) -> Arc<Endpoint> {
@@ -169,13 +236,15 @@ impl ClusterBuilder {
     fn connection_settings(&self, config: &ClusterConfig, transport: &Transport) -> ConnectionSettings {
         ConnectionSettings {
             transport: transport.clone(),
-            protocol: config.protocol,
+            protocol: config.http.protocol,
             connect_timeout: config.connect_timeout,
             keepalive: config.keepalive,
-            idle_timeout: config.idle_timeout.unwrap_or(self.limits.upstream_idle_timeout),
+            idle_timeout: config.http.idle_timeout.unwrap_or(self.limits.upstream_idle_timeout),
             idle_max: self.limits.upstream_idle_max,
-            requests_per_connection: config.requests_per_connection,
-            h2_streams_max: self.limits.upstream_h2_streams_max,
+            requests_per_connection: config.http.requests_per_connection,
+            lifetime: config.http.lifetime,
+            h2_pings: config.http.http2.pings,
+            h2_streams_max: config.http.http2.streams_max.unwrap_or(u32::MAX).min(self.limits.upstream_h2_streams_max),
             h2_window_bytes: self.limits.h2_window_bytes,
             h2_connection_window_bytes: self.limits.connection_window(self.limits.upstream_h2_streams_max),
             head_bytes_max: self.limits.head_bytes_max,
@@ -185,7 +254,7 @@ impl ClusterBuilder {
     fn connector(&self, settings: ConnectionSettings, is_inbound: bool) -> Connector {
         let tls = match &settings.transport {
             Transport::Plain => Ok(None),
-            Transport::Web(context) => web_connector(context).map(Some).inspect_err(|error| {
+            Transport::Web(context) => web_tls::connector(context, &self.certificates).map(Some).inspect_err(|error| {
                 tracing::warn!(error, "no connection to a server outside of the mesh is possible");
             }),
             Transport::Tls(context) => {
@@ -197,7 +266,7 @@ impl ClusterBuilder {
                 let client = tls::client_config(&self.credentials, expect, &alpn);
                 let name = context.sni.clone().and_then(|sni| ServerName::try_from(sni).ok());
                 // The peer is verified by its SPIFFE ID, not by this name. An IP address is not sent as SNI.
-                let name = name.unwrap_or_else(|| ServerName::from(std::net::IpAddr::from([127, 0, 0, 1])));
+                let name = name.unwrap_or_else(|| ServerName::from(IpAddr::from([127, 0, 0, 1])));
                 Ok(Some((TlsConnector::from(client), name)))
             }
         };
@@ -206,11 +275,15 @@ impl ClusterBuilder {
     }
 }
 
-fn web_connector(context: &WebTls) -> Result<(TlsConnector, ServerName<'static>), String> {
-    let identity = context.identity.as_ref().map(|(certificate, key)| (certificate.as_path(), key.as_path()));
-    let alpn: Vec<&[u8]> = context.alpn.iter().map(Vec::as_slice).collect();
-    let config = tls::web::client_config_for(&context.names, &context.trust, identity, &alpn);
-    let name = context.sni.clone().or_else(|| context.names.first().cloned()).unwrap_or_default();
-    let name = ServerName::try_from(name).map_err(|error| format!("the server's name: {error}"))?;
-    Ok((TlsConnector::from(config.map_err(|error| error.to_string())?), name))
+/// The health checks of an endpoint. Those of its slot `before` go on if nothing has changed.
+fn checker(
+    config: &ClusterConfig,
+    endpoint: &Arc<Endpoint>,
+    before: Option<&Slot>,
+    changes: &Arc<HealthChanges>,
+) -> Option<Arc<Checker>> {
+    let settings = config.health_check.as_ref()?;
+    let running = before.filter(|slot| Arc::ptr_eq(&slot.endpoint, endpoint)).and_then(|slot| slot.checker.clone());
+    let running = running.filter(|checker| checker.settings == *settings);
+    Some(running.unwrap_or_else(|| Arc::new(Checker::start(settings.clone(), endpoint.clone(), changes.clone()))))
 }

@@ -45,6 +45,8 @@ pub(crate) enum ConnectFailure {
     Peer(#[from] tls::PeerError),
     #[error("HTTP handshake: {0}")]
     Http(hyper::Error),
+    #[error("the HTTP proxy opened no tunnel: {0}")]
+    Tunnel(String),
 }
 
 /// A byte stream to a client or an endpoint.
@@ -62,8 +64,8 @@ pub(crate) struct Connected {
 impl Endpoint {
     /// Opens a connection. The connect timeout includes the TLS handshake. Other requests prefer other endpoints as soon
     /// as this takes long, and after a failure.
-    pub(crate) async fn connect(&self) -> Result<Connected, ConnectFailure> {
-        let (limit, mut handshake) = (self.connector.settings.connect_timeout, pin!(self.handshake()));
+    pub(super) async fn connect(&self, for_http2: bool) -> Result<Connected, ConnectFailure> {
+        let (limit, mut handshake) = (self.connector.settings.connect_timeout, pin!(self.handshake(for_http2)));
         let mut connected = timeout(limit.min(SLOW_CONNECT), &mut handshake).await;
         if connected.is_err() {
             self.health.mark_unreachable(SILENT);
@@ -84,7 +86,7 @@ impl Endpoint {
         }
     }
 
-    async fn handshake(&self) -> Result<Connected, ConnectFailure> {
+    async fn handshake(&self, for_http2: bool) -> Result<Connected, ConnectFailure> {
         let tcp = self.connector.network.connect(self.address).await.map_err(|error| {
             if error.kind() == io::ErrorKind::ConnectionRefused && self.address.ip().is_loopback() {
                 self.telemetry.refused_locally.notify_one();
@@ -99,7 +101,13 @@ impl Endpoint {
         else {
             return Ok(Connected { io: Io::Plain(tcp), peer: None });
         };
-        let tls = connector.connect(name.clone(), tcp).await.map_err(ConnectFailure::Tls)?;
+        // The settings of a cluster that speaks both versions of HTTP name none.
+        let handshake = if for_http2 && connector.config().alpn_protocols.is_empty() {
+            connector.with_alpn(vec![b"h2".into()]).connect(name.clone(), tcp)
+        } else {
+            connector.connect(name.clone(), tcp)
+        };
+        let tls = handshake.await.map_err(ConnectFailure::Tls)?;
         if let Transport::Web(_) = self.connector.settings.transport {
             return Ok(Connected { io: Io::Tls(Box::new(Revocable::new(tls.into(), None))), peer: None });
         }

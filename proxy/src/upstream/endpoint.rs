@@ -42,10 +42,22 @@ pub(crate) struct ConnectionSettings {
     pub(crate) idle_timeout: Duration,
     pub(crate) idle_max: usize,
     pub(crate) requests_per_connection: Option<u32>,
+    /// An older connection gets no more requests.
+    pub(crate) lifetime: Option<Duration>,
+    /// The interval between pings, and their timeout.
+    pub(crate) h2_pings: Option<(Duration, Duration)>,
     pub(crate) h2_streams_max: u32,
     pub(crate) h2_window_bytes: u32,
     pub(crate) h2_connection_window_bytes: u32,
     pub(crate) head_bytes_max: usize,
+}
+
+impl ConnectionSettings {
+    /// Whether a connection gets no more requests, after so many and at its age.
+    pub(super) fn is_worn(&self, served: u32, opened: Instant) -> bool {
+        self.requests_per_connection.is_some_and(|max| served >= max)
+            || self.lifetime.is_some_and(|max| opened.elapsed() >= max)
+    }
 }
 
 /// One endpoint of a cluster.

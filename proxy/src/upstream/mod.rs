@@ -1,6 +1,6 @@
 //! Clusters: endpoints, load balancing and connection pools.
 //!
-//! Owns: endpoints and their connections, load balancing, circuit breakers, and outlier detection.
+//! Owns: endpoints and their connections, load balancing, circuit breakers, health checks, and outlier detection.
 //! In:   configured clusters and endpoints; requests and connections to forward.
 //! Out:  responses, byte streams, and errors that say whether anything was sent.
 //!
@@ -13,11 +13,14 @@ mod breaker;
 mod build;
 mod connect;
 mod endpoint;
+mod health_check;
 mod outlier;
 mod pool;
 mod send;
+mod tunnel;
+mod web_tls;
 
-pub(crate) use balancer::Balancer;
+pub(crate) use balancer::{Balancer, Preference};
 pub(crate) use breaker::{Breakers, Permit, Resource};
 pub(crate) use build::{Cluster, ClusterBuilder};
 pub(crate) use connect::{ConnectFailure, Io};

@@ -18,6 +18,7 @@ pub(crate) struct Health {
     epoch: Instant,
     failures_5xx: AtomicU32,
     failures_gateway: AtomicU32,
+    failures_local: AtomicU32,
     ejections: AtomicU32,
     /// The errors in a row for which it was ejected last.
     ejected_after: AtomicU32,
@@ -35,9 +36,29 @@ pub(crate) const SILENT: Duration = Duration::from_secs(10);
 /// The result of a request, as outlier detection sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestResult {
-    Status(StatusCode),
-    /// There was no response. This counts as a gateway error.
+    Success,
+    /// Status 502, 503 or 504.
+    GatewayError,
+    /// Any other status that counts as an error.
+    ServerError,
+    /// A failed connection, a reset or a timeout.
     NoResponse,
+}
+
+impl RequestResult {
+    /// `errors`: the statuses that count as errors, instead of 500 to 599.
+    pub(super) fn of_response(head: &http::response::Parts, errors: Option<&[StatusCode]>) -> Self {
+        let by_status = if matches!(head.status.as_u16(), 502..=504) { Self::GatewayError } else { Self::ServerError };
+        match (errors, head.headers.get("grpc-status").map(http::HeaderValue::as_bytes)) {
+            (Some(errors), _) if errors.contains(&head.status) => by_status,
+            (None, _) if head.status.is_server_error() => by_status,
+            // DEADLINE_EXCEEDED, UNAVAILABLE
+            (None, Some(b"4" | b"14")) => Self::GatewayError,
+            // UNKNOWN, UNIMPLEMENTED, INTERNAL, DATA_LOSS
+            (None, Some(b"2" | b"12" | b"13" | b"15")) => Self::ServerError,
+            _ => Self::Success,
+        }
+    }
 }
 
 impl Health {
@@ -46,6 +67,7 @@ impl Health {
             epoch,
             failures_5xx: AtomicU32::new(0),
             failures_gateway: AtomicU32::new(0),
+            failures_local: AtomicU32::new(0),
             ejections: AtomicU32::new(0),
             ejected_after: AtomicU32::new(0),
             ejected_until: AtomicU64::new(0),
@@ -57,6 +79,17 @@ impl Health {
     pub(crate) fn is_ejected(&self, now: Instant) -> bool {
         let until = self.ejected_until.load(Relaxed);
         until != 0 && until > self.millis(now)
+    }
+
+    /// When its ejection ends, if it is ejected.
+    pub(super) fn ejected_until(&self, now: Instant) -> Option<Instant> {
+        self.is_ejected(now).then(|| self.epoch + Duration::from_millis(self.ejected_until.load(Relaxed)))
+    }
+
+    /// Forgets its ejections, because the rules for them have changed.
+    pub(super) fn readmit(&self) {
+        self.ejected_until.store(0, Relaxed);
+        self.ejections.store(0, Relaxed);
     }
 
     /// Whether the endpoint could not be reached a short time ago.
@@ -89,12 +122,12 @@ impl Health {
 
     /// Records a result. Returns true if the endpoint has failed often enough to be ejected.
     pub(crate) fn note(&self, outlier: &Outlier, result: RequestResult) -> bool {
-        let (any, gateway) = match result {
-            RequestResult::NoResponse => (true, true),
-            RequestResult::Status(status) => (status.is_server_error(), matches!(status.as_u16(), 502..=504)),
-        };
+        // Requests that were under way at the ejection must not make it longer.
+        if result != RequestResult::Success && self.is_ejected(Instant::now()) {
+            return false;
+        }
         let over = |failed: bool, count: &AtomicU32, limit: Option<u32>| match (failed, limit) {
-            (true, Some(limit)) => count.fetch_add(1, Relaxed) + 1 >= limit,
+            (true, Some(limit)) => count.fetch_add(1, Relaxed).saturating_add(1) >= limit,
             (true, None) => false,
             (false, _) => {
                 // Usually the count is 0 already. Not writing it then keeps the cache line shared between cores.
@@ -104,7 +137,13 @@ impl Health {
                 false
             }
         };
-        let by_5xx = over(any, &self.failures_5xx, outlier.consecutive_5xx);
+        let is_local = outlier.splits_local && result == RequestResult::NoResponse;
+        let by_local = over(is_local, &self.failures_local, outlier.consecutive_local);
+        if is_local {
+            return by_local;
+        }
+        let gateway = matches!(result, RequestResult::GatewayError | RequestResult::NoResponse);
+        let by_5xx = over(result != RequestResult::Success, &self.failures_5xx, outlier.consecutive_5xx);
         over(gateway, &self.failures_gateway, outlier.consecutive_gateway) || by_5xx
     }
 
@@ -118,7 +157,8 @@ impl Health {
         let count = self.ejections.load(Relaxed).saturating_sub(forgiven) + 1;
         let time = outlier.base_ejection.saturating_mul(count).min(outlier.max_ejection);
         self.ejections.store(count, Relaxed);
-        let errors = self.failures_5xx.swap(0, Relaxed).max(self.failures_gateway.swap(0, Relaxed));
+        let counts = [&self.failures_5xx, &self.failures_gateway, &self.failures_local];
+        let errors = counts.iter().map(|count| count.swap(0, Relaxed)).max().unwrap_or(0);
         self.ejected_after.store(errors, Relaxed);
         self.ejected_until.store(now.saturating_add(millis(time)).max(1), Relaxed);
     }
@@ -146,6 +186,8 @@ mod tests {
         Outlier {
             consecutive_5xx: Some(3),
             consecutive_gateway: Some(2),
+            splits_local: false,
+            consecutive_local: Some(2),
             interval: Duration::from_secs(10),
             base_ejection: Duration::from_secs(30),
             max_ejection: Duration::from_mins(5),
@@ -157,15 +199,31 @@ mod tests {
     #[test]
     fn only_consecutive_failures_count() {
         let (health, outlier) = (Health::new(Instant::now()), outlier());
-        let status = |code| RequestResult::Status(StatusCode::from_u16(code).expect("a status"));
+        let status = |code| {
+            RequestResult::of_response(
+                &http::Response::builder().status::<u16>(code).body(()).unwrap().into_parts().0,
+                None,
+            )
+        };
         let results = [(500, false), (200, false), (500, false), (500, false), (500, true)];
         for (code, over) in results {
             assert_eq!(health.note(&outlier, status(code)), over, "{code}");
         }
         health.eject(&outlier, Instant::now());
         assert_eq!(health.reason(Instant::now()).as_deref(), Some("ejected after 3 errors"));
+        assert!((0..5).all(|_| !health.note(&outlier, status(503))), "failures during an ejection do not count");
+        health.readmit();
         assert!(!health.note(&outlier, RequestResult::NoResponse));
         assert!(health.note(&outlier, status(503)));
+    }
+
+    #[test]
+    fn local_failures_can_count_apart() {
+        use RequestResult::{NoResponse, ServerError};
+        let (health, outlier) = (Health::new(Instant::now()), Outlier { splits_local: true, ..outlier() });
+        let over =
+            [ServerError, NoResponse, ServerError, NoResponse, NoResponse].map(|result| health.note(&outlier, result));
+        assert_eq!(over, [false, false, false, false, true]);
     }
 
     #[test]

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
 use super::{
-    Breakers, ConnectFailure, Endpoint, Permit, Resource,
+    Breakers, Cluster, ConnectFailure, Endpoint, Permit, Resource,
     endpoint::{Busy, ConnectionSettings},
 };
 use crate::{
@@ -38,8 +38,8 @@ const PING_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Pool {
     state: Mutex<State>,
     open: AtomicU32,
-    /// Notified when a connection returns or closes.
-    freed: Notify,
+    /// Notified when a connection returns or closes, or a stream ends.
+    freed: Arc<Notify>,
     /// Allows one new HTTP/2 connection at a time. Requests that wait meanwhile share it.
     opening_h2: Semaphore,
 }
@@ -58,6 +58,7 @@ pub(crate) struct H1 {
     /// The address at the time of connecting. The endpoint's address may have changed since.
     pub(crate) address: SocketAddr,
     served: u32,
+    opened: Instant,
     since: Instant,
     open: Open,
 }
@@ -72,9 +73,21 @@ pub(crate) struct H2 {
     opened: Instant,
     /// When the last request ended: milliseconds after `opened`.
     last_end: AtomicU64,
+    /// That of its pool.
+    freed: Arc<Notify>,
+}
+
+impl H1 {
+    fn is_usable(&mut self, settings: &ConnectionSettings) -> bool {
+        !settings.is_worn(self.served, self.opened) && self.client.is_reusable()
+    }
 }
 
 impl H2 {
+    fn is_usable(&self, settings: &ConnectionSettings) -> bool {
+        !settings.is_worn(self.served.load(Relaxed), self.opened) && !self.sender.is_closed()
+    }
+
     fn is_idle(&self, now: Instant, limit: Duration) -> bool {
         let since = self.opened + Duration::from_millis(self.last_end.load(Relaxed));
         self.streams.load(Relaxed) == 0 && now.saturating_duration_since(since) >= limit
@@ -95,6 +108,7 @@ impl Drop for Stream {
         let now = u64::try_from(self.0.opened.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.0.last_end.store(now, Relaxed);
         self.0.streams.fetch_sub(1, Relaxed);
+        self.0.freed.notify_one();
     }
 }
 
@@ -116,36 +130,44 @@ pub(crate) enum CheckoutFailure {
 
 impl Default for Pool {
     fn default() -> Self {
-        Self { state: Mutex::default(), open: AtomicU32::new(0), freed: Notify::new(), opening_h2: Semaphore::new(1) }
+        Self { state: Mutex::default(), open: AtomicU32::new(0), freed: Arc::default(), opening_h2: Semaphore::new(1) }
     }
 }
 
 impl Pool {
     /// Closes connections that have been idle for too long, and those that the endpoint has closed.
-    pub(crate) fn sweep(&self, now: Instant, idle: Duration) {
-        let mut state = self.state.lock();
+    pub(crate) fn sweep(&self, now: Instant, settings: &ConnectionSettings) {
+        let (mut state, idle) = (self.state.lock(), settings.idle_timeout);
         let expired = |connection: &H1| now.saturating_duration_since(connection.since) >= idle;
-        state.idle.retain_mut(|connection| !expired(connection) && connection.client.is_reusable());
-        state.h2.retain(|connection| !connection.is_idle(now, idle) && !connection.sender.is_closed());
+        state.idle.retain_mut(|connection| !expired(connection) && connection.is_usable(settings));
+        state.h2.retain(|connection| !connection.is_idle(now, idle) && connection.is_usable(settings));
+    }
+
+    /// An open connection that has room for a request.
+    fn reuse(&self, version: HttpVersion, settings: &ConnectionSettings) -> Option<Checkout> {
+        let (shared, idle) =
+            (|| self.share_h2(settings).map(Checkout::H2), || self.take_idle(settings).map(Checkout::H1));
+        match version {
+            HttpVersion::H1 => idle(),
+            HttpVersion::H2 => shared(),
+            HttpVersion::Negotiated => shared().or_else(idle),
+        }
     }
 
     /// Takes the connection that was used last. It is the least likely to be closed soon.
-    fn take_idle(&self) -> Option<Box<H1>> {
+    fn take_idle(&self, settings: &ConnectionSettings) -> Option<Box<H1>> {
         loop {
             let mut connection = self.state.lock().idle.pop()?;
-            if connection.client.is_reusable() {
+            if connection.is_usable(settings) {
                 return Some(connection);
             }
         }
     }
 
-    fn share_h2(&self, streams_max: u32, requests_max: Option<u32>) -> Option<Stream> {
+    fn share_h2(&self, settings: &ConnectionSettings) -> Option<Stream> {
         let mut state = self.state.lock();
-        state.h2.retain(|connection| {
-            let worn = requests_max.is_some_and(|max| connection.served.load(Relaxed) >= max);
-            !connection.sender.is_closed() && !worn
-        });
-        let found = state.h2.iter().find(|connection| connection.streams.load(Relaxed) < streams_max)?;
+        state.h2.retain(|connection| connection.is_usable(settings));
+        let found = state.h2.iter().find(|connection| connection.streams.load(Relaxed) < settings.h2_streams_max)?;
         found.streams.fetch_add(1, Relaxed);
         found.served.fetch_add(1, Relaxed);
         Some(Stream(found.clone()))
@@ -163,28 +185,18 @@ impl Endpoint {
     ) -> Result<Checkout, CheckoutFailure> {
         let pool = &self.pools[worker];
         let settings = &self.connector.settings;
-        let share = || pool.share_h2(settings.h2_streams_max, settings.requests_per_connection);
-        if version != HttpVersion::H1
-            && let Some(shared) = share()
-        {
-            return Ok(Checkout::H2(shared));
-        }
-        if version != HttpVersion::H2
-            && let Some(idle) = pool.take_idle()
-        {
-            return Ok(Checkout::H1(idle));
+        if let Some(open) = pool.reuse(version, settings) {
+            return Ok(open);
         }
         let _pending = breakers.acquire(Resource::Pending, thresholds.pending).ok_or(CheckoutFailure::Overflow)?;
         let _turn = match version {
             HttpVersion::H1 => None,
             HttpVersion::H2 | HttpVersion::Negotiated => pool.opening_h2.acquire().await.ok(),
         };
-        if version != HttpVersion::H1
-            && let Some(shared) = share()
-        {
-            return Ok(Checkout::H2(shared));
-        }
         loop {
+            if let Some(open) = pool.reuse(version, settings) {
+                return Ok(open);
+            }
             // Each worker may always open one connection, so that other workers' idle connections cannot block it.
             let first = pool.open.load(Relaxed) == 0;
             let permit = match breakers.acquire(Resource::Connections, thresholds.connections) {
@@ -195,13 +207,7 @@ impl Endpoint {
             if let Some(permit) = permit {
                 return self.open(worker, version, permit).await.map_err(CheckoutFailure::Connect);
             }
-            let freed = pool.freed.notified();
-            if version != HttpVersion::H2
-                && let Some(idle) = pool.take_idle()
-            {
-                return Ok(Checkout::H1(idle));
-            }
-            freed.await;
+            pool.freed.notified().await;
         }
     }
 
@@ -209,14 +215,13 @@ impl Endpoint {
     pub(crate) async fn tunnel(
         self: &Arc<Self>,
         worker: usize,
-        breakers: &Arc<Breakers>,
-        thresholds: &Thresholds,
+        cluster: &Cluster,
         request: Permit,
     ) -> Result<(Wire, Lease, PeerLabelsId), CheckoutFailure> {
-        let permit = breakers.acquire(Resource::Connections, thresholds.connections);
+        let permit = cluster.breakers.acquire(Resource::Connections, cluster.config.thresholds.connections);
         let open = Open::new(self, worker, permit.ok_or(CheckoutFailure::Overflow)?);
         let busy = self.busy();
-        let connected = self.connect().await.map_err(CheckoutFailure::Connect)?;
+        let connected = cluster.open_stream(self).await.map_err(CheckoutFailure::Connect)?;
         let labels = self.labels(connected.peer.map(|peer| peer.to_string()));
         let lease = Lease { held: None, worker, busy, _request: request, tunnel: Some(open) };
         Ok((Wire::new(connected.io), lease, labels))
@@ -230,7 +235,7 @@ impl Endpoint {
     ) -> Result<Checkout, ConnectFailure> {
         let open = Open::new(self, worker, permit);
         let settings = &self.connector.settings;
-        let connected = self.connect().await?;
+        let connected = self.connect(version == HttpVersion::H2).await?;
         let address = self.address;
         let labels = self.labels(connected.peer.map(|peer| peer.to_string()));
         let h2 = version == HttpVersion::H2 || (version == HttpVersion::Negotiated && connected.io.negotiated_h2());
@@ -246,12 +251,21 @@ impl Endpoint {
                 served: AtomicU32::new(1),
                 opened: Instant::now(),
                 last_end: AtomicU64::new(0),
+                freed: self.pools[worker].freed.clone(),
             });
             self.pools[worker].state.lock().h2.push(connection.clone());
             return Ok(Checkout::H2(Stream(connection)));
         }
         let client = Client::new(connected.io, settings.head_bytes_max);
-        Ok(Checkout::H1(Box::new(H1 { client, labels, address, served: 0, since: Instant::now(), open })))
+        Ok(Checkout::H1(Box::new(H1 {
+            client,
+            labels,
+            address,
+            served: 0,
+            opened: Instant::now(),
+            since: Instant::now(),
+            open,
+        })))
     }
 }
 
@@ -264,7 +278,9 @@ fn h2_builder(settings: &ConnectionSettings) -> http2::Builder<TokioExecutor> {
         .initial_connection_window_size(settings.h2_connection_window_bytes)
         .max_send_buf_size(settings.h2_window_bytes as usize)
         .max_header_list_size(64 << 10);
-    if let Transport::Tls(_) = settings.transport {
+    if let Some((interval, timeout)) = settings.h2_pings {
+        builder.keep_alive_interval(interval).keep_alive_timeout(timeout).keep_alive_while_idle(true);
+    } else if let Transport::Tls(_) = settings.transport {
         // Its streams must not wait for a host that is gone. Applications may refuse pings, the mesh's proxies do not.
         builder.keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
     }
@@ -360,7 +376,7 @@ impl Lease {
         let settings = &endpoint.connector.settings;
         connection.served += 1;
         connection.since = Instant::now();
-        let worn = settings.requests_per_connection.is_some_and(|max| connection.served >= max);
+        let worn = settings.is_worn(connection.served, connection.opened);
         let pool = &endpoint.pools[self.worker];
         if !worn && connection.client.is_complete() {
             connection.client.rest();

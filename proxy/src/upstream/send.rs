@@ -69,7 +69,7 @@ pub(crate) async fn send(
         let (reused, labels, address) = (held.is_reused(), held.labels(), held.address());
         match held.exchange(request).await {
             Ok((parts, body)) => {
-                cluster.note(endpoint, RequestResult::Status(parts.status));
+                cluster.note_response(endpoint, &parts);
                 let body = received(parts.status, body, Lease::new(held, worker, busy, permit));
                 return Ok(Sent { response: Response::from_parts(parts, body), labels, address });
             }
@@ -91,16 +91,13 @@ async fn connect(
     request: Request<RequestBody>,
     permit: Permit,
 ) -> Result<Sent, SendFailure> {
-    match endpoint.tunnel(worker, &cluster.breakers, &cluster.config.thresholds, permit).await {
+    match endpoint.tunnel(worker, cluster, permit).await {
         Ok((wire, lease, labels)) => {
             let response = Response::new(ResponseBody::tunnel(wire, lease));
             Ok(Sent { response, labels, address: endpoint.address })
         }
         Err(CheckoutFailure::Overflow) => Err(SendFailure::Overflow(request)),
-        Err(CheckoutFailure::Connect(failure)) => {
-            cluster.note(endpoint, RequestResult::NoResponse);
-            Err(SendFailure::Connect(request, failure))
-        }
+        Err(CheckoutFailure::Connect(failure)) => Err(SendFailure::Connect(request, failure)),
     }
 }
 

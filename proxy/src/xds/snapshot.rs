@@ -184,10 +184,11 @@ impl SnapshotBuilder {
         self.hosts.retain(|table| self.routes.contains_key(table));
     }
 
-    /// The roots of the mesh, and the secrets that accepted listeners refer to.
+    /// The roots of the mesh, and the secrets that accepted listeners and clusters refer to.
     pub(super) fn secret_names(&self) -> HashSet<Arc<str>> {
         let referred = self.listeners.values().flat_map(|(config, _)| config.secret_names());
-        referred.chain([MESH_ROOTS.into()]).collect()
+        let of_clusters = self.clusters.values().filter_map(|(config, _)| config.secret_name().cloned());
+        referred.chain(of_clusters).chain([MESH_ROOTS.into()]).collect()
     }
 
     /// Notified when DNS has found other endpoints. Build again then.
@@ -210,6 +211,7 @@ impl SnapshotBuilder {
                 self.names.find(name, dns);
             }
         }
+        self.cluster_builder.certificates.replace(&self.secrets);
         let sources = Sources { builder: &self.cluster_builder, endpoints: &self.endpoints, names: &self.names };
         let mut clusters = build_clusters(&sources, &self.clusters, &self.current, &mut may_wait);
         let routes =
@@ -252,8 +254,11 @@ struct Sources<'a> {
 }
 
 impl Sources<'_> {
-    /// The cluster of this configuration; `None` while its endpoints are not known.
+    /// The cluster of this configuration; `None` while its endpoints or its certificate are not known.
     fn cluster(&self, config: &Arc<ClusterConfig>, old: Option<&Arc<Cluster>>) -> Option<Arc<Cluster>> {
+        if config.secret_name().is_some_and(|name| !self.builder.certificates.contains(name)) {
+            return None;
+        }
         let endpoints = match &config.discovery {
             Discovery::Static(endpoints) => Some(endpoints.clone()),
             Discovery::Eds(service) => self.endpoints.get(service).cloned(),

@@ -25,14 +25,14 @@ use crate::{
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bad_resource_is_refused_by_name_and_the_rest_serves() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
-    let ring = Cluster { lb_policy: LbPolicy::RingHash.into(), ..cluster("ring") };
-    fixture.mesh.state.put("ring", &ring);
+    let custom = Cluster { lb_policy: LbPolicy::LoadBalancingPolicyConfig.into(), ..cluster("custom") };
+    fixture.mesh.state.put("custom", &custom);
     fixture.mesh.state.put("good", &cluster("good"));
     fixture.mesh.state.put("good", &assignment("good", &[fixture.b.address]));
     fixture.mesh.state.put("routes", &table("routes", vec![route_to("good")]));
     eventually("the refusal is known", async || !fixture.mesh.state.rejections.lock().unwrap().is_empty()).await;
     let reason = fixture.mesh.state.rejections.lock().unwrap()[0].clone();
-    assert!(reason.starts_with("ring: ") && reason.contains("lb_policy"), "{reason}");
+    assert!(reason.starts_with("custom: ") && reason.contains("lb_policy"), "{reason}");
     eventually("the good cluster serves", async || get(local(fixture.port), "/", &[]).await.unwrap().app() == "b")
         .await;
 

@@ -24,8 +24,8 @@ use proto::{
         istio_certificate_service_server::{IstioCertificateService, IstioCertificateServiceServer},
     },
     mesh::{
-        AwaitProxiesRequest, AwaitProxiesResponse, RegisterRequest, RegisterResponse, RegistrationEntriesRequest,
-        RegistrationEntriesResponse, Server, ServersRequest, ServersResponse, Workload,
+        AwaitProxiesRequest, AwaitProxiesResponse, ProbesRequest, ProbesResponse, RegisterRequest, RegisterResponse,
+        RegistrationEntriesRequest, RegistrationEntriesResponse, Server, ServersRequest, ServersResponse, Workload,
         observe_server::ObserveServer,
         register_request,
         workloads_server::{Workloads, WorkloadsServer},
@@ -477,6 +477,12 @@ impl Workloads for Face {
         _: Request<RegistrationEntriesRequest>,
     ) -> Result<Response<Self::RegistrationEntriesStream>, Status> {
         Err(Status::unimplemented("no program has an identity here"))
+    }
+
+    type ProbesStream = Pin<Box<dyn Stream<Item = Result<ProbesResponse, Status>> + Send>>;
+
+    async fn probes(&self, _: Request<ProbesRequest>) -> Result<Response<Self::ProbesStream>, Status> {
+        Err(Status::unimplemented("no workload has a group here"))
     }
 
     type ServersStream = Pin<Box<dyn Stream<Item = Result<ServersResponse, Status>> + Send>>;

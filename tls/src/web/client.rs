@@ -13,12 +13,12 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     },
     crypto::{verify_tls12_signature, verify_tls13_signature},
-    pki_types::{CertificateDer, ServerName, UnixTime},
+    pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime, pem::PemObject},
     sign::SingleCertAndKey,
     version::{TLS12, TLS13},
 };
 
-use super::{certified, roots, trusted::Trusted};
+use super::{certified, root_store, trusted::Trusted};
 use crate::{CredentialsError, config, pem};
 
 /// How a client outside the mesh checks a server's certificate.
@@ -26,6 +26,13 @@ use crate::{CredentialsError, config, pem};
 pub enum Trust {
     /// By this PEM file: the certificate is in it, or was issued by an authority in it. The host name must match.
     File(PathBuf),
+    /// As [`Self::File`], by PEM text.
+    Pem {
+        /// The trusted certificates.
+        authorities: Vec<u8>,
+        /// Revocation lists. If there are any, one must be of the issuer of the server's certificate.
+        revocations: Vec<u8>,
+    },
     /// By the authorities that this machine trusts. The host name must match.
     System,
     /// Not at all. Anybody on the network path can read and change the traffic.
@@ -60,7 +67,11 @@ pub fn client_config_for(
         .with_protocol_versions(&[&TLS13, &TLS12])
         .expect("the provider has suites of both");
     let verifier: Arc<dyn ServerCertVerifier> = match trust {
-        Trust::File(ca) => Arc::new(trusted(ca)?),
+        Trust::File(ca) => Arc::new(trusted(pem::certificate_file(ca)?, &[], &ca.display().to_string())?),
+        Trust::Pem { authorities, revocations } => {
+            let origin = "the authorities";
+            Arc::new(trusted(pem::certificates(authorities, origin)?, revocations, origin)?)
+        }
         Trust::System => system()?,
         Trust::Unchecked => Arc::new(Unchecked),
     };
@@ -73,10 +84,19 @@ pub fn client_config_for(
     Ok(config::finish_client(config, alpn))
 }
 
-fn trusted(path: &Path) -> Result<Trusted, CredentialsError> {
-    let authorities = WebPkiServerVerifier::builder_with_provider(roots(path)?, config::provider()).build();
-    let authorities = authorities.map_err(|error| CredentialsError::Root(format!("{}: {error}", path.display())))?;
-    Ok(Trusted::new(pem::certificate_file(path)?, authorities))
+fn trusted(
+    certificates: Vec<CertificateDer<'static>>,
+    revocations: &[u8],
+    origin: &str,
+) -> Result<Trusted, CredentialsError> {
+    let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(revocations).collect();
+    let lists = lists.ok().filter(|lists| lists.is_empty() == revocations.is_empty());
+    let lists = lists.ok_or_else(|| CredentialsError::Root(format!("{origin}: the revocation lists are not PEM")))?;
+    let roots = Arc::new(root_store(certificates.clone(), origin)?);
+    let builder = WebPkiServerVerifier::builder_with_provider(roots, config::provider());
+    let authorities = builder.with_crls(lists).only_check_end_entity_revocation().build();
+    let authorities = authorities.map_err(|error| CredentialsError::Root(format!("{origin}: {error}")))?;
+    Ok(Trusted::new(certificates, authorities))
 }
 
 /// Checks by the authorities that this machine trusts. Unreadable ones are skipped, unless all are.

@@ -12,35 +12,6 @@ use crate::{
     validate::Check,
 };
 
-message! {
-    /// Which endpoints a caller prefers, by region, zone and subzone. Also that of `DestinationRule`.
-    LocalityLbSetting {
-        /// By default `true`. It has an effect for hosts with outlier detection only, unless `distribute` is set.
-        enabled: Option<bool>,
-        distribute: Vec<LocalityDistribute>,
-        failover: Vec<LocalityFailover>,
-        /// Names of labels, or `NAME=VALUE`. The more of them an endpoint shares with the caller, from the first on, the sooner it is
-        /// used.
-        failover_priority: Vec<String>,
-    }
-}
-
-message! {
-    LocalityDistribute {
-        /// `REGION/ZONE/SUBZONE`, where `*` means all at its end.
-        from: String,
-        /// The share of each locality, in percent. Their sum is 100.
-        to: BTreeMap<String, u32>,
-    }
-}
-
-message! {
-    LocalityFailover {
-        from: String,
-        to: String,
-    }
-}
-
 choice! {
     /// Whether sidecars speak HTTP/2 to endpoints with a proxy, although the callers speak HTTP/1.1.
     H2UpgradePolicy { DoNotUpgrade = "DO_NOT_UPGRADE", Upgrade = "UPGRADE", }
@@ -92,15 +63,7 @@ choice! {
 }
 
 /// Settings that are read, but that no part of the mesh uses yet.
-const WITHOUT_EFFECT: &[&str] = &[
-    "connectTimeout",
-    "discoverySelectors",
-    "dnsRefreshRate",
-    "h2UpgradePolicy",
-    "localityLbSetting",
-    "protocolDetectionTimeout",
-    "tcpKeepalive",
-];
+const WITHOUT_EFFECT: &[&str] = &["discoverySelectors", "protocolDetectionTimeout"];
 
 pub(super) fn validate(settings: &MeshConfig, check: &mut Check) {
     let field = |name: &str| format!("data.{MESH}.{name}");
@@ -110,6 +73,15 @@ pub(super) fn validate(settings: &MeshConfig, check: &mut Check) {
     }
     check.span(field("connectTimeout"), settings.connect_timeout);
     check.span(field("dnsRefreshRate"), settings.dns_refresh_rate);
+    if settings.dns_refresh_rate.is_some_and(|rate| rate.0.as_millis() == 1) {
+        check.issue(field("dnsRefreshRate"), "the duration must be at least 2ms", "");
+    }
+    if let Some(keepalive) = &settings.tcp_keepalive {
+        keepalive.validate(check, &field("tcpKeepalive"));
+    }
+    if let Some(setting) = &settings.locality_lb_setting {
+        setting.validate(check, &field("localityLbSetting"));
+    }
     check.span_or_zero(field("protocolDetectionTimeout"), settings.protocol_detection_timeout);
     if settings.inbound_traffic_policy.as_ref().is_some_and(|policy| policy.mode == InboundTrafficMode::Passthrough) {
         let message = "PASSTHROUGH has no effect here: the address that callers use is that of the sidecar itself";

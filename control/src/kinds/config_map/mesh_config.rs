@@ -4,7 +4,7 @@ use types::TrustDomain;
 
 use super::{
     MESH,
-    defaults::{self, H2UpgradePolicy, InboundTrafficPolicy, LabelSelector, LocalityLbSetting, TlsConfig},
+    defaults::{self, H2UpgradePolicy, InboundTrafficPolicy, LabelSelector, TlsConfig},
     provider::{self, ExtensionProvider},
     proxy_headers::{ForwardClientCert, ProxyHeaders},
     telemetry::{self, DefaultProviders, LogEncoding, ProxyTracing},
@@ -13,7 +13,7 @@ use super::{
 use crate::{
     kinds::{
         Unsupported,
-        destination_rule::TcpKeepalive,
+        destination_rule::{LocalityLbSetting, TcpKeepalive},
         sidecar::OutboundTrafficPolicy,
         virtual_service::{HttpRetry, validate_retries},
     },
@@ -51,7 +51,7 @@ message! {
         trust_domain_aliases: Vec<String>,
         /// Only `istio-system`.
         root_namespace: String,
-        /// Only `true`: proxies use mutual TLS wherever the other side can.
+        /// By default `true`: callers use mutual TLS wherever the other side can. Otherwise only by a `DestinationRule`.
         enable_auto_mtls: Option<bool>,
         /// How long clients wait for a connection. By default 10 seconds.
         connect_timeout: Option<GoDuration>,
@@ -138,11 +138,6 @@ impl MeshConfig {
         if !matches!(self.root_namespace.as_str(), "" | ROOT_NAMESPACE) {
             let message = format!("the root namespace of this mesh is {ROOT_NAMESPACE}");
             check.issue(format_args!("data.{MESH}.rootNamespace"), message, "put policies for the whole mesh there");
-        }
-        if self.enable_auto_mtls == Some(false) {
-            let message = "this has no effect here: proxies use mutual TLS wherever the other side can";
-            let suggestion = "write a DestinationRule with the tls mode DISABLE";
-            check.warn(format_args!("data.{MESH}.enableAutoMtls"), message, suggestion);
         }
     }
 

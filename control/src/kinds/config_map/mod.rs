@@ -21,7 +21,7 @@ use crate::{
     validate::{Check, MeshIndex, References},
 };
 
-pub(crate) use defaults::{TlsConfig, TlsVersion};
+pub(crate) use defaults::{H2UpgradePolicy, TlsConfig, TlsVersion};
 pub(crate) use mesh_config::{MeshConfig, Normalization};
 pub(crate) use provider::{Authorizer, HttpAuthorizer, RequestBody, Service};
 pub(crate) use proxy_headers::ForwardClientCert;

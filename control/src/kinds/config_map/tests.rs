@@ -64,7 +64,6 @@ fn settings_that_the_mesh_cannot_have_are_refused() {
         let fields: Vec<_> = refused(settings).into_iter().map(|(_, field)| field).collect();
         assert_eq!(fields.iter().map(String::as_str).collect::<Vec<_>>(), Vec::from_iter(expected), "{settings}");
     }
-    assert_eq!(warnings(&mesh(""), &istio("enableAutoMtls: false"))[0].field, "data.mesh.enableAutoMtls");
 }
 
 #[test]

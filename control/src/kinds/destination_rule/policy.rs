@@ -1,14 +1,18 @@
 //! The traffic policy of one port of one subset.
 //!
-//! - The settings of a port replace the whole policy. Unset fields have their defaults.
+//! - The settings of a port replace all four blocks that a port can have. Unset fields have their defaults.
 //! - A subset's policy replaces the host's policy block by block.
 
 use std::sync::Arc;
 
 use super::{
-    ClientTls, ConnectionPool, DestinationRule, LoadBalancer, OutlierDetection, PortPolicy, Subset, TrafficPolicy,
+    Caller, ClientTls, ConnectionPool, DestinationRule, LOCALITY_LABELS, LoadBalancer, LocalityLbSetting,
+    OutlierDetection, PortPolicy, RetryBudget, Subset, TrafficPolicy, Tunnel,
 };
-use crate::mesh::Stored;
+use crate::{
+    kinds::{config_map::MeshConfig, health_check::HealthCheck},
+    mesh::{Port, Stored},
+};
 
 /// The traffic policy of a cluster. Unset blocks have their defaults.
 #[derive(Clone, Debug, Default)]
@@ -17,15 +21,42 @@ pub(crate) struct Policy {
     pub(crate) pool: ConnectionPool,
     pub(crate) outliers: Option<OutlierDetection>,
     pub(crate) tls: Option<Box<ClientTls>>,
+    pub(crate) tunnel: Option<Box<Tunnel>>,
+    pub(crate) retry_budget: Option<RetryBudget>,
+    pub(crate) health_check: Option<HealthCheck>,
 }
 
-/// All destination rules that one client follows for one host, as one rule.
+/// All destination rules and health checks that one client follows for one host, as one rule.
 #[derive(Clone, Copy)]
 pub(crate) struct Merged<'a>(pub(crate) &'a [Arc<Stored>]);
 
 impl<'a> Merged<'a> {
     fn rules(self) -> impl Iterator<Item = &'a DestinationRule> {
         self.0.iter().filter_map(|stored| stored.spec::<DestinationRule>())
+    }
+
+    /// Of a caller, what the clusters of these rules depend on. For most hosts that is nothing, so all proxies share them.
+    pub(crate) fn relevant(self, caller: &Caller, mesh: &MeshConfig) -> Caller {
+        let of_mesh = mesh.locality_lb_setting.iter();
+        let has_policy = self
+            .0
+            .iter()
+            .any(|stored| stored.spec::<DestinationRule>().is_none_or(|rule| rule.policies().next().is_some()));
+        let mut relevant = Caller::default();
+        if has_policy || of_mesh.clone().any(|setting| !setting.distribute.is_empty()) {
+            let mut names = LOCALITY_LABELS.to_vec();
+            for setting in self.rules().flat_map(DestinationRule::localities) {
+                names.extend(setting.caller_labels().map(String::as_str));
+            }
+            names.extend(of_mesh.flat_map(LocalityLbSetting::caller_labels).map(String::as_str));
+            relevant.labels.clone_from(&caller.labels);
+            relevant.labels.retain(|name, _| names.contains(&name.as_str()));
+        }
+        if self.rules().any(|rule| rule.credentials().next().is_some()) {
+            relevant.namespace.clone_from(&caller.namespace);
+            relevant.gets_keys = caller.gets_keys || self.rules().all(|rule| rule.selector().is_some());
+        }
+        relevant
     }
 
     /// All subsets. Of several with the same name, the oldest counts.
@@ -40,35 +71,47 @@ impl<'a> Merged<'a> {
     }
 
     /// The policy for a port, of a subset or of the whole host.
-    pub(crate) fn policy(self, port: u16, subset: Option<&Subset>) -> Policy {
-        let mut policy = Policy::default();
+    pub(crate) fn policy(self, port: &Port, subset: Option<&Subset>) -> Policy {
+        let mut checks = self.0.iter().filter_map(|stored| stored.spec::<HealthCheck>());
+        let mut policy = Policy { health_check: checks.find(|check| check.is_for(port)).cloned(), ..Policy::default() };
         if let Some(base) = self.rules().find_map(|rule| rule.traffic_policy.as_ref()) {
-            policy.replace(base, port);
+            policy.replace(base, port.number);
         }
         if let Some(own) = subset.and_then(|subset| subset.traffic_policy.as_ref()) {
-            policy.replace(own, port);
+            policy.replace(own, port.number);
         }
         policy
     }
 }
 
 impl Policy {
+    /// Which endpoints callers prefer. Failover needs something that notices when the near ones fail.
+    pub(crate) fn locality(&self, mesh: &MeshConfig) -> Option<LocalityLbSetting> {
+        let own = self.load_balancer.locality_lb_setting.as_ref();
+        let notices_failures = self.outliers.is_some() || self.health_check.is_some();
+        LocalityLbSetting::effective(own, mesh.locality_lb_setting.as_ref())
+            .filter(|setting| notices_failures || !setting.distribute.is_empty())
+    }
+
     /// Replaces the blocks that `over` sets for `port`.
     fn replace(&mut self, over: &TrafficPolicy, port: u16) {
+        self.tunnel = over.tunnel.clone().or(self.tunnel.take());
+        self.retry_budget = over.retry_budget.clone().or(self.retry_budget.take());
         let is_port = |setting: &&PortPolicy| setting.port.as_ref().is_some_and(|on| on.number == u32::from(port));
         if let Some(setting) = over.port_level_settings.iter().find(is_port) {
             *self = Self {
-                load_balancer: setting.load_balancer.clone().unwrap_or_default(),
-                pool: setting.connection_pool.clone().unwrap_or_default(),
+                load_balancer: *setting.load_balancer.clone().unwrap_or_default(),
+                pool: *setting.connection_pool.clone().unwrap_or_default(),
                 outliers: setting.outlier_detection.clone(),
                 tls: setting.tls.clone(),
+                ..std::mem::take(self)
             };
             return;
         }
-        if let Some(load_balancer) = &over.load_balancer {
+        if let Some(load_balancer) = over.load_balancer.as_deref() {
             self.load_balancer = load_balancer.clone();
         }
-        if let Some(pool) = &over.connection_pool {
+        if let Some(pool) = over.connection_pool.as_deref() {
             self.pool = pool.clone();
         }
         self.outliers = over.outlier_detection.clone().or(self.outliers.take());

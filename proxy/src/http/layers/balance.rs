@@ -1,7 +1,5 @@
 //! The innermost layer: chooses an endpoint and sends the request.
 
-use std::time::Instant;
-
 use http::{HeaderValue, Response, StatusCode, header::UPGRADE};
 
 use super::Handle;
@@ -13,7 +11,7 @@ use crate::{
         reply::{Failure, WORKLOAD_CLOSED},
     },
     telemetry::peer_metadata,
-    upstream::{CLOSED, Resource, SendFailure, Sent, send},
+    upstream::{CLOSED, Preference, Resource, SendFailure, Sent, send},
 };
 
 const ATTEMPT_COUNT: &str = "x-envoy-attempt-count";
@@ -24,11 +22,8 @@ impl Handle for Balance {
     async fn handle(&self, exchange: &mut Exchange) -> Outcome {
         let cluster = exchange.cluster.clone().map_err(Failure::NoCluster)?;
         let avoid = exchange.retry.as_ref().is_some_and(|policy| policy.avoid_tried.is_some());
-        let endpoint = cluster
-            .balancer
-            .pick(Instant::now(), |endpoint| avoid && exchange.tried.contains(&endpoint.address))
-            .ok_or(Failure::NoHealthy)?
-            .clone();
+        let preference = Preference { hash: exchange.hash, tried: &exchange.tried };
+        let endpoint = cluster.balancer.choose(preference).await.ok_or(Failure::NoHealthy)?.clone();
         let Some(mut request) = exchange.request.take() else { return Err(Failure::Reset) };
         let permit = exchange.permit.take();
         let permit = permit.unwrap_or_else(|| cluster.breakers.acquire_regardless(Resource::Requests));

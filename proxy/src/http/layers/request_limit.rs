@@ -27,6 +27,9 @@ impl<S: Handle> Handle for WithRequestLimit<S> {
         let cluster = exchange.cluster.as_ref().map_err(|status| Failure::NoCluster(*status))?;
         let limit = cluster.config.thresholds.requests;
         let permit = cluster.breakers.acquire(Resource::Requests, limit).ok_or(Failure::Overflow)?;
+        if exchange.stats.attempts == 0 {
+            cluster.breakers.note_request(&cluster.config.thresholds);
+        }
         exchange.permit = Some(permit);
         self.0.handle(exchange).await
     }

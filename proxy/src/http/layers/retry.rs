@@ -1,6 +1,6 @@
 //! Repeats failed attempts, if the route's retry policy and the cluster's circuit breaker allow it.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use tower::Layer;
 
@@ -11,7 +11,7 @@ use crate::{
         exchange::{Exchange, Outcome, head_of},
         reply::Failure,
     },
-    upstream::{Cluster, Permit, Resource},
+    upstream::Permit,
 };
 
 pub(crate) struct RetryLayer;
@@ -30,7 +30,7 @@ impl<S: Handle> Handle for WithRetry<S> {
         let (Some(policy), Ok(cluster)) = (exchange.retry.clone(), exchange.cluster.clone()) else {
             return self.0.handle(exchange).await;
         };
-        let replay = policy.needs_replay(cluster.config.protocol);
+        let replay = policy.needs_replay(cluster.config.http.protocol);
         if replay {
             exchange.keep_body();
         }
@@ -50,8 +50,9 @@ impl<S: Handle> Handle for WithRetry<S> {
             }
             // Release the previous permit first: a request counts as one retry at a time.
             drop(retrying.take());
-            retrying = admit(&cluster);
+            retrying = cluster.breakers.acquire_retry(&cluster.config.thresholds);
             if retrying.is_none() {
+                exchange.stats.flags.add(Flags::OVERFLOW);
                 return outcome;
             }
             tokio::time::sleep(jittered(policy.back_off(retry))).await;
@@ -63,20 +64,6 @@ impl<S: Handle> Handle for WithRetry<S> {
 /// A random wait up to `bound`.
 fn jittered(bound: Duration) -> Duration {
     bound.mul_f64(rand::random())
-}
-
-fn admit(cluster: &Arc<Cluster>) -> Option<Permit> {
-    let thresholds = &cluster.config.thresholds;
-    let limit = match thresholds.retry_budget {
-        None => thresholds.retries,
-        Some((percent, at_least)) => {
-            let active = cluster.breakers.active(Resource::Requests) + cluster.breakers.active(Resource::Pending);
-            #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a share of a u32, saturating")]
-            let share = (f64::from(active) * percent / 100.0) as u32;
-            share.max(at_least)
-        }
-    };
-    cluster.breakers.acquire(Resource::Retries, limit)
 }
 
 fn should_retry(policy: &RetryPolicy, outcome: &Outcome) -> bool {

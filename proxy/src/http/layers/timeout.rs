@@ -25,7 +25,9 @@ impl<S: Handle> Handle for WithTimeout<S> {
     async fn handle(&self, exchange: &mut Exchange) -> Outcome {
         let Some(limit) = exchange.timeout else { return self.0.handle(exchange).await };
         let deadline = Instant::now() + limit;
-        let mut response = timeout_at(deadline, self.0.handle(exchange)).await.map_err(|_| Failure::Timeout)??;
+        let mut response = timeout_at(deadline, self.0.handle(exchange))
+            .await
+            .map_err(|_| timed_out(exchange, Failure::Timeout))??;
         response.body_mut().until(deadline);
         Ok(response)
     }
@@ -47,7 +49,18 @@ impl<S: Handle> Handle for WithTryTimeout<S> {
     async fn handle(&self, exchange: &mut Exchange) -> Outcome {
         match exchange.retry.as_ref().and_then(|policy| policy.per_try_timeout) {
             None => self.0.handle(exchange).await,
-            Some(limit) => timeout(limit, self.0.handle(exchange)).await.map_err(|_| Failure::TryTimeout)?,
+            Some(limit) => {
+                timeout(limit, self.0.handle(exchange)).await.map_err(|_| timed_out(exchange, Failure::TryTimeout))?
+            }
         }
     }
+}
+
+/// Tells outlier detection of the endpoint that did not respond in time.
+fn timed_out(exchange: &Exchange, failure: Failure) -> Failure {
+    // Between two attempts the exchange has the request, and no endpoint is to blame.
+    if let (Ok(cluster), Some(address), None) = (&exchange.cluster, exchange.stats.upstream, &exchange.request) {
+        cluster.note_timeout(address);
+    }
+    failure
 }

@@ -1,0 +1,13 @@
+//! What the clusters of a proxy depend on. Proxies that are equal in this share them.
+
+use std::collections::BTreeMap;
+
+/// A proxy, as far as destination rules tell proxies apart.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Caller {
+    pub(crate) namespace: String,
+    /// Its locality, and the labels that some rule asks for.
+    pub(crate) labels: BTreeMap<String, String>,
+    /// Whether it gets the private keys that rules without a `workloadSelector` name. As in Istio, only gateways do.
+    pub(crate) gets_keys: bool,
+}

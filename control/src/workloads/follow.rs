@@ -1,0 +1,38 @@
+//! Streams that follow a part of the configuration.
+
+use futures_util::stream;
+use tonic::Status;
+use types::SpiffeId;
+
+use super::{Config, Responses};
+use crate::{callers::OpenStream, compile::Compiled, directory::NO_LEADER};
+
+/// What `read` finds for the stream's proxy: at once, and again after each change.
+pub(super) fn follow<T: Clone + PartialEq + Send + 'static>(
+    config: &Config,
+    open: OpenStream,
+    read: impl Fn(&Compiled, &SpiffeId) -> T + Send + 'static,
+) -> Responses<T> {
+    let (mut compiled, leader_lost) = (config.compiled.clone(), Box::pin(config.directory.clone().leader_lost()));
+    compiled.mark_changed();
+    let state = (compiled, None::<T>, leader_lost, config.stop.clone(), open, read);
+    Box::pin(stream::unfold(Some(state), |state| async {
+        let (mut compiled, known, mut leader_lost, stop, open, read) = state?;
+        let stopping = || Status::unavailable("the server is stopping");
+        loop {
+            tokio::select! {
+                replaced = open.replaced() => return Some((Err(replaced), None)),
+                () = stop.cancelled() => return Some((Err(stopping()), None)),
+                () = &mut leader_lost => return Some((Err(Status::unavailable(NO_LEADER)), None)),
+                changed = compiled.changed() => if changed.is_err() {
+                    return Some((Err(stopping()), None));
+                },
+            }
+            let current = compiled.borrow_and_update().clone();
+            let current = current.map(|current| read(&current, open.account()));
+            if let Some(current) = current.filter(|current| known.as_ref() != Some(current)) {
+                return Some((Ok(current.clone()), Some((compiled, Some(current), leader_lost, stop, open, read))));
+            }
+        }
+    }))
+}

@@ -1,0 +1,169 @@
+//! One health check over one connection, of the proxy's own workload or of an endpoint; and what a series of them says.
+
+use std::{io, pin::pin, time::Duration};
+
+use bytes::Bytes;
+use http::{HeaderValue, Request, Response, StatusCode, Uri, Version, header, uri::Scheme};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::{
+    body::Incoming,
+    client::conn::{http1, http2},
+};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+use crate::config::{CheckMethod, HttpCheck, grpc};
+
+const USER_AGENT: HeaderValue = HeaderValue::from_static("meshstore-health-check");
+/// The longest answer that is read.
+const ANSWER_BYTES_MAX: u16 = 16 << 10;
+
+/// Why a check failed. Each text follows the name of what was checked.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Failure {
+    #[error("cannot be reached: {0}")]
+    Io(#[from] io::Error),
+    #[error("cannot be asked: {0}")]
+    Request(#[from] http::Error),
+    #[error("gives no response: {0}")]
+    Http(#[from] hyper::Error),
+    #[error("answers with status {0}")]
+    Status(StatusCode),
+    #[error("does not answer SERVING by its health service")]
+    NotServing,
+    #[error("does not answer with the expected text")]
+    Text,
+    #[error("does not answer within {0:?}")]
+    Timeout(Duration),
+}
+
+/// Counts the results in a row that contradict what is believed of a workload's health.
+#[derive(Debug, Default)]
+pub(crate) struct Streak(u32);
+
+impl Streak {
+    /// Notes a result. Returns true if it is the one that reaches `threshold`, so that the health changes.
+    pub(crate) fn reaches(&mut self, threshold: u32, contradicts: bool) -> bool {
+        let is_reached = contradicts && self.0 + 1 >= threshold;
+        self.0 = if contradicts && !is_reached { self.0 + 1 } else { 0 };
+        is_reached
+    }
+}
+
+/// Makes one check over a new connection. `scheme` is for requests by HTTP/2.
+pub(crate) async fn run(
+    method: &CheckMethod,
+    io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    scheme: Scheme,
+) -> Result<(), Failure> {
+    let uri = Uri::builder().scheme(scheme);
+    match method {
+        CheckMethod::Tcp { send, expect } => converse(io, send, expect).await,
+        CheckMethod::Http(check) => {
+            let status = exchange(io, get(check, uri)?, |response| std::future::ready(response.status())).await?;
+            if check.passes(status) { Ok(()) } else { Err(Failure::Status(status)) }
+        }
+        CheckMethod::Grpc { authority, service } => {
+            let request =
+                Request::post(uri.authority(authority.clone()).path_and_query("/grpc.health.v1.Health/Check").build()?)
+                    .version(Version::HTTP_2)
+                    .header(header::CONTENT_TYPE, "application/grpc")
+                    .header(header::TE, "trailers")
+                    .header(header::USER_AGENT, USER_AGENT)
+                    .body(Full::new(grpc::frame(&HealthCheckRequest { service: service.clone() })))?;
+            if exchange(io, request, is_serving).await? { Ok(()) } else { Err(Failure::NotServing) }
+        }
+    }
+}
+
+async fn converse(mut io: impl AsyncRead + AsyncWrite + Unpin, send: &[u8], expect: &[u8]) -> Result<(), Failure> {
+    io.write_all(send).await?;
+    io.flush().await?;
+    let (mut io, mut answer) = (io.take(ANSWER_BYTES_MAX.into()), Vec::new());
+    while memchr::memmem::find(&answer, expect).is_none() {
+        if io.read_buf(&mut answer).await? == 0 {
+            return Err(Failure::Text);
+        }
+    }
+    Ok(())
+}
+
+fn get(check: &HttpCheck, uri: http::uri::Builder) -> Result<Request<Full<Bytes>>, http::Error> {
+    let HttpCheck { authority, path, headers, .. } = check.clone();
+    let request = if check.is_http2 {
+        Request::get(uri.authority(authority).path_and_query(path).build()?).version(Version::HTTP_2)
+    } else {
+        Request::get(path).header(header::HOST, authority.as_str())
+    };
+    let mut request = request.header(header::USER_AGENT, USER_AGENT).body(Full::default())?;
+    request.headers_mut().extend(headers);
+    Ok(request)
+}
+
+/// Sends a request, and keeps the connection until `read` has finished with the response.
+async fn exchange<F: Future>(
+    io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    request: Request<Full<Bytes>>,
+    read: impl FnOnce(Response<Incoming>) -> F,
+) -> hyper::Result<F::Output> {
+    if request.version() == Version::HTTP_2 {
+        let (mut sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(io)).await?;
+        while_connected(connection, async { Ok(read(sender.send_request(request).await?).await) }).await
+    } else {
+        let (mut sender, connection) = http1::handshake(TokioIo::new(io)).await?;
+        while_connected(connection, async { Ok(read(sender.send_request(request).await?).await) }).await
+    }
+}
+
+/// Waits for `answer`, which needs the connection to be polled. The connection's own errors reach the answer, too.
+async fn while_connected<T>(connection: impl Future, answer: impl Future<Output = T>) -> T {
+    let (mut connection, mut answer) = (pin!(connection), pin!(answer));
+    tokio::select! {
+        answer = &mut answer => answer,
+        _ended = &mut connection => answer.await,
+    }
+}
+
+/// Source: `grpc.health.v1.HealthCheckRequest`.
+#[derive(Clone, PartialEq, prost::Message)]
+struct HealthCheckRequest {
+    #[prost(string, tag = "1")]
+    service: String,
+}
+
+/// Source: `grpc.health.v1.HealthCheckResponse`.
+#[derive(Clone, PartialEq, prost::Message)]
+struct HealthCheckResponse {
+    #[prost(int32, tag = "1")]
+    status: i32,
+}
+
+/// Source: `grpc.health.v1.HealthCheckResponse.ServingStatus.SERVING`.
+const SERVING: i32 = 1;
+
+async fn is_serving(response: Response<Incoming>) -> bool {
+    let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX.into()).collect().await;
+    let answer = body.ok().and_then(|body| grpc::message::<HealthCheckResponse>(&body.to_bytes()));
+    answer.is_some_and(|answer| answer.status == SERVING)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_results_in_a_row_change_the_health() {
+        let mut streak = Streak::default();
+        let changes = [true, false, true, true, true].map(|contradicts| streak.reaches(2, contradicts));
+        assert_eq!(changes, [false, false, false, true, false]);
+    }
+
+    #[tokio::test]
+    async fn an_answer_may_come_in_parts_but_not_for_ever() {
+        let check = CheckMethod::Tcp { send: b"PING".into(), expect: b"PONG".into() };
+        let parts = tokio::io::join(b"+PO".chain(&b"NG\r\n"[..]), tokio::io::sink());
+        assert!(run(&check, parts, Scheme::HTTP).await.is_ok());
+        let endless = tokio::io::join(tokio::io::repeat(b'-'), tokio::io::sink());
+        assert!(matches!(run(&check, endless, Scheme::HTTP).await, Err(Failure::Text)));
+    }
+}

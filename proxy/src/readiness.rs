@@ -1,0 +1,133 @@
+//! Runs the readiness probe of the workload's `WorkloadGroup`.
+//!
+//! In:   the probe from the server, again after each change.
+//! Out:  whether the workload is ready. It is registered only then.
+//!
+//! - A workload is not ready before the server has said whether it has a probe. Without one it is ready.
+//! - A new probe, or a lost server, changes nothing by itself: only results do.
+
+use std::{collections::HashMap, convert::Infallible, io, net::SocketAddr, time::Duration};
+
+use http::uri::Scheme;
+use proto::mesh::{Probe, ProbesRequest, probe::Request, workloads_client::WorkloadsClient};
+use tls::web::Trust;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, sleep_until, timeout},
+};
+use tokio_rustls::TlsConnector;
+use tonic::{Code, Status};
+
+use crate::{
+    capture::AppNetwork,
+    config::{CheckMethod, HttpCheck},
+    health::authority,
+    probe::{self, Failure, Streak},
+    servers::{Link, Links},
+    telemetry::{Part, Problems},
+};
+
+/// The wait before the same member is asked again.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// The readiness of one workload.
+pub(crate) struct Readiness {
+    /// As in the registration.
+    pub(crate) labels: HashMap<String, String>,
+    pub(crate) app: AppNetwork,
+    pub(crate) problems: Problems,
+    pub(crate) ready: watch::Sender<bool>,
+}
+
+impl Readiness {
+    /// Follows the server's probes and runs them, for ever.
+    pub(crate) async fn run(self, links: Links) -> Infallible {
+        let (publish, mut probes) = watch::channel(None);
+        let start = Instant::now();
+        let probing = async {
+            let mut changed = probes.changed().await;
+            while changed.is_ok() {
+                let probe = probes.borrow_and_update().clone();
+                changed = tokio::select! {
+                    changed = probes.changed() => changed,
+                    never = self.repeat(probe, start) => match never {},
+                };
+            }
+        };
+        tokio::join!(self.follow(links, &publish), probing).0
+    }
+
+    async fn follow(&self, mut links: Links, publish: &watch::Sender<Option<Probe>>) -> Infallible {
+        loop {
+            let link = links.next().await;
+            let on_link = async {
+                match self.receive(&link, publish).await.map_err(|status| status.code()) {
+                    // A member of release 0.2 has no groups. Labels that are refused here make the registration fail, too.
+                    Err(Code::Unimplemented | Code::InvalidArgument) => {
+                        publish.send_replace(None);
+                        std::future::pending::<()>().await;
+                    }
+                    _ => sleep(RETRY).await,
+                }
+            };
+            link.lost.run_until_cancelled(on_link).await;
+        }
+    }
+
+    async fn receive(&self, link: &Link, publish: &watch::Sender<Option<Probe>>) -> Result<(), Status> {
+        let request = ProbesRequest { labels: self.labels.clone() };
+        let mut responses = WorkloadsClient::new(link.channel.clone()).probes(request).await?.into_inner();
+        while let Some(response) = responses.message().await? {
+            publish.send_replace(response.probe);
+        }
+        Ok(())
+    }
+
+    /// Runs one probe again and again. The initial delay counts from `start`.
+    async fn repeat(&self, probe: Option<Probe>, start: Instant) -> Infallible {
+        let Some(probe) = probe else {
+            self.ready.send_replace(true);
+            self.problems.set(Part::Readiness, None);
+            return std::future::pending().await;
+        };
+        let seconds = |seconds: u32| Duration::from_secs(seconds.into());
+        let (limit, mut streak) = (seconds(probe.timeout_seconds), Streak::default());
+        let mut next = start + seconds(probe.initial_delay_seconds);
+        loop {
+            sleep_until(next).await;
+            next = Instant::now() + seconds(probe.period_seconds.max(1));
+            let outcome = timeout(limit, self.attempt(&probe)).await.unwrap_or(Err(Failure::Timeout(limit)));
+            let problem =
+                outcome.err().map(|failure| format!("the readiness probe fails: {} {failure}", probe.address));
+            let passes = problem.is_none();
+            let threshold = if passes { probe.success_threshold } else { probe.failure_threshold };
+            if streak.reaches(threshold, passes != *self.ready.borrow()) {
+                tracing::info!(ready = passes, problem, "the workload's readiness has changed");
+                self.ready.send_replace(passes);
+            }
+            self.problems.set(Part::Readiness, problem.filter(|_| !*self.ready.borrow()));
+        }
+    }
+
+    async fn attempt(&self, probe: &Probe) -> Result<(), Failure> {
+        let address: SocketAddr = probe.address.parse().map_err(io::Error::other)?;
+        let method = method(probe, address)?;
+        let tcp = self.app.connect(address).await?;
+        if !matches!(&probe.request, Some(Request::Http(http)) if http.tls) {
+            return probe::run(&method, tcp, Scheme::HTTP).await;
+        }
+        let config = tls::web::client_config(&Trust::Unchecked, None, &[]).map_err(io::Error::other)?;
+        probe::run(&method, TlsConnector::from(config).connect(address.ip().into(), tcp).await?, Scheme::HTTPS).await
+    }
+}
+
+fn method(probe: &Probe, address: SocketAddr) -> Result<CheckMethod, http::Error> {
+    let authority = authority(address);
+    Ok(match &probe.request {
+        None => CheckMethod::CONNECT,
+        Some(Request::GrpcService(service)) => CheckMethod::Grpc { authority, service: service.clone() },
+        Some(Request::Http(http)) => {
+            CheckMethod::Http(HttpCheck::readiness(authority, http.path.parse()?, (&http.headers).try_into()?))
+        }
+    })
+}

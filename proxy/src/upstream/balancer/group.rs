@@ -1,0 +1,128 @@
+//! Chooses among endpoints that are equally near.
+
+use std::{
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+};
+
+use super::{Slot, hashing::Table, schedule::schedule};
+use crate::{
+    config::{Algorithm, HashTable},
+    upstream::Endpoint,
+};
+
+/// If the algorithm's first so many choices are not accepted, the members are searched in order.
+const CHOICES_MAX: usize = 8;
+
+/// Usable endpoints; at least one.
+#[derive(Debug)]
+pub(super) struct Group {
+    /// The index of each member's slot.
+    members: Vec<usize>,
+    method: Method,
+    /// The next place in the schedule of round robin.
+    turn: AtomicUsize,
+}
+
+#[derive(Debug)]
+enum Method {
+    RoundRobin(Vec<u32>),
+    /// The least busy of so many random members.
+    LeastBusy(u32, Weights),
+    Hash(Table),
+}
+
+/// An endpoint, with the weight that it has at the moment.
+pub(super) struct Member {
+    pub(super) slot: usize,
+    pub(super) address: SocketAddr,
+    pub(super) weight: u64,
+}
+
+impl Group {
+    pub(super) fn weighted(algorithm: Algorithm, members: &[Member]) -> Self {
+        let weights: Vec<_> = members.iter().map(|member| member.weight).collect();
+        let method = match algorithm {
+            Algorithm::RoundRobin => Method::RoundRobin(schedule(&weights)),
+            Algorithm::LeastRequest(choices) => Method::LeastBusy(choices, Weights::new(&weights)),
+            Algorithm::Random | Algorithm::Hash(_) => Method::LeastBusy(1, Weights::new(&weights)),
+        };
+        Self::new(members.iter(), method)
+    }
+
+    /// `localities`: the weight and the members of each.
+    #[expect(clippy::cast_precision_loss, reason = "without slow start, weights have 32 bits")]
+    pub(super) fn hashing(table: HashTable, localities: &[(u32, Vec<Member>)]) -> Self {
+        let all: f64 = localities.iter().map(|(weight, _)| f64::from(*weight)).sum();
+        let shares = localities.iter().flat_map(|(weight, members)| {
+            let (share, sum) =
+                (f64::from(*weight) / all, members.iter().map(|member| member.weight as f64).sum::<f64>());
+            members.iter().map(move |member| (member.address.to_string(), member.weight as f64 * share / sum))
+        });
+        let table = Table::new(table, &shares.collect::<Vec<_>>());
+        Self::new(localities.iter().flat_map(|(_, members)| members), Method::Hash(table))
+    }
+
+    fn new<'a>(members: impl Iterator<Item = &'a Member>, method: Method) -> Self {
+        let turn = AtomicUsize::new(rand::random_range(0..1 << 16));
+        Self { members: members.map(|member| member.slot).collect(), method, turn }
+    }
+
+    pub(super) fn continue_after(&self, earlier: &Self) {
+        self.turn.store(earlier.turn.load(Relaxed), Relaxed);
+    }
+
+    /// `None` if no member is accepted.
+    pub(super) fn pick<'a>(
+        &self,
+        slots: &'a [Slot],
+        hash: Option<u64>,
+        accepts: impl Fn(&Endpoint) -> bool,
+    ) -> Option<&'a Arc<Endpoint>> {
+        let endpoint = |member: usize| &slots[self.members[member]].endpoint;
+        let accepted = |member| Some(endpoint(member)).filter(|endpoint| accepts(endpoint));
+        let mut choices = 0..CHOICES_MAX;
+        let chosen = match &self.method {
+            Method::RoundRobin(schedule) => {
+                let turn = self.turn.fetch_add(1, Relaxed);
+                choices.find_map(|skipped| accepted(schedule[turn.wrapping_add(skipped) % schedule.len()] as usize))
+            }
+            Method::LeastBusy(count, weights) => choices.find_map(|_| {
+                let drawn = (0..*count).filter_map(|_| accepted(weights.draw()));
+                drawn.min_by_key(|endpoint| endpoint.active.load(Relaxed))
+            }),
+            Method::Hash(table) => {
+                let hash = hash.unwrap_or_else(rand::random);
+                choices.find_map(|attempt| accepted(table.member(hash, attempt)))
+            }
+        };
+        chosen.or_else(|| (0..self.members.len()).find_map(accepted))
+    }
+}
+
+/// Chooses an index by weight. It holds the cumulative weights.
+#[derive(Debug)]
+pub(super) struct Weights(Vec<u64>);
+
+impl Weights {
+    pub(super) fn new(weights: &[u64]) -> Self {
+        let sums = weights.iter().scan(0_u64, |sum, weight| {
+            *sum = sum.saturating_add(*weight);
+            Some(*sum)
+        });
+        Self(sums.collect())
+    }
+
+    /// The index that belongs to a number; 0 if there is no weight.
+    pub(super) fn at(&self, number: u64) -> usize {
+        let point = self.0.last().and_then(|total| number.checked_rem(*total));
+        point.map_or(0, |point| self.0.partition_point(|sum| *sum <= point))
+    }
+
+    pub(super) fn draw(&self) -> usize {
+        if self.0.len() == 1 { 0 } else { self.at(rand::random()) }
+    }
+}

@@ -1,0 +1,127 @@
+//! Consistent hashing: a ring (Karger et al., 1997) or a Maglev table (Eisenbud et al., 2016).
+//!
+//! - For the same endpoints, a hash leads to the same one as in Envoy. That fixes the hashed texts and the rounding.
+
+use crate::config::{HashTable, xxhash};
+
+/// Leads from a hash to the index of a member.
+#[derive(Debug)]
+pub(super) enum Table {
+    /// Points in order, each with its member. A hash belongs to the next point.
+    Ring(Vec<(u64, u32)>),
+    Maglev(Vec<u32>),
+}
+
+impl Table {
+    /// `members`: the address and the share of each. The shares are above 0 and add up to 1.
+    pub(super) fn new(kind: HashTable, members: &[(String, f64)]) -> Self {
+        match kind {
+            HashTable::Ring { size_min, size_max } => Self::Ring(ring(members, size_min, size_max)),
+            HashTable::Maglev { size } => Self::Maglev(maglev(members, size as usize)),
+        }
+    }
+
+    /// The member for a hash. Later attempts lead to other places of the table.
+    pub(super) fn member(&self, hash: u64, attempt: usize) -> usize {
+        let member = match self {
+            Self::Ring(points) => {
+                points[(points.partition_point(|(point, _)| *point < hash) + attempt) % points.len()].1
+            }
+            Self::Maglev(table) => table[modulo(hash ^ (attempt as u64).wrapping_neg(), table.len())],
+        };
+        member as usize
+    }
+}
+
+#[expect(clippy::cast_possible_truncation, reason = "the rest is less than a usize")]
+fn modulo(hash: u64, size: usize) -> usize {
+    (hash % size as u64) as usize
+}
+
+fn ring(members: &[(String, f64)], size_min: u32, size_max: u32) -> Vec<(u64, u32)> {
+    // The size gives the smallest share a whole number of points.
+    let least = members.iter().map(|(_, share)| *share).fold(1.0, f64::min);
+    let size = ((least * f64::from(size_min)).ceil() / least).min(size_max.into());
+    let (mut points, mut due) = (Vec::new(), 0.0);
+    for (member, (address, share)) in (0..).zip(members) {
+        due += size * share;
+        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "from 0 to about `size_max`")]
+        let count = due.ceil() as usize - points.len();
+        points.extend((0..count).map(|number| (xxhash(0, format!("{address}_{number}").as_bytes()), member)));
+    }
+    points.sort_unstable();
+    points
+}
+
+/// A member's way through all places of a Maglev table. It reaches each one, because the size is a prime number.
+struct Walk {
+    member: u32,
+    place: usize,
+    step: usize,
+    share: f64,
+    /// It earns its share in each round, and pays the largest share for a place.
+    paid: f64,
+}
+
+fn maglev(members: &[(String, f64)], size: usize) -> Vec<u32> {
+    const FREE: u32 = u32::MAX;
+    let price = members.iter().map(|(_, share)| *share).fold(0.0, f64::max);
+    let walks = (0..).zip(members).map(|(member, (address, share))| {
+        let [start, step] = [0, 1].map(|seed| xxhash(seed, address.as_bytes()));
+        Walk { member, place: modulo(start, size), step: modulo(step, size - 1) + 1, share: *share, paid: 0.0 }
+    });
+    let mut walks: Vec<_> = walks.collect();
+    walks.sort_by_key(|walk| &members[walk.member as usize].0);
+    let (mut table, mut free, mut round) = (vec![FREE; size], size, 0.0);
+    while free > 0 {
+        round += 1.0;
+        for walk in walks.iter_mut().filter(|walk| round * walk.share >= walk.paid).take(free) {
+            while table[walk.place] != FREE {
+                walk.place = (walk.place + walk.step) % size;
+            }
+            table[walk.place] = walk.member;
+            walk.paid += price;
+            free -= 1;
+        }
+    }
+    table
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KINDS: [HashTable; 2] =
+        [HashTable::Ring { size_min: 1_024, size_max: 1 << 20 }, HashTable::Maglev { size: 65_537 }];
+
+    /// The members of 1,000 keys.
+    fn assigned(kind: HashTable, shares: &[f64]) -> Vec<usize> {
+        let members: Vec<_> = (1..).zip(shares).map(|(host, share)| (format!("10.0.0.{host}:80"), *share)).collect();
+        let table = Table::new(kind, &members);
+        (0..1_000_u32).map(|key| table.member(xxhash(0, &key.to_le_bytes()), 0)).collect()
+    }
+
+    #[test]
+    fn keys_are_spread_by_weight() {
+        for kind in KINDS {
+            let first = assigned(kind, &[0.25, 0.75]).into_iter().filter(|member| *member == 0).count();
+            assert!((190..310).contains(&first), "{kind:?}: {first}");
+        }
+    }
+
+    #[test]
+    fn most_keys_stay_when_a_member_joins() {
+        for kind in KINDS {
+            let (before, after) = (assigned(kind, &[1.0 / 9.0; 9]), assigned(kind, &[0.1; 10]));
+            let moved = before.iter().zip(&after).filter(|(before, after)| before != after).count();
+            assert!((60..230).contains(&moved), "{kind:?}: {moved}");
+        }
+    }
+
+    #[test]
+    fn a_table_may_be_smaller_than_its_cluster() {
+        for kind in [HashTable::Ring { size_min: 1, size_max: 2 }, HashTable::Maglev { size: 2 }] {
+            assert!(assigned(kind, &[0.25; 4]).iter().all(|member| *member < 4));
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Where requests go while the health of endpoints stays as it is: first a priority, then a locality, then an endpoint.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use super::{
+    Preference, Slot,
+    group::{Group, Member, Weights},
+    priorities::{Count, Load, loads},
+};
+use crate::{
+    config::{Algorithm, Balancing},
+    upstream::Endpoint,
+};
+
+/// During a slow start, weights grow in so many steps, but not more often than this.
+const WARMING_STEPS: u32 = 50;
+const WARMING_STEP_MIN: Duration = Duration::from_millis(100);
+
+#[derive(Debug)]
+pub(super) struct Plan {
+    /// The changes of health that it knows.
+    changes: u64,
+    /// When an ejection ends, or a weight grows.
+    until: Option<Instant>,
+    /// Those that have usable endpoints.
+    priorities: Vec<Priority>,
+    loads: Weights,
+}
+
+#[derive(Debug)]
+struct Priority {
+    /// One, or one for each locality.
+    groups: Vec<Group>,
+    shares: Weights,
+}
+
+/// A slot at the time of planning. Its health may change meanwhile, so it is read once.
+struct Candidate<'a> {
+    index: usize,
+    slot: &'a Slot,
+    /// For how long it has been healthy.
+    age: Option<Duration>,
+}
+
+impl Plan {
+    /// Round robin goes on where it was in the plan `before`.
+    pub(super) fn new(settings: &Balancing, slots: &[Slot], changes: u64, now: Instant, before: Option<&Self>) -> Self {
+        let age = |slot: &Slot| slot.healthy_since(now).map(|since| now.saturating_duration_since(since));
+        let candidates: Vec<_> =
+            slots.iter().enumerate().map(|(index, slot)| Candidate { index, slot, age: age(slot) }).collect();
+        let levels = || candidates.chunk_by(|left, right| left.slot.locality.priority == right.slot.locality.priority);
+        let loads = loads(&levels().map(count).collect::<Vec<_>>(), settings.panic_percent);
+        let planned = levels()
+            .zip(loads)
+            .filter_map(|(level, load)| Some((Priority::new(settings, level, load)?, load.percent as u64)));
+        let (priorities, loads): (Vec<_>, Vec<_>) = planned.unzip();
+        let plan =
+            Self { changes, until: next_change(settings, &candidates, now), priorities, loads: Weights::new(&loads) };
+        for (group, earlier) in plan.groups().zip(before.into_iter().flat_map(Self::groups)) {
+            group.continue_after(earlier);
+        }
+        plan
+    }
+
+    fn groups(&self) -> impl Iterator<Item = &Group> {
+        self.priorities.iter().flat_map(|priority| &priority.groups)
+    }
+
+    pub(super) fn holds(&self, changes: u64, now: Instant) -> bool {
+        self.changes == changes && self.until.is_none_or(|until| now < until)
+    }
+
+    pub(super) fn pick<'a>(
+        &self,
+        slots: &'a [Slot],
+        now: Instant,
+        preference: Preference<'_>,
+    ) -> Option<&'a Arc<Endpoint>> {
+        let Preference { hash, tried } = preference;
+        let priority = self.priorities.get(hash.map_or_else(|| self.loads.draw(), |hash| self.loads.at(hash)))?;
+        let is_new = |endpoint: &Endpoint| !tried.contains(&endpoint.address);
+        priority
+            .pick(slots, hash, |endpoint| is_new(endpoint) && !endpoint.health.is_unreachable(now))
+            .or_else(|| priority.pick(slots, hash, is_new))
+            .or_else(|| priority.pick(slots, hash, |_| true))
+    }
+}
+
+fn count(candidates: &[Candidate<'_>]) -> Count {
+    Count { healthy: candidates.iter().filter(|candidate| candidate.age.is_some()).count(), all: candidates.len() }
+}
+
+fn next_change(settings: &Balancing, candidates: &[Candidate<'_>], now: Instant) -> Option<Instant> {
+    let youngest = candidates.iter().filter_map(|candidate| candidate.age).min();
+    let warming = settings.slow_start.filter(|slow| youngest.is_some_and(|age| age < slow.window));
+    let step = warming.map(|slow| now + (slow.window / WARMING_STEPS).max(WARMING_STEP_MIN));
+    candidates.iter().filter_map(|candidate| candidate.slot.endpoint.health.ejected_until(now)).chain(step).min()
+}
+
+impl Priority {
+    /// `None` without a usable endpoint.
+    fn new(settings: &Balancing, candidates: &[Candidate<'_>], load: Load) -> Option<Self> {
+        let (mut localities, mut shares) = (Vec::new(), Vec::new());
+        for locality in
+            candidates.chunk_by(|left, right| !settings.by_locality || left.slot.locality == right.slot.locality)
+        {
+            let weight = if settings.by_locality { locality[0].slot.locality.weight } else { 1 };
+            let usable = locality.iter().filter(|candidate| load.panics || candidate.age.is_some());
+            let members: Vec<_> = usable.map(|candidate| candidate.member(settings)).collect();
+            if weight > 0 && !members.is_empty() {
+                shares
+                    .push(u64::from(weight) * Count { healthy: members.len(), all: locality.len() }.capacity() as u64);
+                localities.push((weight, members));
+            }
+        }
+        if localities.is_empty() {
+            return None;
+        }
+        // A key must stay in its locality, so all localities are in one table.
+        if let Algorithm::Hash(table) = settings.algorithm {
+            return Some(Self { groups: vec![Group::hashing(table, &localities)], shares: Weights::new(&[1]) });
+        }
+        let groups = localities.iter().map(|(_, members)| Group::weighted(settings.algorithm, members)).collect();
+        Some(Self { groups, shares: Weights::new(&shares) })
+    }
+
+    fn pick<'a>(
+        &self,
+        slots: &'a [Slot],
+        hash: Option<u64>,
+        accepts: impl Fn(&Endpoint) -> bool,
+    ) -> Option<&'a Arc<Endpoint>> {
+        let (before, from_drawn) = self.groups.split_at(self.shares.draw());
+        from_drawn.iter().chain(before).find_map(|group| group.pick(slots, hash, &accepts))
+    }
+}
+
+impl Candidate<'_> {
+    fn member(&self, settings: &Balancing) -> Member {
+        let factor = settings.slow_start.map_or(1, |slow| slow.percent(self.age.unwrap_or(slow.window)));
+        Member { slot: self.index, address: self.slot.endpoint.address, weight: u64::from(self.slot.weight) * factor }
+    }
+}

@@ -1,0 +1,74 @@
+//! How requests are divided among priorities, by Envoy's rules.
+//!
+//! - A priority takes all that is left while 72 % of its endpoints are healthy. With fewer, the next one gets a growing part.
+//! - If all together lack capacity, a priority with too few healthy endpoints panics: it uses its unhealthy ones, too.
+
+/// Healthy endpoints are assumed to bear this percentage of their usual load.
+const OVERPROVISIONING: usize = 140;
+
+/// The endpoints of a priority or locality. There is at least one.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Count {
+    pub(super) healthy: usize,
+    pub(super) all: usize,
+}
+
+/// What one priority gets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Load {
+    pub(super) percent: usize,
+    pub(super) panics: bool,
+}
+
+impl Count {
+    /// The percentage of their share that the endpoints can take. It is 0 only if none is healthy.
+    pub(super) fn capacity(self) -> usize {
+        (OVERPROVISIONING * self.healthy / self.all).clamp(self.healthy.min(1), 100)
+    }
+}
+
+/// The load of each priority. The percentages add up to 100, or to 0 if no endpoint can be used.
+pub(super) fn loads(priorities: &[Count], panic_percent: usize) -> Vec<Load> {
+    let capacity = priorities.iter().map(|count| count.capacity()).sum::<usize>().min(100);
+    let panics = |count: &Count| capacity < 100 && count.healthy * 100 < panic_percent * count.all;
+    let all_panic = priorities.iter().all(panics);
+    let total = if all_panic { priorities.iter().map(|count| count.all).sum() } else { capacity };
+    let (mut loads, mut left) = (Vec::new(), 100);
+    for count in priorities {
+        let size = if all_panic { count.all } else { count.capacity() };
+        let percent = (size * 100 / total.max(1)).min(left);
+        left -= percent;
+        loads.push(Load { percent, panics: panics(count) });
+    }
+    if let Some(first) = priorities.iter().position(|count| all_panic || count.healthy > 0) {
+        loads[first].percent += left;
+    }
+    loads
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn load_spills_over_as_health_declines() {
+        for (healthy, panic_percent, percents, panics) in [
+            ([100, 100, 100], 0, [100, 0, 0], [false; 3]),
+            ([72, 100, 100], 0, [100, 0, 0], [false; 3]),
+            ([50, 100, 100], 0, [70, 30, 0], [false; 3]),
+            ([25, 25, 100], 50, [35, 35, 30], [false; 3]),
+            ([0, 0, 1], 0, [0, 0, 100], [false; 3]),
+            ([0, 0, 0], 0, [0, 0, 0], [false; 3]),
+            ([5, 60, 0], 50, [8, 92, 0], [true, false, true]),
+            ([0, 10, 0], 50, [34, 33, 33], [true; 3]),
+        ] {
+            let expected: Vec<_> =
+                percents.into_iter().zip(panics).map(|(percent, panics)| Load { percent, panics }).collect();
+            assert_eq!(
+                loads(&healthy.map(|healthy| Count { healthy, all: 100 }), panic_percent),
+                expected,
+                "{healthy:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! The order of weighted round robin.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+/// Longest schedule; weights are scaled down to fit.
+const SCHEDULE_MAX: u64 = 4_096;
+
+/// One round of smooth weighted round robin: each index occurs as often as its weight, as evenly spread as possible.
+pub(super) fn schedule(weights: &[u64]) -> Vec<u32> {
+    let weights = scaled(weights);
+    let total: i64 = weights.iter().sum();
+    let mut turns = turns(&weights);
+    let next = |_| {
+        for turn in &mut turns {
+            turn.credit += turn.weight;
+        }
+        let chosen = turns.iter_mut().max_by_key(|turn| (turn.credit, Reverse(turn.slots[turn.next])))?;
+        Some(chosen.take(total))
+    };
+    (0..total).filter_map(next).collect()
+}
+
+/// Divides weights by their common divisor, and scales them down so that the schedule is not too long.
+fn scaled(weights: &[u64]) -> Vec<i64> {
+    let divisor = weights.iter().copied().fold(0, gcd).max(1);
+    let total: u64 = weights.iter().sum::<u64>() / divisor;
+    let scale = |weight: &u64| (weight / divisor * SCHEDULE_MAX.min(total) / total.max(1)).max(1);
+    weights.iter().map(|weight| i64::try_from(scale(weight)).unwrap_or(1)).collect()
+}
+
+/// Slots of the same weight, which take turns in order. Only the next slot of each group has to be compared with other
+/// groups, so that many slots cost little.
+struct Turn {
+    weight: i64,
+    slots: Vec<u32>,
+    next: usize,
+    /// The credit of the next slot and those after it. The slots before it have already paid.
+    credit: i64,
+}
+
+impl Turn {
+    fn take(&mut self, price: i64) -> u32 {
+        let slot = self.slots[self.next];
+        self.next += 1;
+        if self.next == self.slots.len() {
+            self.next = 0;
+            self.credit -= price;
+        }
+        slot
+    }
+}
+
+fn turns(weights: &[i64]) -> Vec<Turn> {
+    let mut by_weight: BTreeMap<i64, Vec<u32>> = BTreeMap::new();
+    for (slot, weight) in weights.iter().enumerate() {
+        by_weight.entry(*weight).or_default().push(u32::try_from(slot).unwrap_or(u32::MAX));
+    }
+    by_weight.into_iter().map(|(weight, slots)| Turn { weight, slots, next: 0, credit: 0 }).collect()
+}
+
+fn gcd(a: u64, b: u64) -> u64 {
+    if b == 0 { a } else { gcd(b, a % b) }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{collection::vec, prelude::*};
+
+    use super::*;
+
+    /// The textbook algorithm: in each step every slot gains its weight, and the slot with most credit pays the total.
+    fn textbook(weights: &[u64]) -> Vec<u32> {
+        let weights = scaled(weights);
+        let total: i64 = weights.iter().sum();
+        let mut credit = vec![0; weights.len()];
+        let mut next = |_| {
+            credit.iter_mut().zip(&weights).for_each(|(credit, weight)| *credit += weight);
+            let chosen = (0..credit.len()).max_by_key(|at| (credit[*at], Reverse(*at))).expect("there are weights");
+            credit[chosen] -= total;
+            u32::try_from(chosen).expect("few")
+        };
+        (0..total).map(&mut next).collect()
+    }
+
+    #[test]
+    fn a_schedule_follows_the_weights() {
+        assert_eq!(schedule(&[1, 1, 1]), [0, 1, 2]);
+        assert_eq!(schedule(&[10, 10]), [0, 1]);
+        assert_eq!(schedule(&[5, 1, 1]), [0, 0, 1, 0, 2, 0, 0]);
+        let long = schedule(&[1_000_000, 1]);
+        assert!(long.len() as u64 <= SCHEDULE_MAX + 1 && long.contains(&1));
+        assert_eq!(schedule(&[]), [] as [u32; 0]);
+    }
+
+    #[test]
+    fn many_slots_occur_as_often_as_their_weight() {
+        let weights: Vec<u64> = (0..100_000).map(|slot| if slot == 7 { 1_000_000 } else { 1 }).collect();
+        let mut occurrences = vec![0; weights.len()];
+        for slot in schedule(&weights) {
+            occurrences[slot as usize] += 1;
+        }
+        assert_eq!(occurrences, scaled(&weights));
+        assert!(occurrences[7] > 3_000, "{}", occurrences[7]);
+    }
+
+    proptest! {
+        #[test]
+        fn schedules_equal_the_textbook_ones(weights in vec(prop_oneof![3 => 1..5_u64, 1 => 1..1_000_u64], 1..40)) {
+            prop_assert_eq!(schedule(&weights), textbook(&weights));
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! The active health checks of one endpoint.
+//!
+//! - The first check is made at once and decides alone. Later, results must repeat as often as the thresholds say.
+//! - A check opens its own connection, with the TLS that requests use. Circuit breakers and metrics do not count it.
+
+use std::{io, sync::Arc, time::Instant};
+
+use http::uri::Scheme;
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{Endpoint, balancer::HealthChanges};
+use crate::{
+    config::{ActiveCheck, CheckMethod, Transport},
+    probe::{self, Failure, Streak},
+};
+
+/// Checks an endpoint until it is dropped.
+#[derive(Debug)]
+pub(super) struct Checker {
+    pub(super) settings: Arc<ActiveCheck>,
+    verdict: Arc<Mutex<Verdict>>,
+    _task: AbortOnDropHandle<()>,
+}
+
+/// What the checks so far say.
+#[derive(Clone, Debug)]
+pub(super) enum Verdict {
+    /// The first check is under way.
+    Pending,
+    /// `recovered`: when it stopped being unhealthy, if it ever was.
+    Healthy {
+        recovered: Option<Instant>,
+    },
+    Unhealthy(Arc<Failure>),
+}
+
+impl Checker {
+    pub(super) fn start(settings: Arc<ActiveCheck>, endpoint: Arc<Endpoint>, changes: Arc<HealthChanges>) -> Self {
+        let verdict = Arc::new(Mutex::new(Verdict::Pending));
+        let task = tokio::spawn(repeat(settings.clone(), endpoint, verdict.clone(), changes));
+        Self { settings, verdict, _task: AbortOnDropHandle::new(task) }
+    }
+
+    pub(super) fn verdict(&self) -> Verdict {
+        self.verdict.lock().clone()
+    }
+}
+
+async fn repeat(
+    settings: Arc<ActiveCheck>,
+    endpoint: Arc<Endpoint>,
+    verdict: Arc<Mutex<Verdict>>,
+    changes: Arc<HealthChanges>,
+) {
+    let (mut is_healthy, mut streak) = (None, Streak::default());
+    loop {
+        // Boxed, so that the task is small while it sleeps.
+        let outcome = timeout(settings.timeout, Box::pin(check(&settings.method, &endpoint))).await;
+        let outcome = outcome.unwrap_or(Err(Failure::Timeout(settings.timeout)));
+        let passes = outcome.is_ok();
+        if is_healthy.is_none_or(|is_healthy| streak.reaches(threshold(&settings, &outcome), passes != is_healthy)) {
+            if is_healthy.is_some() || !passes {
+                let (service, error) = (&endpoint.service.host, outcome.as_ref().err().map(ToString::to_string));
+                tracing::info!(service, endpoint = %endpoint.address, healthy = passes, error, "endpoint's health changed");
+            }
+            let mut verdict = verdict.lock();
+            *verdict = match outcome {
+                Ok(()) => Verdict::Healthy { recovered: is_healthy.map(|_| Instant::now()) },
+                Err(failure) => Verdict::Unhealthy(Arc::new(failure)),
+            };
+            // Under the lock, so that a request which sees the verdict also gets a new plan.
+            changes.announce();
+            is_healthy = Some(passes);
+        }
+        sleep(settings.interval + settings.jitter.mul_f64(rand::random())).await;
+    }
+}
+
+/// How often an outcome must occur in a row. An endpoint that says itself that it does not serve is believed at once.
+fn threshold(settings: &ActiveCheck, outcome: &Result<(), Failure>) -> u32 {
+    match outcome {
+        Ok(()) => settings.healthy_threshold,
+        Err(Failure::NotServing) => 1,
+        Err(Failure::Status(status)) if !settings.is_retriable(*status) => 1,
+        Err(_) => settings.unhealthy_threshold,
+    }
+}
+
+async fn check(method: &CheckMethod, endpoint: &Endpoint) -> Result<(), Failure> {
+    let connected = endpoint.connect(method.is_http2()).await.map_err(io::Error::other)?;
+    let scheme =
+        if let Transport::Web(_) = endpoint.connector.settings.transport { Scheme::HTTPS } else { Scheme::HTTP };
+    probe::run(method, connected.io, scheme).await
+}

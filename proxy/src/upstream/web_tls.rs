@@ -1,0 +1,70 @@
+//! The TLS client for servers outside of the mesh.
+
+use std::{collections::HashMap, fs, path::Path, sync::Arc};
+
+use parking_lot::Mutex;
+use tls::web::Trust;
+use tokio_rustls::{
+    TlsConnector,
+    rustls::{SignatureScheme, client::ResolvesClientCert, pki_types::ServerName, sign::CertifiedKey},
+};
+
+use crate::config::{SecretContent, WebTls};
+
+/// The certificates of the accepted secrets. Each handshake looks here, so a renewed one needs no new cluster. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ClientCertificates(Arc<Mutex<HashMap<Arc<str>, SecretContent>>>);
+
+impl ClientCertificates {
+    pub(crate) fn contains(&self, name: &str) -> bool {
+        self.0.lock().contains_key(name)
+    }
+
+    pub(crate) fn replace(&self, secrets: &HashMap<Arc<str>, SecretContent>) {
+        self.0.lock().clone_from(secrets);
+    }
+}
+
+/// The certificate of the secret with this name.
+#[derive(Debug)]
+struct OfSecret(ClientCertificates, Arc<str>);
+
+impl ResolvesClientCert for OfSecret {
+    fn resolve(&self, _authorities: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        let Self(ClientCertificates(secrets), name) = self;
+        if let SecretContent::Certificate(certificate) = secrets.lock().get(name)? {
+            Some(certificate.clone())
+        } else {
+            None
+        }
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
+}
+
+/// The client and the name that it asks for, or why there is none. Files are read now.
+pub(super) fn connector(
+    context: &WebTls,
+    certificates: &ClientCertificates,
+) -> Result<(TlsConnector, ServerName<'static>), String> {
+    let identity = context.identity.as_ref().map(|(certificate, key)| (certificate.as_path(), key.as_path()));
+    let alpn: Vec<&[u8]> = context.alpn.iter().map(Vec::as_slice).collect();
+    let config = tls::web::client_config_for(&context.names, &trust(context)?, identity, &alpn);
+    let mut config = config.map_err(|error| error.to_string())?;
+    if let Some(name) = &context.secret {
+        Arc::make_mut(&mut config).client_auth_cert_resolver = Arc::new(OfSecret(certificates.clone(), name.clone()));
+    }
+    let name = context.sni.clone().or_else(|| context.names.first().cloned()).unwrap_or_default();
+    let name = ServerName::try_from(name).map_err(|error| format!("the server's name: {error}"))?;
+    Ok((TlsConnector::from(config), name))
+}
+
+fn trust(context: &WebTls) -> Result<Trust, String> {
+    let read = |path: &Path| fs::read(path).map_err(|error| format!("{}: {error}", path.display()));
+    Ok(match (&context.trust, &context.revocations) {
+        (Trust::File(roots), Some(lists)) => Trust::Pem { authorities: read(roots)?, revocations: read(lists)? },
+        (trust, _) => trust.clone(),
+    })
+}
