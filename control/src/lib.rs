@@ -110,8 +110,8 @@ types::limits! {
 pub struct Config {
     /// The trust domain of the SPIFFE IDs that proxies accept.
     pub trust_domain: TrustDomain,
-    /// The most operations in one transaction of the store (its `--max-txn-ops`). This limits how many resources one call
-    /// can change. etcd's default is 128.
+    /// The most operations in one transaction of the store (its `--max-txn-ops`). A call that changes more resources
+    /// takes several. etcd's default is 128.
     pub txn_ops_max: usize,
     /// The limits for its callers.
     pub limits: Limits,
@@ -190,7 +190,7 @@ impl Control {
                 log: log.clone(),
                 stop: stop.clone(),
             }),
-            mesh: MeshApi::new(client.clone(), cipher, metrics, txn_ops_max, trust_domain),
+            mesh: MeshApi::new(client.clone(), cipher, metrics, txn_ops_max, trust_domain, compiled.clone()),
             workloads: Workloads::new(workloads::Config {
                 client,
                 limits: limits.clone(),

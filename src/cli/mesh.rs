@@ -22,13 +22,14 @@ use super::{
     failure::{Exit, Failure},
 };
 use client::{
-    Client, ClientError, Config,
-    mesh::{ApplyRequest, ApplyResponse, DeleteRequest, DeleteResponse, GetRequest, Resource, ResourceName},
+    Client, ClientError, Code, Config,
+    mesh::{ApplyRequest, ApplyResponse, DeleteRequest, DeleteResponse, GetRequest, Resource, ResourceName, Source},
 };
 use std::{
     io::{self, Write},
     net::SocketAddr,
     path::{Path, PathBuf},
+    time::Duration,
 };
 use tls::{Credentials, Expect};
 use types::{Namespace, Revision, ServiceAccount, SpiffeId, TrustDomain};
@@ -46,6 +47,9 @@ pub(crate) struct Administration {
     /// Folder with `admin.crt`, `admin.key` and `ca.crt` of 'meshstore cluster bootstrap' [default: credentials, if it exists]
     #[arg(long, value_name = "DIR", env = "MESHSTORE_CREDENTIALS")]
     credentials: Option<PathBuf>,
+    /// How much longer than usual a call may take.
+    #[arg(skip)]
+    extra_time: Duration,
 }
 
 /// The default address of the mesh port.
@@ -74,6 +78,13 @@ impl Administration {
     pub(crate) fn has_credentials(&self) -> bool {
         // The roots are written last.
         self.roots().is_ok_and(|roots| roots.exists())
+    }
+
+    /// The same administrator, with the time that a server needs for these files.
+    fn sending(self, sources: &[Source]) -> Self {
+        const BYTES_PER_SECOND: u64 = 50_000;
+        let bytes: u64 = sources.iter().map(|source| source.text.len() as u64).sum();
+        Self { extra_time: Duration::from_secs(bytes / BYTES_PER_SECOND), ..self }
     }
 
     /// The same administrator at other mesh ports.
@@ -113,7 +124,8 @@ impl Administration {
         let server = server_id(credentials.trust_domain());
         let tls = tls::client_config(credentials, Expect::OneOf(vec![server]), tls::H2);
         let endpoints = self.mesh_endpoint.split(',').map(str::to_owned).collect();
-        let config = Config { endpoints, tls: Some(tls), ..Config::default() };
+        let mut config = Config { endpoints, tls: Some(tls), ..Config::default() };
+        config.request_timeout += self.extra_time;
         Client::connect(&config).map_err(|error| Failure::bad_args(error.to_string()))
     }
 
@@ -274,6 +286,10 @@ pub(crate) fn failed(error: ClientError) -> Failure {
     let hint = match &error {
         ClientError::Unavailable { .. } => "is the server running? use --mesh-endpoint for another address",
         ClientError::Uncertain { .. } => "run the same command again: it is safe to repeat",
+        ClientError::Refused { code: Code::OutOfRange, text } if text.contains("message length too large") => {
+            let refused = Failure::new(Exit::Error, "the files are larger than the server accepts in one call");
+            return refused.hint("send them in several calls, or raise the server's --limit apply-bytes-max");
+        }
         ClientError::Denied { .. } => "are the files in --credentials those of this cluster's administrator?",
         _ => return error.into(),
     };
@@ -286,6 +302,7 @@ impl ApplyArgs {
         let client = self.administration.client().await?;
         let deletions = self.prune.deletions(&client, &sources, &self.namespace).await?;
         sources.extend(deletions);
+        let client = self.administration.sending(&sources).client().await?;
         let request = ApplyRequest { sources, dry_run: self.dry_run, default_namespace: self.namespace };
         let response = client.mesh_apply(request).await.map_err(failed)?;
         let ApplyResponse { changes, problems, warnings, revision } = response;
@@ -300,8 +317,9 @@ impl DeleteArgs {
         let sources = files::collect(&self.filenames, self.recursive)?;
         let names = named_resources(&self.names, &self.namespace)?;
         let (default_namespace, dry_run) = (self.namespace.clone(), self.dry_run);
+        let client = self.administration.sending(&sources).client().await?;
         let request = DeleteRequest { names, sources, default_namespace, dry_run };
-        let response = self.administration.client().await?.mesh_delete(request).await.map_err(failed)?;
+        let response = client.mesh_delete(request).await.map_err(failed)?;
         let DeleteResponse { changes, problems, revision } = response;
         let (verb, warnings) = (["delete", "deleted"], Vec::new());
         let outcome = Outcome { verb, changes, problems, warnings, revision, dry_run };

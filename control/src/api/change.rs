@@ -1,23 +1,23 @@
-//! Validates a change of the configuration and stores it.
+//! Validates a change of the configuration, and plans its writes.
 
-use std::sync::Arc;
-
-use client::{Client, ClientError, Compare, Comparison, Op, Txn};
-use proto::mesh::change::Action;
-use types::{KeyRange, Revision, TrustDomain};
-
-use super::wire;
-use crate::{
-    cipher::{Cipher, CipherError},
-    kinds::Kind,
-    mesh::{Snapshot, Stored},
-    model::{Id, KEY_PREFIX, Origin, Parsed, Problem},
-    source,
-    validate::{Verdict, did_you_mean, validate},
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
 };
 
-/// How often a change is validated again because of other clients' changes, before it fails.
-const ATTEMPTS: usize = 16;
+use proto::mesh::change::Action;
+use types::Revision;
+
+use super::{
+    transactions::{TXN_BYTES_MAX, Write},
+    wire,
+};
+use crate::{
+    cipher::{Cipher, CipherError},
+    mesh::{Snapshot, Stored},
+    model::{Id, Origin, Parsed, Problem},
+    validate::{Dependents, Verdict, did_you_mean, validate_affected},
+};
 
 /// A change of one resource.
 #[derive(Clone, Debug)]
@@ -46,60 +46,17 @@ pub(super) struct Outcome {
     pub(super) warnings: Vec<Problem>,
 }
 
-/// Changes the configuration, one transaction at a time.
-#[derive(Clone, Debug)]
-pub(super) struct Editor {
-    client: Client,
-    cipher: Cipher,
-    /// The most comparisons, and the most operations, in one transaction of the store.
-    txn_ops_max: usize,
-    trust_domain: TrustDomain,
-}
-
-impl Editor {
-    pub(super) fn new(client: Client, cipher: Cipher, txn_ops_max: usize, trust_domain: TrustDomain) -> Self {
-        Self { client, cipher, txn_ops_max, trust_domain }
-    }
-
-    /// Stores all `changes`, or none. `dry_run`: only validates them.
-    pub(super) async fn change(&self, changes: Vec<Change>, dry_run: bool) -> Result<Outcome, ClientError> {
-        for _ in 0..ATTEMPTS {
-            let before = source::load(&self.client, &self.cipher).await?;
-            let plan = match Plan::new(&changes, &before, &self.cipher, &self.trust_domain) {
-                Ok(plan) => plan,
-                Err(problems) => return Ok(Outcome { problems, ..Outcome::default() }),
-            };
-            if let Some(problem) = plan.too_large(self.txn_ops_max) {
-                return Ok(Outcome { problems: vec![problem], ..Outcome::default() });
-            }
-            if dry_run || plan.ops.is_empty() {
-                return Ok(plan.outcome(None));
-            }
-            let response = self.client.txn(plan.txn()).await?;
-            if response.succeeded {
-                return Ok(plan.outcome(Some(response.revision)));
-            }
-        }
-        let text = "other clients kept changing the configuration at the same time, try again".to_owned();
-        Err(ClientError::Refused { code: client::Code::Aborted, text })
-    }
-}
-
-/// A valid change as a transaction. Its conditions fail if the resources that it was validated against have changed.
-struct Plan<'a> {
-    conditions: Vec<Comparison>,
-    ops: Vec<Op>,
-    actions: Vec<(&'a Id, Action, Option<Arc<Stored>>)>,
+/// A valid change.
+pub(super) struct Plan {
+    /// In the order in which several transactions would store them.
+    pub(super) writes: Vec<Write>,
+    actions: Vec<(Id, Action, Option<Arc<Stored>>)>,
     warnings: Vec<Problem>,
 }
 
-impl<'a> Plan<'a> {
-    fn new(
-        changes: &'a [Change],
-        before: &Snapshot,
-        cipher: &Cipher,
-        trust_domain: &TrustDomain,
-    ) -> Result<Self, Vec<Problem>> {
+impl Plan {
+    pub(super) fn new(changes: &[Change], known: &Dependents, cipher: &Cipher) -> Result<Self, Vec<Problem>> {
+        let before = &known.mesh.snapshot;
         let unexpected: Vec<_> =
             changes.iter().filter_map(|change| missing(change, before).or_else(|| outdated(change, before))).collect();
         if !unexpected.is_empty() {
@@ -113,25 +70,21 @@ impl<'a> Plan<'a> {
                 Change::Delete(..) => None,
             })
             .collect();
-        let Verdict { problems, warnings, used } = validate(&parsed, before, &after, trust_domain);
+        let Verdict { problems, warnings, users } = validate_affected(&parsed, known, after);
         if !problems.is_empty() {
             return Err(problems);
         }
-        let mut plan = Self { conditions: Vec::new(), ops: Vec::new(), actions: Vec::new(), warnings };
+        let mut plan = Self { writes: Vec::new(), actions: Vec::new(), warnings };
         for change in changes {
-            plan.add(change, before, cipher).map_err(|CipherError(message)| {
+            plan.add(change, before, cipher).map_err(|message| {
                 vec![Problem { message, resource: change.id().to_string(), ..Problem::default() }]
             })?;
         }
-        let is_touched = |id: &Id| changes.iter().any(|change| change.id() == id);
-        let used = used.iter().filter(|id| !is_touched(id));
-        plan.conditions.extend(used.filter_map(|id| before.get(id)).map(|stored| unchanged(stored.id(), Some(stored))));
-        let kinds = Kind::ALL.iter().copied().filter(|kind| kind.has_references());
-        plan.conditions.extend(kinds.map(|kind| no_newer(kind, before.revision)));
+        plan.writes.sort_by_key(|write| stage(write, &users));
         Ok(plan)
     }
 
-    fn add(&mut self, change: &'a Change, before: &Snapshot, cipher: &Cipher) -> Result<(), CipherError> {
+    fn add(&mut self, change: &Change, before: &Snapshot, cipher: &Cipher) -> Result<(), String> {
         let id = change.id();
         let stored = before.get(id);
         let action = match (change, stored) {
@@ -140,38 +93,42 @@ impl<'a> Plan<'a> {
             (Change::Put(_), None) => Action::Created,
             (Change::Delete(..), _) => Action::Deleted,
         };
-        self.conditions.push(unchanged(id, stored));
-        match (change, action) {
-            (_, Action::Unchanged) => {}
-            (Change::Put(parsed), _) => self.ops.push(Op::put(id.key(), cipher.write(&parsed.resource)?)),
-            (Change::Delete(..), _) => self.ops.push(Op::delete(id.key())),
+        self.actions.push((id.clone(), action, stored.cloned()));
+        let value = match (change, action) {
+            (_, Action::Unchanged) => return Ok(()),
+            (Change::Put(parsed), _) => Some(cipher.write(&parsed.resource).map_err(|CipherError(message)| message)?),
+            (Change::Delete(..), _) => None,
+        };
+        let write = Write { id: id.clone(), value, replaces: stored.map(|stored| stored.modified) };
+        if write.bytes() > TXN_BYTES_MAX {
+            return Err(format!("it takes {} bytes in the store, and the limit is {TXN_BYTES_MAX}", write.bytes()));
         }
-        self.actions.push((id, action, stored.cloned()));
+        self.writes.push(write);
         Ok(())
     }
 
-    fn too_large(&self, max: usize) -> Option<Problem> {
-        let size = self.conditions.len().max(self.ops.len());
-        (size > max).then(|| Problem {
-            message: format!("this call needs {size} operations in one transaction, but the store's limit is {max}"),
-            suggestion: "apply fewer resources at once, or raise --max-txn-ops".to_owned(),
-            ..Problem::default()
-        })
+    /// The result, once each batch of writes is stored at its revision. A dry run has no revisions.
+    pub(super) fn outcome(&self, batches: &[&[Write]], revisions: &[Revision]) -> Outcome {
+        let mut warnings = self.warnings.clone();
+        if batches.len() > 1 {
+            let (writes, parts) = (self.writes.len(), batches.len());
+            let message =
+                format!("{writes} changed resources take {parts} transactions, so they do not take effect at once");
+            warnings.push(Problem { message, ..Problem::default() });
+        }
+        let written =
+            batches.iter().zip(revisions).flat_map(|(batch, at)| batch.iter().map(|write| (&write.id, at.get())));
+        Outcome {
+            revision: revisions.last().copied(),
+            changes: self.report(&written.collect()),
+            problems: Vec::new(),
+            warnings,
+        }
     }
 
-    fn txn(&self) -> Txn {
-        let txn = self.conditions.iter().cloned().fold(Txn::new(), Txn::when);
-        self.ops.iter().cloned().fold(txn, Txn::then)
-    }
-
-    /// The result, once the change is stored at `revision`; `None`: nothing was to be stored.
-    fn outcome(self, revision: Option<Revision>) -> Outcome {
-        Outcome { revision, changes: self.report(revision), problems: Vec::new(), warnings: self.warnings }
-    }
-
-    fn report(&self, revision: Option<Revision>) -> Vec<proto::mesh::Change> {
+    fn report(&self, written: &HashMap<&Id, i64>) -> Vec<proto::mesh::Change> {
         let report = self.actions.iter().map(|(id, action, stored)| {
-            let now = revision.map_or(0, Revision::get);
+            let now = written.get(id).copied().unwrap_or_default();
             let created = stored.as_ref().map_or(now, |stored| stored.created.get());
             let modified = stored.as_ref().map_or(now, |stored| stored.modified.get());
             let modified = if *action == Action::Unchanged { modified } else { now };
@@ -179,6 +136,12 @@ impl<'a> Plan<'a> {
         });
         report.collect()
     }
+}
+
+/// Orders writes: policies, then services, then the routes that use them. Deletions follow in the reverse order.
+fn stage(write: &Write, users: &BTreeSet<Id>) -> u8 {
+    let stage = if users.contains(&write.id) { 2 } else { u8::from(write.id.kind.has_references()) };
+    if write.value.is_some() { stage } else { u8::MAX - stage }
 }
 
 /// The problem of deleting a resource that does not exist.
@@ -228,15 +191,4 @@ fn result(changes: &[Change], before: &Snapshot) -> Snapshot {
         }
     }
     after
-}
-
-fn unchanged(id: &Id, stored: Option<&Arc<Stored>>) -> Comparison {
-    Compare::mod_revision(id.key()).equal(stored.map_or(0, |stored| stored.modified.get()))
-}
-
-/// The condition that no resource of this kind was created or changed after `revision`. For deleted resources, the
-/// conditions on single keys are enough.
-fn no_newer(kind: Kind, revision: Revision) -> Comparison {
-    let prefix = format!("{KEY_PREFIX}{}/{}/", kind.key_group(), kind.name());
-    Compare::mod_revision(prefix.clone()).less(revision.next().get()).over(KeyRange::prefix(prefix))
 }

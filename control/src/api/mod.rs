@@ -1,31 +1,38 @@
 //! The mesh API: administrators read and change the configuration.
 //!
-//! - Each call is one transaction. It stores all its resources at one revision, or none.
+//! - A call stores all its resources at one revision, or none. Only one that is too large for a transaction takes several.
 //! - If another client changes resources that a call was validated against, the call is validated again.
 //! - Unchanged resources are not written.
 
 mod change;
 mod connected;
+mod editor;
 mod status;
+mod transactions;
 pub(crate) mod wire;
+
+use std::sync::Arc;
 
 use client::{Client, Get};
 use proto::mesh::{
     ApplyRequest, ApplyResponse, DeleteRequest, DeleteResponse, GetRequest, GetResponse, ProxyStatusRequest,
     ProxyStatusResponse, mesh_server::Mesh,
 };
+use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 use types::{Revision, TrustDomain};
 
 use crate::{
     cipher::Cipher,
+    compile::Compiled,
     kinds::KindFilter,
     metrics::Metrics,
     model::{Documents, Id, KEY_PREFIX, Problem, SourceText, parse},
     peer,
     validate::validate_alone,
 };
-use change::{Change, Editor};
+use change::Change;
+use editor::{Editor, blocking};
 
 pub use connected::ConnectedProxies;
 pub(crate) use status::status;
@@ -49,8 +56,16 @@ impl MeshApi {
         metrics: Metrics,
         txn_ops_max: usize,
         trust_domain: TrustDomain,
+        compiled: watch::Receiver<Option<Arc<Compiled>>>,
     ) -> Self {
-        let editor = Editor::new(client.clone(), cipher.clone(), txn_ops_max, trust_domain);
+        let editor = Editor {
+            client: client.clone(),
+            cipher: cipher.clone(),
+            txn_ops_max,
+            trust_domain,
+            compiled,
+            known: Arc::default(),
+        };
         Self { client, cipher, metrics, editor }
     }
 }
@@ -60,8 +75,8 @@ impl Mesh for MeshApi {
     async fn apply(&self, request: Request<ApplyRequest>) -> Result<Response<ApplyResponse>, Status> {
         peer::require_admin(&request)?;
         let ApplyRequest { sources, dry_run, default_namespace } = request.into_inner();
-        let Documents { parsed, deleted, passed_over, mut problems } =
-            Documents::read(&wire::sources(sources), namespace(&default_namespace));
+        let read = blocking(move || Documents::read(&wire::sources(sources), namespace(&default_namespace)));
+        let Documents { parsed, deleted, passed_over, mut problems } = read.await.map_err(|error| status(&error))?;
         if !problems.is_empty() {
             self.metrics.validated(false);
             let alone = validate_alone(&parsed, &problems);
@@ -103,8 +118,8 @@ impl Mesh for MeshApi {
     async fn delete(&self, request: Request<DeleteRequest>) -> Result<Response<DeleteResponse>, Status> {
         peer::require_admin(&request)?;
         let DeleteRequest { names, sources, default_namespace, dry_run } = request.into_inner();
-        let default_namespace = namespace(&default_namespace);
-        let (ids, problems) = ids_to_delete(names, &wire::sources(sources), default_namespace);
+        let read = blocking(move || ids_to_delete(names, &wire::sources(sources), namespace(&default_namespace)));
+        let (ids, problems) = read.await.map_err(|error| status(&error))?;
         if !problems.is_empty() {
             return Ok(Response::new(DeleteResponse { problems: wire::problems(problems), ..Default::default() }));
         }

@@ -25,6 +25,12 @@ fn sources(text: &str) -> Vec<Source> {
     vec![Source { name: "mesh.yaml".to_owned(), text: text.to_owned() }]
 }
 
+/// The API of another member.
+fn api(store: &Store, cipher: Cipher, txn_ops_max: usize) -> MeshApi {
+    crate::Control::start(store.client(), crate::Config { txn_ops_max, cipher, ..crate::Config::new(trust_domain()) })
+        .mesh
+}
+
 struct Bench {
     store: Store,
     api: MeshApi,
@@ -33,7 +39,7 @@ struct Bench {
 impl Bench {
     fn new() -> Self {
         let store = Store::new();
-        let api = MeshApi::new(store.client(), cipher(), Metrics::default(), 128, trust_domain());
+        let api = api(&store, cipher(), 128);
         Self { store, api }
     }
 
@@ -101,7 +107,7 @@ async fn private_keys_are_neither_stored_in_plain_text_nor_shown() {
     let again = bench.apply(shown, false).await;
     assert_eq!((again.revision, &*again.problems[0].suggestion), (0, "apply the original secret"));
 
-    let refusing = MeshApi::new(bench.store.client(), Cipher::default(), Metrics::default(), 128, trust_domain());
+    let refusing = api(&bench.store, Cipher::default(), 128);
     let request = ApplyRequest { sources: sources(&secret("other", "shop.example")), ..Default::default() };
     let refused = refusing.apply(by(ADMIN, request)).await.expect("answered").into_inner();
     assert_eq!((refused.revision, refused.problems.len()), (0, 1));
@@ -126,10 +132,27 @@ async fn a_call_with_a_mistake_stores_nothing() {
     let dangling = bench.apply(&BOOKINFO.replace("subset: v2", "subset: v9"), false).await;
     assert_eq!(dangling.problems.len(), 1, "{:?}", dangling.problems);
     assert_eq!(bench.store.revision(), 1);
-    let small = MeshApi::new(bench.store.client(), cipher(), Metrics::default(), 10, trust_domain());
-    let request = ApplyRequest { sources: sources(BOOKINFO), ..Default::default() };
-    let refused = small.apply(by(ADMIN, request)).await.expect("answered").into_inner();
-    assert!(refused.problems[0].message.contains("the store's limit is 10"), "{refused:?}");
+}
+
+#[tokio::test]
+async fn a_change_that_exceeds_a_transaction_stores_routes_after_their_services() {
+    let mut bench = Bench::new();
+    bench.api = api(&bench.store, cipher(), 5);
+    let applied = bench.apply(BOOKINFO, false).await;
+    assert_eq!((applied.revision, bench.get("all").await.len()), (5, 15));
+    assert!(applied.warnings[0].message.starts_with("15 changed resources take 4 transactions"), "{applied:?}");
+    for resource in applied.changes.iter().filter_map(|change| change.resource.as_ref()) {
+        assert_eq!(resource.mod_revision == 5, resource.kind == "VirtualService", "{resource:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_member_that_compiles_nothing_validates_against_the_store() {
+    let mut bench = Bench::new();
+    bench.apply(BOOKINFO, false).await;
+    bench.api.editor.compiled = watch::channel(None).1;
+    assert_eq!(bench.delete("svc", "reviews").await.revision, 0);
+    assert_eq!(bench.delete("svc", "details").await.revision, 3);
 }
 
 #[tokio::test]
@@ -151,7 +174,8 @@ async fn concurrent_changes_never_break_a_reference_unnoticed() {
     for _ in 0..50 {
         let bench = Bench::new();
         bench.apply(BOOKINFO, false).await;
-        let (applied, deleted) = tokio::join!(bench.apply(text, false), bench.delete("svc", "details"));
+        let other = Bench { api: api(&bench.store, cipher(), 128), store: bench.store.clone() };
+        let (applied, deleted) = tokio::join!(bench.apply(text, false), other.delete("svc", "details"));
         assert!(applied.warnings.is_empty() == (deleted.revision == 0), "{applied:?} {deleted:?}");
     }
 }

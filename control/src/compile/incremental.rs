@@ -1,4 +1,4 @@
-//! Proof that following changes gives the same as compiling everything anew.
+//! Proof that following changes gives the same as checking and compiling everything anew.
 
 mod on_demand;
 
@@ -11,6 +11,7 @@ use super::{
 use crate::{
     model::Id,
     testing::{gateway, labels, read, sidecar, trust_domain, with},
+    validate::{Dependents, validate, validate_affected},
 };
 
 /// The most specs of a row.
@@ -185,6 +186,24 @@ fn contents(config: &ProxyConfig) -> BTreeMap<(ResourceType, &str), &[u8]> {
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 30, ..ProptestConfig::default() })]
+
+    #[test]
+    fn checking_what_a_change_affects_finds_the_same_as_checking_everything(
+        steps in prop::collection::vec((0..RESOURCES.len(), prop::option::weighted(0.75, 0..SPECS_MAX)), 1..80),
+    ) {
+        let mut known = Dependents::new(Mesh::new(crate::testing::mesh(""), None), &trust_domain());
+        for (row, spec) in steps {
+            let text = spec.map(|spec| resource(&RESOURCES[row], spec)).unwrap_or_default();
+            let (changed, mut after) = (read(&text), with(&known.mesh.snapshot, &text));
+            if spec.is_none() {
+                after.remove(&id(&RESOURCES[row]));
+            }
+            let expected = validate(&changed, &known.mesh.snapshot, &after, &trust_domain());
+            let found = validate_affected(&changed, &known, after.clone());
+            prop_assert_eq!((found.problems, found.warnings), (expected.problems, expected.warnings));
+            known.follow(Mesh::new(after, Some(&known.mesh)));
+        }
+    }
 
     /// Several changes may arrive at once. A slow proxy skips some states.
     #[test]

@@ -8,7 +8,7 @@
 //! # Adding a kind
 //!
 //! 1. Create `kinds/NAME.rs`, or a folder if it gets long. Declare the fields of `spec` with `message!` and `choice!`.
-//! 2. Implement [`ConfigKind`] for the outermost struct: names, `UNSUPPORTED`, `validate`. Add `check_references` if
+//! 2. Implement [`ConfigKind`] for the outermost struct: names, `UNSUPPORTED`, `validate`. Add `check_own_references` if
 //!    its resources name others, and `hosts` if it declares hosts.
 //! 3. In this file, add its `mod` line and its line in the table, and delete it from `other_kinds.rs`.
 //! 4. Say in the first table of `docs/mesh.md` what it does. `UPDATE_DOCS=1 cargo test -p meshstore-control documentation`
@@ -86,8 +86,8 @@ pub(crate) trait ConfigKind: Typed + Default + Serialize + DeserializeOwned {
     /// Whether the store keeps the kind's resources encrypted. The mesh API shows them after [`Self::hide_secrets`].
     const IS_CONFIDENTIAL: bool = false;
 
-    /// Whether resources of this kind refer to others, or others to them. If so, a change of the configuration is
-    /// validated again when another client changed a resource of this kind in the meantime.
+    /// Whether resources of this kind refer to others, or others to them. Of a change that takes several transactions,
+    /// the other kinds are stored first, so that no service appears before its policies.
     const HAS_REFERENCES: bool = true;
 
     /// Replaces what nobody may read.
@@ -96,7 +96,10 @@ pub(crate) trait ConfigKind: Typed + Default + Serialize + DeserializeOwned {
     /// Checks one resource by itself.
     fn validate(&self, check: &mut Check);
 
-    /// Checks the references of all resources of this kind to others.
+    /// Checks the references of one resource to others. It runs again only when something that it read has changed.
+    fn check_own_references(&self, _stored: &Arc<Stored>, _mesh: &MeshIndex<'_>, _references: &mut References) {}
+
+    /// Checks the references of all resources of this kind together. For kinds of which a mesh has few resources.
     fn check_references(_mesh: &MeshIndex<'_>, _references: &mut References) {}
 
     /// The hosts that a resource declares, each once. Their workloads are added later.

@@ -3,13 +3,13 @@
 //! Members compare it with the traffic that they see. A rollout may be bound to it: if a change of a `VirtualService` spends
 //! the error budget, the members set it back.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::{ConfigKind, Kind, Names, virtual_service::VirtualService};
 use crate::{
-    mesh::{Catalog, full_name},
+    mesh::{Catalog, Stored, full_name},
     model::{GoDuration, Id, field::message},
     telemetry::{Goal, ObjectiveSettings},
     validate::{Check, MeshIndex, References, did_you_mean},
@@ -111,25 +111,23 @@ impl ConfigKind for Objective {
         }
     }
 
-    fn check_references(mesh: &MeshIndex<'_>, references: &mut References) {
-        for (stored, objective) in mesh.snapshot.all::<Self>() {
-            let id = stored.id();
-            match objective.host(id, mesh.catalog) {
-                Ok(declared) => references.uses(id, &declared),
-                Err(name) => {
-                    let message = format!("there is no Service or ServiceEntry with host {name:?}");
-                    references.issue(id, "spec.service", message, did_you_mean(&name, mesh.catalog.names()));
-                }
+    fn check_own_references(&self, stored: &Arc<Stored>, mesh: &MeshIndex<'_>, references: &mut References) {
+        let id = stored.id();
+        match self.host(id, mesh.catalog) {
+            Ok(declared) => references.uses(id, &declared),
+            Err(name) => {
+                let message = format!("there is no Service or ServiceEntry with host {name:?}");
+                references.issue(id, "spec.service", message, did_you_mean(&name, mesh.catalog.names()));
             }
-            let Some(service) = objective.rollback_id(id) else { continue };
-            if mesh.snapshot.get(&service).is_some() {
-                references.uses(id, &service);
-                continue;
-            }
-            let known = mesh.snapshot.all::<VirtualService>().map(|(stored, _)| &*stored.id().name);
-            let message = format!("there is no VirtualService {}/{}", service.namespace, service.name);
-            references.issue(id, "spec.rollback.virtualService", message, did_you_mean(&service.name, known));
         }
+        let Some(service) = self.rollback_id(id) else { return };
+        if mesh.snapshot.get(&service).is_some() {
+            references.uses(id, &service);
+            return;
+        }
+        let known = mesh.snapshot.all::<VirtualService>().map(|(stored, _)| &*stored.id().name);
+        let message = format!("there is no VirtualService {}/{}", service.namespace, service.name);
+        references.issue(id, "spec.rollback.virtualService", message, did_you_mean(&service.name, known));
     }
 }
 

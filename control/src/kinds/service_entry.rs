@@ -106,22 +106,20 @@ impl ConfigKind for ServiceEntry {
     }
 
     /// Finds hosts that another resource of the same namespace already declares.
-    fn check_references(mesh: &MeshIndex<'_>, references: &mut References) {
-        for (stored, entry) in mesh.snapshot.all::<Self>() {
-            let id = stored.id();
-            for (index, host) in entry.hosts.iter().enumerate() {
-                let Some(winner) = mesh.catalog.find(host, &id.namespace) else { continue };
-                if winner.namespace() == id.namespace
-                    && !winner.stored.spec::<Self>().is_some_and(|other| other.differs_in_ports_only(entry))
-                {
-                    let message = format!("{} already declares {host:?}", winner.stored.id());
-                    references.issue(
-                        id,
-                        format!("spec.hosts[{index}]"),
-                        message,
-                        "entries for one host may differ in their ports only",
-                    );
-                }
+    fn check_own_references(&self, stored: &Arc<Stored>, mesh: &MeshIndex<'_>, references: &mut References) {
+        let id = stored.id();
+        for (index, host) in self.hosts.iter().enumerate() {
+            let Some(winner) = mesh.catalog.find(host, &id.namespace) else { continue };
+            if winner.namespace() == id.namespace
+                && !winner.stored.spec::<Self>().is_some_and(|other| other.differs_in_ports_only(self))
+            {
+                let message = format!("{} already declares {host:?}", winner.stored.id());
+                references.issue(
+                    id,
+                    format!("spec.hosts[{index}]"),
+                    message,
+                    "entries for one host may differ in their ports only",
+                );
             }
         }
     }

@@ -98,6 +98,11 @@ macro_rules! kinds {
                 match self { $(Self::$kind(spec) => spec.validate(check),)* }
             }
 
+            /// See [`ConfigKind::check_own_references`].
+            pub(crate) fn check_own_references(&self, stored: &Arc<Stored>, mesh: &MeshIndex<'_>, references: &mut References) {
+                match self { $(Self::$kind(spec) => spec.check_own_references(stored, mesh, references),)* }
+            }
+
             /// See [`ConfigKind::hide_secrets`].
             pub(crate) fn hide_secrets(&mut self) {
                 match self { $(Self::$kind(spec) => spec.hide_secrets(),)* }

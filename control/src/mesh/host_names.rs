@@ -1,8 +1,8 @@
 //! The names by which workloads call the hosts of the mesh. Sidecars that load hosts on demand ask by these.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
 
-use super::{ChangedResource, Changes, DOMAIN, Host, MESH, OrderedMap, Read, Stored, covers, full_name, note};
+use super::{ChangedResource, Changes, DOMAIN, Host, OrderedMap, Read, Stored, covers, full_name, note};
 use crate::kinds::virtual_service::VirtualService;
 
 /// The hosts of Services, service entries and virtual services, each with the number of times that resources name it.
@@ -46,7 +46,7 @@ impl HostNames {
             if let Some(address) = subnet.host() {
                 history.change_hosts(&address);
                 count(&mut self.addresses, (address.clone(), host.name.clone()), step);
-                if count(&mut self.domains, address, step) {
+                if count(&mut self.domains, domain_of_address(address, host), step) {
                     history.change(Read::Domains);
                 }
             } else if count(&mut self.wildcards, host.name.clone(), step) {
@@ -55,8 +55,8 @@ impl HostNames {
         }
     }
 
-    /// Every name with a dot that may mean a host other than a wildcard. A star stands for one label, so the list does not
-    /// grow with the Services of a namespace.
+    /// Every name with a dot that may mean a host other than a wildcard. `*.shop` stands for one more label, and `10.96.*` for
+    /// a range of addresses. So the list does not grow with the number of Services.
     pub(crate) fn domains(&self) -> impl Iterator<Item = &String> {
         note(|| Read::Domains);
         self.domains.keys()
@@ -89,8 +89,12 @@ fn hosts_of(stored: &Arc<Stored>) -> Vec<String> {
     let Some(service) = stored.spec::<VirtualService>() else {
         return stored.id().kind.hosts(stored).into_iter().map(|host| host.name).collect();
     };
-    let is_for_sidecars = service.gateways.is_empty() || service.gateways.iter().any(|gateway| gateway == MESH);
-    service.hosts.iter().filter(|_| is_for_sidecars).map(|host| full_name(host, &stored.id().namespace)).collect()
+    service
+        .hosts
+        .iter()
+        .filter(|_| service.is_for_sidecars())
+        .map(|host| full_name(host, &stored.id().namespace))
+        .collect()
 }
 
 fn domains_of(host: String) -> Vec<String> {
@@ -98,6 +102,14 @@ fn domains_of(host: String) -> Vec<String> {
     match service {
         Some((_, rest)) => vec![format!("*.{rest}"), format!("*.{rest}.svc"), format!("*.{rest}.svc.{DOMAIN}")],
         None => vec![host],
+    }
+}
+
+/// The addresses of Services come from one range, in which there is nothing else.
+fn domain_of_address(address: String, host: &Host) -> String {
+    match address.parse::<Ipv4Addr>().map(|address| address.octets()) {
+        Ok([first, second, ..]) if host.is_service() => format!("{first}.{second}.*"),
+        _ => address,
     }
 }
 

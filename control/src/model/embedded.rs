@@ -18,7 +18,7 @@ pub(crate) fn decode_text<T: DeserializeOwned + Default>(
     let refused = |message| (None, vec![Finding { message, ..Finding::default() }]);
     let documents = match Node::documents(text) {
         Ok(documents) => documents,
-        Err(error) => return refused(format!("line {} of the text is not valid YAML: {}", error.line, error.message)),
+        Err(error) => return refused(format!("line {} of the text {}", error.line, error.message)),
     };
     let schema =
         Schema { allows_snake_case: true, not_supported: &[], unsupported: [unsupported, &[]], ignored: [&[], &[]] };

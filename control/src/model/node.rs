@@ -6,10 +6,16 @@
 use std::fmt;
 
 use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
-use serde_saphyr::Spanned;
+use serde_saphyr::{Error, Spanned, budget::BudgetBreach};
 
-/// The largest source, in bytes. This is also gRPC's default limit for a message.
-pub(crate) const SOURCE_BYTES_MAX: usize = 4 << 20;
+/// The largest source, in bytes.
+const SOURCE_BYTES_MAX: usize = 32 << 20;
+/// The most documents of a source.
+const DOCUMENTS_MAX: usize = 100_000;
+/// The most keys and values of a source. Each takes about 100 bytes of memory.
+const NODES_MAX: usize = 4_000_000;
+/// The most anchors, and the most aliases, of a source.
+const ALIASES_MAX: usize = 1_000;
 /// The deepest nesting of lists and maps. Published fields need about 12 levels.
 const DEPTH_MAX: usize = 40;
 /// Characters of a text in an error message.
@@ -45,15 +51,37 @@ pub(crate) struct Entry {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct SyntaxError {
     pub(crate) line: u32,
+    /// What follows "the file" in a sentence.
     pub(crate) message: String,
+}
+
+impl SyntaxError {
+    fn too_large(limit: usize, unit: &str) -> Self {
+        Self { line: 0, message: format!("has more than {limit} {unit}: divide it into several") }
+    }
+
+    fn of(error: &Error) -> Self {
+        match error {
+            Error::Budget { breach: BudgetBreach::Documents { .. }, .. } => Self::too_large(DOCUMENTS_MAX, "documents"),
+            Error::Budget { breach: BudgetBreach::Nodes { .. } | BudgetBreach::Events { .. }, .. } => {
+                Self::too_large(NODES_MAX, "keys and values")
+            }
+            Error::Budget { breach: BudgetBreach::Aliases { .. } | BudgetBreach::Anchors { .. }, .. } => {
+                Self::too_large(ALIASES_MAX, "anchors or aliases")
+            }
+            _ => Self {
+                line: error.location().map_or(0, |location| line(location.line())),
+                message: format!("is not valid YAML: {error}"),
+            },
+        }
+    }
 }
 
 impl Node {
     /// Reads the documents of a source. Empty documents are left out.
     pub(crate) fn documents(text: &str) -> Result<Vec<Self>, SyntaxError> {
         if text.len() > SOURCE_BYTES_MAX {
-            let message = format!("the source has {} bytes, but the limit is {SOURCE_BYTES_MAX}", text.len());
-            return Err(SyntaxError { line: 0, message });
+            return Err(SyntaxError::too_large(SOURCE_BYTES_MAX >> 20, "MiB"));
         }
         let options = serde_saphyr::options! {
             strict_booleans: true,
@@ -62,19 +90,19 @@ impl Node {
             budget: serde_saphyr::budget! {
                 max_depth: DEPTH_MAX,
                 flow_nesting_limit: DEPTH_MAX,
-                max_aliases: 1_000,
-                max_anchors: 1_000,
-                max_documents: 10_000,
+                max_aliases: ALIASES_MAX,
+                max_anchors: ALIASES_MAX,
+                max_documents: DOCUMENTS_MAX,
+                max_nodes: NODES_MAX,
+                max_events: 2 * (NODES_MAX + DOCUMENTS_MAX),
             },
             alias_limits: serde_saphyr::alias_limits! {
                 max_total_replayed_events: 100_000,
                 max_replay_stack_depth: 16,
             },
         };
-        serde_saphyr::from_multiple_with_options(text, options).map_err(|error| SyntaxError {
-            line: error.location().map_or(0, |location| line(location.line())),
-            message: error.without_snippet().to_string(),
-        })
+        serde_saphyr::from_multiple_with_options(text, options)
+            .map_err(|error| SyntaxError::of(error.without_snippet()))
     }
 
     /// The entry with this key, if the value is a map that has it.

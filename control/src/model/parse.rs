@@ -105,7 +105,7 @@ impl Reader<'_> {
                 }
             }
             Err(error) => {
-                let (line, message) = (error.line, format!("the file is not valid YAML: {}", error.message));
+                let (line, message) = (error.line, format!("the file {}", error.message));
                 self.found.problems.push(Problem { source: source.name.clone(), line, message, ..Problem::default() });
             }
         }

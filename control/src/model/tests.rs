@@ -183,6 +183,18 @@ fn lists_and_streams_hold_many_resources() {
 }
 
 #[test]
+fn a_file_that_is_too_large_is_refused_with_its_limit() {
+    for (text, limit) in [
+        ("#".repeat(33 << 20), "32 MiB"),
+        ("---\n".repeat(100_001), "100000 documents"),
+        ("- &a x\n".repeat(1001), "1000 anchors or aliases"),
+    ] {
+        let (_, problems) = parse(&[source(&text)], "default");
+        assert_eq!(problems[0].message, format!("the file has more than {limit}: divide it into several"));
+    }
+}
+
+#[test]
 fn aliases_and_depth_are_bounded() {
     let bomb = "a: &a [x,x,x,x,x,x,x,x,x]\nb: &b [*a,*a,*a,*a,*a,*a,*a,*a,*a]\nc: &c [*b,*b,*b,*b,*b,*b,*b,*b,*b]\nd: &d [*c,*c,*c,*c,*c,*c,*c,*c,*c]\ne: &e [*d,*d,*d,*d,*d,*d,*d,*d,*d]\nf: [*e,*e,*e,*e,*e,*e,*e,*e,*e]\n";
     let deep = "[".repeat(100_000);

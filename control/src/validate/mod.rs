@@ -1,10 +1,11 @@
 //! Validates a change of the configuration before it is stored.
 //!
-//! - Each changed resource is checked by itself. Then the references of the whole resulting configuration are checked.
+//! - Each changed resource is checked by itself. Then all references are checked that the change can affect.
 //! - A change is refused only for mistakes that it causes, not for references that were broken before.
 //! - A valid configuration compiles to resources that Envoy accepts.
 
 mod check;
+mod dependents;
 mod expression;
 mod log_format;
 mod references;
@@ -19,6 +20,8 @@ use crate::{
 };
 
 pub(crate) use check::{Check, is_dns_name};
+pub(crate) use dependents::Dependents;
+use references::Subject;
 pub(crate) use references::{MeshIndex, References};
 
 /// A mistake in a resource, without the line of its source.
@@ -57,12 +60,30 @@ pub(crate) struct Verdict {
     pub(crate) problems: Vec<Problem>,
     /// What the changed resources say without effect, or with another one than it seems.
     pub(crate) warnings: Vec<Problem>,
-    /// The resources that the changed ones refer to. The result holds as long as these do not change.
-    pub(crate) used: BTreeSet<Id>,
+    /// The checked resources that refer to others, before or after the change.
+    pub(crate) users: BTreeSet<Id>,
 }
 
-/// Validates the resources `changed`, which turn the configuration `before` into `after`.
+/// Validates the resources `changed`, which turn the configuration `before` into `after`. Checks all references.
 pub(crate) fn validate(changed: &[Parsed], before: &Snapshot, after: &Snapshot, trust_domain: &TrustDomain) -> Verdict {
+    let before = Mesh::new(before.clone(), None);
+    let after = Mesh::new(after.clone(), Some(&before));
+    let all = Subject::all(&before).chain(Subject::all(&after)).collect();
+    verdict(changed, [&before, &after], &all, trust_domain)
+}
+
+/// The same as [`validate`], at the cost of only the checks that the change can affect.
+pub(crate) fn validate_affected(changed: &[Parsed], before: &Dependents, after: Snapshot) -> Verdict {
+    let after = Mesh::new(after, Some(&before.mesh));
+    verdict(changed, [&before.mesh, &after], &before.affected(&after), &before.trust_domain)
+}
+
+fn verdict(
+    changed: &[Parsed],
+    [before, after]: [&Mesh; 2],
+    subjects: &BTreeSet<Subject>,
+    trust_domain: &TrustDomain,
+) -> Verdict {
     let origins: BTreeMap<&Id, &Origin> = changed.iter().map(|parsed| (&parsed.resource.id, &parsed.origin)).collect();
     let (mut issues, mut warnings) = (Vec::new(), Vec::new());
     for parsed in changed {
@@ -70,9 +91,8 @@ pub(crate) fn validate(changed: &[Parsed], before: &Snapshot, after: &Snapshot, 
         issues.extend(wrong);
         warnings.extend(odd);
     }
-    let before = Mesh::new(before.clone(), None);
-    let now = Mesh::new(after.clone(), Some(&before));
-    let (earlier, now) = (References::of(&before, trust_domain), References::of(&now, trust_domain));
+    let earlier = References::default().check(before, trust_domain, subjects);
+    let now = References::with_suggestions().check(after, trust_domain, subjects);
     warnings.extend(now.warnings.into_iter().filter(|warning| origins.contains_key(&warning.id)));
     let known: BTreeSet<_> = earlier.issues.iter().map(Issue::key).collect();
     let is_new = |issue: &Issue| origins.contains_key(&issue.id) || !known.contains(&issue.key());
@@ -81,20 +101,20 @@ pub(crate) fn validate(changed: &[Parsed], before: &Snapshot, after: &Snapshot, 
         let may_wait = if is_written { issue.is_pending } else { earlier.issues.iter().any(|old| issue.follows(old)) };
         if may_wait { warnings.push(issue) } else { issues.push(issue) }
     }
-    let used = now.used.into_iter().filter(|(id, _)| origins.contains_key(id)).map(|(_, used)| used).collect();
+    let users = now.used.keys().chain(earlier.used.keys()).cloned().collect();
     let mut problems = Vec::new();
     for issue in issues {
         // A stored resource that is broken because another one was deleted.
-        let gone = earlier.used.iter().filter(|(user, used)| *user == issue.id && after.get(used).is_none());
+        let gone = earlier.used.get(&issue.id).into_iter().flatten().filter(|used| after.snapshot.get(used).is_none());
         let gone: Vec<_> =
-            gone.filter(|_| !origins.contains_key(&issue.id)).map(|(user, used)| in_use(used, user)).collect();
+            gone.filter(|_| !origins.contains_key(&issue.id)).map(|used| in_use(used, &issue.id)).collect();
         if gone.is_empty() { problems.push(problem(issue, &origins)) } else { problems.extend(gone) }
     }
     let mut seen = BTreeSet::new();
     problems.retain(|problem| seen.insert(problem.clone()));
     let dropped = changed.iter().flat_map(|parsed| parsed.warnings.iter().cloned());
     let warnings = warnings.into_iter().map(|warning| problem(warning, &origins)).chain(dropped).collect();
-    Verdict { problems, warnings, used }
+    Verdict { problems, warnings, users }
 }
 
 /// The problem of deleting a resource that `user` refers to.

@@ -1,21 +1,40 @@
-//! Checks the references between all resources.
+//! Checks the references between resources.
 
-use std::fmt::Display;
+use std::{collections::BTreeMap, fmt::Display};
 
 use types::TrustDomain;
 
 use super::Issue;
 use crate::{
-    kinds::{Kind, destination_rule::DestinationRules},
+    kinds::{Kind, destination_rule::DestinationRules, virtual_service::VirtualServices},
     mesh::{Catalog, Mesh, Snapshot},
     model::{Code, Id},
 };
+
+/// The most mistakes of one change for which the whole mesh is searched for a similar name.
+const SUGGESTIONS_MAX: usize = 100;
+
+/// What one check of references is about.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) enum Subject {
+    Resource(Id),
+    /// All resources of a kind together.
+    Kind(Kind),
+}
+
+impl Subject {
+    pub(super) fn all(mesh: &Mesh) -> impl Iterator<Item = Self> {
+        let resources = mesh.snapshot.iter().map(|stored| Self::Resource(stored.id().clone()));
+        resources.chain(Kind::ALL.iter().copied().map(Self::Kind))
+    }
+}
 
 /// A configuration with its indexes.
 pub(crate) struct MeshIndex<'a> {
     pub(crate) snapshot: &'a Snapshot,
     pub(crate) catalog: &'a Catalog,
     pub(crate) destination_rules: &'a DestinationRules,
+    pub(crate) virtual_services: &'a VirtualServices,
     pub(crate) trust_domain: &'a TrustDomain,
 }
 
@@ -24,25 +43,49 @@ pub(crate) struct MeshIndex<'a> {
 pub(crate) struct References {
     pub(super) issues: Vec<Issue>,
     pub(super) warnings: Vec<Issue>,
-    /// Pairs of a resource and another one that it uses.
-    pub(super) used: Vec<(Id, Id)>,
+    /// The resources that each resource uses.
+    pub(super) used: BTreeMap<Id, Vec<Id>>,
+    suggestions_left: usize,
 }
 
 impl References {
-    /// Checks every resource of `mesh`.
-    pub(super) fn of(mesh: &Mesh, trust_domain: &TrustDomain) -> Self {
-        let Mesh { snapshot, catalog, destination_rules, .. } = mesh;
-        let mesh = MeshIndex { snapshot, catalog, destination_rules, trust_domain };
-        let mut references = Self::default();
-        for kind in Kind::ALL {
-            kind.check_references(&mesh, &mut references);
+    /// For mistakes that a person will read.
+    pub(super) fn with_suggestions() -> Self {
+        Self { suggestions_left: SUGGESTIONS_MAX, ..Self::default() }
+    }
+
+    /// Checks those of `subjects` that `mesh` has.
+    pub(super) fn check<'a>(
+        mut self,
+        mesh: &Mesh,
+        trust_domain: &TrustDomain,
+        subjects: impl IntoIterator<Item = &'a Subject>,
+    ) -> Self {
+        let Mesh { snapshot, catalog, destination_rules, virtual_services, .. } = mesh;
+        let mesh = MeshIndex { snapshot, catalog, destination_rules, virtual_services, trust_domain };
+        for subject in subjects {
+            match subject {
+                Subject::Kind(kind) => kind.check_references(&mesh, &mut self),
+                Subject::Resource(id) => {
+                    if let Some(stored) = snapshot.get(id) {
+                        stored.resource.spec.check_own_references(stored, &mesh, &mut self);
+                    }
+                }
+            }
         }
-        references
+        self
+    }
+
+    /// A suggestion that takes a search of the whole mesh. Empty if nobody will read it, or after too many.
+    pub(crate) fn suggest(&mut self, search: impl FnOnce() -> String) -> String {
+        let Some(left) = self.suggestions_left.checked_sub(1) else { return String::new() };
+        self.suggestions_left = left;
+        search()
     }
 
     /// Notes that resource `id` refers to the existing resource `used`.
     pub(crate) fn uses(&mut self, id: &Id, used: &Id) {
-        self.used.push((id.clone(), used.clone()));
+        self.used.entry(id.clone()).or_default().push(used.clone());
     }
 
     /// Notes a mistake in `field` of resource `id`.

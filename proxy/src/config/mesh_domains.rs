@@ -17,6 +17,8 @@ pub(crate) struct MeshDomains {
     exact: HashSet<Box<str>>,
     /// `*.PARENT` without its start. The star stands for one label.
     parents: HashSet<Box<str>>,
+    /// `10.96.*` without its end: the first half of IPv4 addresses.
+    ranges: HashSet<Box<str>>,
 }
 
 impl MeshDomains {
@@ -38,16 +40,20 @@ impl MeshDomains {
     }
 
     fn add(&mut self, domain: &str) {
-        match domain.strip_prefix("*.") {
-            Some(parent) => self.parents.insert(parent.into()),
-            None => self.exact.insert(domain.into()),
+        match (domain.strip_prefix("*."), domain.strip_suffix(".*")) {
+            (Some(parent), _) => self.parents.insert(parent.into()),
+            (None, Some(range)) => self.ranges.insert(range.into()),
+            (None, None) => self.exact.insert(domain.into()),
         };
     }
 
     /// Whether `host` may be a host of the mesh. A single label may be a Service of the workload's namespace.
     pub(crate) fn contains(&self, host: &str) -> bool {
         let may_be_service = match host.split_once('.') {
-            Some((_, parent)) => self.parents.contains(parent),
+            Some((_, parent)) => {
+                self.parents.contains(parent)
+                    || host.rsplitn(3, '.').nth(2).is_some_and(|range| self.ranges.contains(range))
+            }
             None => !host.is_empty() && !host.contains(':'),
         };
         host.len() <= NAME_BYTES_MAX && (may_be_service || self.exact.contains(host))
@@ -62,6 +68,7 @@ mod tests {
     fn names_of_the_mesh_are_told_from_others() {
         let mut domains = MeshDomains::default();
         domains.add("*.shop");
+        domains.add("10.96.*");
         domains.add("api.example.com");
         for (host, expected) in [
             ("reviews", true),
@@ -69,6 +76,7 @@ mod tests {
             ("api.example.com", true),
             ("www.example.shop", false),
             ("www.example.com", false),
+            ("10.96.0.1", true),
             ("10.0.0.1", false),
             ("[::1]", false),
             ("", false),

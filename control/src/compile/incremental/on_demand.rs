@@ -63,11 +63,12 @@ fn table(config: &ProxyConfig, name: &str) -> Option<RouteConfiguration> {
 /// Whether a sidecar asks the server about a name.
 fn asks_for(base: &RouteConfiguration, name: &str) -> bool {
     let Some((_, parent)) = name.split_once('.') else { return true };
+    let range = name.rsplitn(3, '.').last().unwrap_or_default();
     let settings = base.metadata.iter().flat_map(|metadata| metadata.filter_metadata.values());
     settings.into_iter().any(|settings| match &settings.fields["domains"].kind {
-        Some(Kind::ListValue(list)) => {
-            [name, &format!("*.{parent}")].iter().any(|one| list.values.contains(&wire::text(one)))
-        }
+        Some(Kind::ListValue(list)) => [name, &format!("*.{parent}"), &format!("{range}.*")]
+            .iter()
+            .any(|one| list.values.contains(&wire::text(one))),
         _ => false,
     })
 }

@@ -75,8 +75,13 @@ impl VirtualServices {
     /// The virtual services at `gateway` that the namespace `viewer` sees, and that have exactly `host` among their hosts.
     /// The oldest first.
     pub(crate) fn naming(&self, host: &str, gateway: &str, viewer: &str) -> Vec<Bound<'_>> {
+        self.of_host(host).iter().filter_map(|stored| bind(stored, gateway, viewer)).collect()
+    }
+
+    /// All virtual services that have exactly `host` among their hosts. The oldest first.
+    pub(super) fn of_host(&self, host: &str) -> &[Arc<Stored>] {
         note(|| Read::Host(host.to_owned()));
-        self.services.get(host).into_iter().flatten().filter_map(|stored| bind(stored, gateway, viewer)).collect()
+        self.services.get(host).map(Vec::as_slice).unwrap_or_default()
     }
 
     /// A star comes before all letters.

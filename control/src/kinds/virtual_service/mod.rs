@@ -13,7 +13,7 @@ mod retries;
 mod routes;
 mod validate;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 
@@ -22,6 +22,7 @@ use super::{
     names::{NETWORKING, NETWORKING_VERSIONS},
 };
 use crate::{
+    mesh::{MESH, Stored},
     model::{
         GoDuration, Percent, StringMatch,
         field::{choice, message},
@@ -309,8 +310,8 @@ impl ConfigKind for VirtualService {
         validate::virtual_service(check, self);
     }
 
-    fn check_references(mesh: &MeshIndex<'_>, references: &mut References) {
-        references::check(mesh, references);
+    fn check_own_references(&self, stored: &Arc<Stored>, mesh: &MeshIndex<'_>, references: &mut References) {
+        references::check(stored.id(), self, mesh, references);
     }
 }
 
@@ -318,6 +319,11 @@ impl VirtualService {
     /// Whether its entries count only where another virtual service delegates to it.
     fn is_delegate(&self) -> bool {
         self.hosts.is_empty()
+    }
+
+    /// Whether sidecars follow it, and not only gateways.
+    pub(crate) fn is_for_sidecars(&self) -> bool {
+        self.gateways.is_empty() || self.gateways.iter().any(|gateway| gateway == MESH)
     }
 
     /// The labels of clients that its rules ask for. Route tables differ between workloads with other values of these.

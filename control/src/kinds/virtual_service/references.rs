@@ -1,7 +1,5 @@
 //! Checks the references of virtual services to gateways, hosts and subsets.
 
-use std::collections::BTreeMap;
-
 use super::{Destination, VirtualService, bound::gateway_name};
 use crate::{
     kinds::{destination_rule::DestinationRule, gateway::Gateway},
@@ -10,11 +8,11 @@ use crate::{
     validate::{MeshIndex, References, did_you_mean},
 };
 
-pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
-    for (stored, service) in mesh.snapshot.all::<VirtualService>() {
-        Checker { mesh, references, id: stored.id(), service }.check();
+pub(super) fn check(id: &Id, service: &VirtualService, mesh: &MeshIndex<'_>, references: &mut References) {
+    Checker { mesh, references, id, service }.check();
+    if service.is_for_sidecars() {
+        check_duplicate_hosts(id, service, mesh, references);
     }
-    check_duplicate_hosts(mesh, references);
 }
 
 /// Checks the references of one virtual service.
@@ -114,7 +112,7 @@ impl Checker<'_> {
         let mesh = self.mesh;
         let Some(host) = mesh.catalog.find(&name, &self.id.namespace) else {
             let message = format!("there is no Service or ServiceEntry with host {name:?}");
-            let suggestion = self.suggest_host(&destination.host, &name);
+            let suggestion = self.references.suggest(|| Self::suggest_host(mesh, &destination.host, &name));
             return self.references.missing(self.id, format!("{field}.host"), message, suggestion);
         };
         self.references.uses(self.id, host.stored.id());
@@ -126,12 +124,12 @@ impl Checker<'_> {
     }
 
     /// `reviews.other` most often means the Service `reviews` of namespace `other`.
-    fn suggest_host(&self, written: &str, name: &str) -> String {
+    fn suggest_host(mesh: &MeshIndex<'_>, written: &str, name: &str) -> String {
         let full = format!("{written}.svc.{DOMAIN}");
-        if self.mesh.catalog.names().any(|known| known == full) {
+        if mesh.catalog.first(&full).is_some() {
             return format!("did you mean {full:?}?");
         }
-        did_you_mean(name, self.mesh.catalog.names())
+        did_you_mean(name, mesh.catalog.names())
     }
 
     fn destination_port(&mut self, field: &str, destination: &Destination, host: &Host) {
@@ -185,23 +183,17 @@ fn suggest_subset(subset: &str, known: &[&str]) -> String {
 }
 
 /// Finds hosts with two virtual services for the sidecars. The younger one would have no effect.
-fn check_duplicate_hosts(mesh: &MeshIndex<'_>, references: &mut References) {
-    let mut first = BTreeMap::<(&str, String), &Id>::new();
-    for (stored, service) in mesh.snapshot.oldest_first::<VirtualService>() {
-        if !service.gateways.is_empty() && !service.gateways.iter().any(|gateway| gateway == MESH) {
-            continue;
-        }
-        let id = stored.id();
-        for (index, host) in service.hosts.iter().enumerate() {
-            let host = full_name(host, &id.namespace);
-            match first.get(&(id.namespace.as_str(), host.clone())) {
-                Some(earlier) if *earlier != id => {
-                    let message = format!("{earlier} already routes {host:?}, and the older resource wins");
-                    let suggestion = "put both into one resource";
-                    references.coded(Code::ConflictingHosts, id, format!("spec.hosts[{index}]"), message, suggestion);
-                }
-                _ => drop(first.insert((&id.namespace, host), id)),
-            }
+fn check_duplicate_hosts(id: &Id, service: &VirtualService, mesh: &MeshIndex<'_>, references: &mut References) {
+    let competes = |other: &Stored| {
+        other.id().namespace == id.namespace && other.spec().is_some_and(VirtualService::is_for_sidecars)
+    };
+    for (index, host) in service.hosts.iter().enumerate() {
+        let host = full_name(host, &id.namespace);
+        let oldest = mesh.virtual_services.of_host(&host).iter().find(|other| competes(other));
+        if let Some(older) = oldest.filter(|oldest| oldest.id() != id) {
+            let message = format!("{} already routes {host:?}, and the older resource wins", older.id());
+            let suggestion = "put both into one resource";
+            references.coded(Code::ConflictingHosts, id, format!("spec.hosts[{index}]"), message, suggestion);
         }
     }
 }
