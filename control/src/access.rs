@@ -76,8 +76,8 @@ pub fn callees(
 
 fn snapshot(resources: &[mesh::Resource]) -> Result<Snapshot, String> {
     let mut snapshot = Snapshot::empty(Revision::FIRST);
-    for mesh::Resource { kind, namespace, name, json, create_revision, mod_revision, .. } in resources {
-        let (kind, created) = (Kind::of_name(kind), Revision::new(*create_revision));
+    for mesh::Resource { group, kind, namespace, name, json, create_revision, mod_revision } in resources {
+        let (kind, created) = (Kind::of_name(group, kind), Revision::new(*create_revision));
         let (Some(kind), Some(created), Some(modified)) = (kind, created, Revision::new(*mod_revision)) else {
             return Err(format!("{namespace}/{name} is of a newer release: use the program of that release"));
         };

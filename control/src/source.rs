@@ -15,7 +15,7 @@ use futures_util::{FutureExt, StreamExt};
 use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
-use types::{KeyRange, TrustDomain};
+use types::{KeyRange, Revision, TrustDomain};
 
 use crate::{
     cipher::Cipher,
@@ -60,8 +60,17 @@ pub(crate) async fn watch_config(
 
 /// Reads the newest configuration.
 pub(crate) async fn load(client: &Client, cipher: &Cipher) -> Result<Snapshot, ClientError> {
-    let response = client.get(Get::prefix(WATCHED)).await?;
-    let mut snapshot = Snapshot::empty(response.revision);
+    load_at(client, cipher, None).await
+}
+
+/// Reads the configuration at a revision. `None` means the newest.
+pub(crate) async fn load_at(
+    client: &Client,
+    cipher: &Cipher,
+    revision: Option<Revision>,
+) -> Result<Snapshot, ClientError> {
+    let response = client.get(Get { revision, ..Get::prefix(WATCHED) }).await?;
+    let mut snapshot = Snapshot::empty(revision.unwrap_or(response.revision));
     for kv in &response.kvs {
         put(&mut snapshot, kv, cipher);
     }

@@ -2,6 +2,7 @@
 
 mod analyze;
 mod check;
+mod conditions;
 mod files;
 mod graph;
 mod objectives;

@@ -83,7 +83,7 @@ async fn failures_of(files: &[File]) -> Vec<String> {
             &[outbound, format!("{LABELS},client={}", peer.name)],
         )
         .await;
-        let labels = format!("--labels=proxy={}", peer.name);
+        let labels = format!("--labels=proxy={0},gateway.networking.k8s.io/gateway-name={0}", peer.name);
         start_proxy(&mut mesh, "gateway", peer.name, program.as_deref(), &[labels]).await;
         for via in [Via::Sidecar, Via::Gateway(80)] {
             let case = Case::get("ready.test/", via);

@@ -127,7 +127,8 @@ export interface Neighbour {
 
 /** One route that forwards requests to this service: what was asked for, beside what is seen. */
 export interface Split {
-  /** The VirtualService. */
+  /** The VirtualService, or the route of the Gateway API. */
+  kind: string;
   namespace: string;
   resource: string;
   /** For example "all requests", or "header end-user is jason". */

@@ -5,6 +5,7 @@
 //! - Unchanged resources are not written.
 
 mod change;
+mod conditions;
 mod connected;
 mod editor;
 mod status;
@@ -25,7 +26,7 @@ use types::{Revision, TrustDomain};
 use crate::{
     cipher::Cipher,
     compile::Compiled,
-    kinds::KindFilter,
+    kinds::{Kind, KindFilter},
     metrics::Metrics,
     model::{Documents, Id, KEY_PREFIX, Problem, SourceText, parse},
     peer,
@@ -105,21 +106,23 @@ impl Mesh for MeshApi {
         let response = self.client.get(read).await.map_err(|error| status(&error))?;
         let wanted = |id: &Id| {
             kinds.iter().any(|kinds| kinds.contains(id.kind))
-                && (namespace.is_empty() || id.namespace == namespace)
+                && (namespace.is_empty() || id.namespace == namespace || !id.kind.is_namespaced())
                 && (name.is_empty() || id.name == name)
         };
         let found = response.kvs.iter().filter_map(|kv| Some((Id::of_key(&kv.key).filter(wanted)?, kv)));
         let mut found: Vec<_> = found.collect();
         found.sort_by(|(left, _), (right, _)| left.cmp(right));
-        let resources = found.into_iter().map(|(id, kv)| wire::stored(&id, kv, &self.cipher)).collect();
-        Ok(Response::new(GetResponse { revision: at.unwrap_or(response.revision).get(), resources }))
+        let mut resources: Vec<_> = found.into_iter().map(|(id, kv)| wire::stored(&id, kv, &self.cipher)).collect();
+        let revision = at.unwrap_or(response.revision);
+        conditions::add(&mut resources, revision, &self.client, &self.cipher).await.map_err(|error| status(&error))?;
+        Ok(Response::new(GetResponse { revision: revision.get(), resources }))
     }
 
     async fn delete(&self, request: Request<DeleteRequest>) -> Result<Response<DeleteResponse>, Status> {
         peer::require_admin(&request)?;
         let DeleteRequest { names, sources, default_namespace, dry_run } = request.into_inner();
-        let read = blocking(move || ids_to_delete(names, &wire::sources(sources), namespace(&default_namespace)));
-        let (ids, problems) = read.await.map_err(|error| status(&error))?;
+        let (ids, problems) =
+            ids_to_delete(&self.client, names, wire::sources(sources), namespace(&default_namespace)).await?;
         if !problems.is_empty() {
             return Ok(Response::new(DeleteResponse { problems: wire::problems(problems), ..Default::default() }));
         }
@@ -154,17 +157,21 @@ fn unknown_kind(message: &str, suggestion: &str) -> Status {
 }
 
 /// The resources that a call to delete names, each once.
-fn ids_to_delete(
+async fn ids_to_delete(
+    client: &Client,
     names: Vec<proto::mesh::ResourceName>,
-    sources: &[SourceText],
+    sources: Vec<SourceText>,
     default_namespace: &str,
-) -> (Vec<Id>, Vec<Problem>) {
-    let (parsed, mut problems) = parse(sources, default_namespace);
+) -> Result<(Vec<Id>, Vec<Problem>), Status> {
+    let of_sources = default_namespace.to_owned();
+    let (parsed, mut problems) =
+        blocking(move || parse(&sources, &of_sources)).await.map_err(|error| status(&error))?;
     let mut ids: Vec<Id> = parsed.into_iter().map(|parsed| parsed.resource.id).collect();
     for name in names {
         let namespace = if name.namespace.is_empty() { default_namespace.to_owned() } else { name.namespace };
         match KindFilter::parse(&name.kind) {
-            Ok(KindFilter::One(kind)) => ids.push(Id { kind, namespace, name: name.name }),
+            Ok(KindFilter::One(kind)) => ids.push(Id::new(kind, &namespace, &name.name)),
+            Ok(KindFilter::Named(kind)) => ids.extend(only_stored(client, kind, &namespace, &name.name).await?),
             Ok(KindFilter::All) => {
                 problems.push(Problem {
                     message: "resources are deleted by kind and name: add the kind".to_owned(),
@@ -179,7 +186,25 @@ fn ids_to_delete(
     }
     ids.sort();
     ids.dedup();
-    (ids, problems)
+    Ok((ids, problems))
+}
+
+/// The resource that a name means if several API groups have its kind: the one that exists, else the first.
+async fn only_stored(client: &Client, kind: &str, namespace: &str, name: &str) -> Result<Option<Id>, Status> {
+    let candidates: Vec<_> = Kind::named(kind).map(|kind| Id::new(kind, namespace, name)).collect();
+    let mut stored = Vec::new();
+    for id in &candidates {
+        let found = client.get(Get::key(id.key())).await.map_err(|error| status(&error))?;
+        stored.extend(found.kvs.first().map(|_| id));
+    }
+    if let [first, _, ..] = stored[..] {
+        let kinds: Vec<_> = stored.iter().map(|id| format!("{}.{}", id.kind.names().plural, id.kind.group())).collect();
+        return Err(Status::invalid_argument(format!(
+            "several API groups have a {first}: name the kind as {}",
+            kinds.join(" or ")
+        )));
+    }
+    Ok(stored.pop().or(candidates.first()).cloned())
 }
 
 #[cfg(test)]

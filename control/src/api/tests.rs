@@ -66,6 +66,34 @@ fn actions(changes: &[proto::mesh::Change]) -> Vec<Action> {
 }
 
 #[tokio::test]
+async fn two_kinds_have_the_name_gateway() {
+    let bench = Bench::new();
+    let istio = "apiVersion: networking.istio.io/v1\nkind: Gateway\nmetadata: {name: edge}\n\
+                 spec: {servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ['*']}]}";
+    bench.apply(istio, false).await;
+    bench.apply(include_str!("../../../examples/gateway-api/gateway.yaml"), false).await;
+    assert_eq!(bench.get("gateways").await, ["Gateway edge", "Gateway edge"]);
+    let names = vec![ResourceName { kind: "gateway".to_owned(), name: "edge".to_owned(), ..Default::default() }];
+    let ambiguous = bench.api.delete(by(ADMIN, DeleteRequest { names, ..Default::default() })).await.expect_err("two");
+    assert!(ambiguous.message().contains("gateways.gateway.networking.k8s.io"), "{ambiguous}");
+    for kind in ["gw", "gateway"] {
+        assert_eq!(actions(&bench.delete(kind, "edge").await.changes), [Action::Deleted], "{kind}");
+    }
+}
+
+#[tokio::test]
+async fn a_class_is_in_every_namespace_and_its_status_can_be_applied() {
+    let bench = Bench::new();
+    let class = "{apiVersion: gateway.networking.k8s.io/v1, kind: GatewayClass, metadata: {name: x}, spec: {controllerName: a/b}}";
+    assert_eq!(bench.apply(class, false).await.warnings.len(), 1);
+    let request = GetRequest { namespace: "other".to_owned(), ..Default::default() };
+    let json = bench.api.get(by(ADMIN, request)).await.expect("answered").into_inner().resources.remove(0).json;
+    assert!(json.contains(r#""reason":"Pending""#), "{json}");
+    assert_eq!(actions(&bench.apply(&json, false).await.changes), [Action::Unchanged]);
+    assert_eq!(actions(&bench.delete("gc", "x").await.changes), [Action::Deleted]);
+}
+
+#[tokio::test]
 async fn a_call_stores_its_changes_at_one_revision() {
     let bench = Bench::new();
     assert_eq!(bench.apply(BOOKINFO, true).await.revision, 0);

@@ -1,10 +1,11 @@
 //! The listeners, route tables and certificates of a gateway proxy. They are made of `Gateway`s and their
-//! `VirtualService`s.
+//! `VirtualService`s, and of the listeners and routes of the Gateway API.
 //!
 //! - HTTP servers with the same address and port share a listener and a route table.
 //! - If several virtual services route the same host, their routes are joined. Those of the oldest come first.
 //!   As in Istio, routes that fit every request come last, so that they hide none of a younger virtual service.
 
+mod listeners;
 mod tls;
 
 use std::{
@@ -31,14 +32,18 @@ use super::{
 use crate::{
     kinds::{
         gateway::{Gateway, GatewayProtocol, Server},
+        gateway_api,
         virtual_service::{Bound, Context, WeightedClusters, bound_to, http_routes, is_catch_all, tcp_clusters},
     },
-    mesh::{Catalog, Protocol, Snapshot, Target, covers, more_specific, selects},
+    mesh::{Catalog, Protocol, Snapshot, Target, covers, more_specific, narrower, selects},
     model::Id,
 };
 
 /// The servers of one port, those of the oldest gateway first.
 type PortServers<'a> = Vec<(&'a Id, &'a Server)>;
+
+/// The listeners that the Gateway API declares for one port.
+type PortListeners<'a> = Vec<gateway_api::Listener<'a>>;
 
 /// The routes of each host.
 type Hosts = BTreeMap<String, Vec<Route>>;
@@ -54,29 +59,41 @@ pub(super) struct Gateways<'a> {
 
 impl<'a> Gateways<'a> {
     pub(super) fn listeners(self, authorization: &Authorization) -> Vec<Listener> {
-        self.ports().into_iter().filter_map(|(port, servers)| port.listener(&servers, authorization)).collect()
+        self.ports()
+            .into_iter()
+            .filter_map(|(port, servers, declared)| port.listener(&servers, &declared, authorization))
+            .collect()
     }
 
     pub(super) fn route_tables(self) -> Vec<RouteConfiguration> {
-        self.ports().iter().flat_map(|(port, servers)| port.route_tables(servers)).collect()
+        self.ports().iter().flat_map(|(port, servers, declared)| port.route_tables(servers, declared)).collect()
     }
 
     /// The certificates that the gateways name, with their private keys, and the authorities of clients.
     pub(super) fn secrets(self) -> Vec<Secret> {
         let ports = self.ports();
-        let settings = ports.iter().flat_map(|(_, servers)| servers).filter_map(|(_, server)| server.tls());
-        tls::secrets(self, settings)
+        let settings = ports.iter().flat_map(|(_, servers, _)| servers).filter_map(|(_, server)| server.tls());
+        let of_listeners = ports.iter().flat_map(|(_, _, declared)| declared).flat_map(listeners::secrets);
+        let all = settings.filter_map(|settings| tls::secrets_of(self, settings)).flatten().chain(of_listeners);
+        all.map(|secret| (secret.name.clone(), secret)).collect::<BTreeMap<_, _>>().into_values().collect()
     }
 
-    /// The servers by address and port.
-    fn ports(self) -> Vec<(GatewayPort<'a>, PortServers<'a>)> {
+    /// The servers and listeners by address and port.
+    fn ports(self) -> Vec<(GatewayPort<'a>, PortServers<'a>, PortListeners<'a>)> {
         let mut ports = BTreeMap::new();
         let gateways = self.snapshot.oldest_first::<Gateway>().into_iter();
         for (stored, gateway) in gateways.filter(|(_, gateway)| selects(&gateway.selector, &self.proxy.labels)) {
             for server in &gateway.servers {
                 let Some((number, port)) = self.port_numbers(server) else { continue };
                 let new = GatewayPort { gateways: self, bind: &server.bind, port, number };
-                ports.entry((new.bind, port)).or_insert((new, Vec::new())).1.push((stored.id(), server));
+                ports.entry((new.bind, port)).or_insert((new, Vec::new(), Vec::new())).1.push((stored.id(), server));
+            }
+        }
+        for (bind, listener) in listeners::of(self) {
+            let new = GatewayPort { gateways: self, bind, port: listener.port, number: listener.port };
+            let (_, servers, declared) = ports.entry((bind, new.port)).or_insert((new, Vec::new(), Vec::new()));
+            if listeners::fits(&listener, servers) {
+                declared.push(listener);
             }
         }
         ports.into_values().collect()
@@ -113,13 +130,18 @@ impl GatewayPort<'_> {
         self.bind.parse().unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED))
     }
 
-    fn listener(self, servers: &PortServers<'_>, authorization: &Authorization) -> Option<Listener> {
-        if servers.iter().any(|(_, server)| server.tls().is_some()) {
-            let chains = tls::chains(self, servers, authorization);
+    fn listener(
+        self,
+        servers: &PortServers<'_>,
+        declared: &PortListeners<'_>,
+        authorization: &Authorization,
+    ) -> Option<Listener> {
+        if has_tls(servers, declared) {
+            let chains = tls::chains(self, servers, declared, authorization);
             return (!chains.is_empty()).then(|| listener::by_server_name(self.address(), self.port, chains));
         }
-        let filters = if servers.iter().any(|(_, server)| server.protocol().is_tcp()) {
-            self.tcp(servers, authorization)?
+        let filters = if is_tcp(servers, declared) {
+            self.tcp(servers, authorization).or_else(|| listeners::tcp(self, declared, authorization))?
         } else {
             self.http(names::gateway_routes(self.bind, self.port), servers, authorization)
         };
@@ -145,20 +167,29 @@ impl GatewayPort<'_> {
         authorization.tcp(&[self.port]).into_iter().chain([listener::tcp(&stats, clusters)]).collect()
     }
 
-    fn route_tables(self, servers: &PortServers<'_>) -> Vec<RouteConfiguration> {
-        if servers.iter().any(|(_, server)| server.tls().is_some()) {
-            return tls::route_tables(self, servers);
+    fn route_tables(self, servers: &PortServers<'_>, declared: &PortListeners<'_>) -> Vec<RouteConfiguration> {
+        if has_tls(servers, declared) {
+            return tls::route_tables(self, servers)
+                .into_iter()
+                .chain(listeners::route_tables(self, declared))
+                .collect();
         }
-        if servers.iter().any(|(_, server)| server.protocol().is_tcp()) {
+        if is_tcp(servers, declared) {
             return Vec::new();
         }
         let mut hosts = self.hosts(servers);
+        listeners::add_routes(self, declared, &mut hosts);
         let redirecting = servers.iter().filter(|(_, server)| server.redirects_to_https());
         for host in redirecting.flat_map(|(_, server)| server.host_names()) {
             hosts.entry(host.to_owned()).or_default();
         }
         let redirects = |host: &str| server_of(servers, host).is_some_and(Server::redirects_to_https);
         vec![self.table(names::gateway_routes(self.bind, self.port), hosts, redirects)]
+    }
+
+    /// The name of one of the port's route tables for HTTPS: `https.8443.OWNER`.
+    fn https_table(self, owner: &str) -> String {
+        format!("{}.{owner}", names::gateway_routes(self.bind, self.port).replacen("http", "https", 1))
     }
 
     fn context<'b>(&'b self, gateway: &'b str, service: &'b Bound<'_>) -> Context<'b> {
@@ -235,6 +266,15 @@ fn common_hosts<'a>(servers: &PortServers<'a>, gateway: &Id, service: &'a Bound<
     served.flat_map(|served| service.hosts.iter().filter_map(move |host| narrower(host, served))).collect()
 }
 
+fn has_tls(servers: &PortServers<'_>, declared: &PortListeners<'_>) -> bool {
+    servers.iter().any(|(_, server)| server.tls().is_some()) || declared.iter().any(|one| one.protocol.has_tls())
+}
+
+fn is_tcp(servers: &PortServers<'_>, declared: &PortListeners<'_>) -> bool {
+    servers.iter().any(|(_, server)| server.protocol().is_tcp())
+        || declared.iter().any(|one| one.protocol == gateway_api::ListenerProtocol::Tcp)
+}
+
 /// The server whose hosts cover `host` best.
 fn server_of<'a>(servers: &PortServers<'a>, host: &str) -> Option<&'a Server> {
     let all = servers.iter().flat_map(|(_, server)| server.host_names().map(move |name| (name, *server)));
@@ -251,9 +291,4 @@ fn admitted<'a>(host: &'a str, gateway_namespace: &str, owner: &str) -> Option<&
         namespace => namespace == owner,
     };
     admitted.then_some(host)
-}
-
-/// The more specific of two host patterns, if one covers the other.
-fn narrower<'a>(left: &'a str, right: &'a str) -> Option<&'a str> {
-    if covers(left, right) { Some(right) } else { covers(right, left).then_some(left) }
 }

@@ -146,6 +146,27 @@ const RESOURCES: &[(&str, &str, &[&str])] = &[
         "default/a",
         &["template: {locality: eu/a}", "template: {locality: us, labels: {app: b}}"],
     ),
+    (
+        "gateway.networking.k8s.io/v1/Gateway",
+        "default/edge",
+        &[
+            "gatewayClassName: istio, listeners: [{name: a, port: 80, protocol: HTTP, allowedRoutes: {namespaces: {from: All}}}]",
+        ],
+    ),
+    (
+        "gateway.networking.k8s.io/v1/HTTPRoute",
+        "other/a",
+        &[
+            "parentRefs: [{name: edge, namespace: default}], rules: [{backendRefs: [{name: a, port: 80}]}]",
+            "parentRefs: [{group: '', kind: Service, name: a}], rules: [{backendRefs: [{name: b, namespace: default, port: 80}]}]",
+            "parentRefs: [{group: '', kind: Service, name: a, namespace: default}]",
+        ],
+    ),
+    (
+        "gateway.networking.k8s.io/v1/BackendTLSPolicy",
+        "default/a",
+        &["targetRefs: [{name: a}], validation: {hostname: a.test, wellKnownCACertificates: System}"],
+    ),
     ("security.istio.io/v1/PeerAuthentication", "default/own", &["mtls: {mode: STRICT}", "mtls: {mode: DISABLE}"]),
     ("security.istio.io/v1/AuthorizationPolicy", "default/own", &["rules: [{}]", "selector: {matchLabels: {app: a}}"]),
 ];

@@ -1,6 +1,9 @@
 //! Names of generated resources. They are the same as in Istio, because its tools and dashboards expect them.
 
-use crate::mesh::{Port, Read, note};
+use crate::{
+    mesh::{Port, Read, note},
+    model::Id,
+};
 
 /// The route table of the outbound HTTP proxy.
 pub(crate) const HTTP_PROXY_ROUTES: &str = "http_proxy";
@@ -34,4 +37,9 @@ pub(crate) fn gateway_routes(bind: &str, port: u16) -> String {
 /// `0.0.0.0_8080`
 pub(crate) fn listener(bind: std::net::IpAddr, port: u16) -> String {
     format!("{bind}_{port}")
+}
+
+/// `default/shop`: a secret of the Gateway API, which may be in another namespace than the proxy.
+pub(crate) fn secret(id: &Id) -> String {
+    format!("{}/{}", id.namespace, id.name)
 }

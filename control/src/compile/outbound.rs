@@ -1,6 +1,7 @@
 //! The route table of a sidecar's HTTP proxy. Its CONNECT routes also decide where captured connections go.
 //!
 //! - A request is routed by its host and port. The virtual service with the most specific host counts.
+//! - Routes of the Gateway API that are attached to the port replace the virtual service.
 //! - A request for a host that the mesh does not know goes to the address that the host names, unless a `Sidecar` with
 //!   `REGISTRY_ONLY` forbids it. It then gets status 502. So does a request for a Service that does not exist.
 //! - A host that the `Sidecar` does not import is unknown.
@@ -22,6 +23,7 @@ use super::{
 };
 use crate::{
     kinds::{
+        gateway_api::Resolver,
         sidecar::{OutboundTrafficMode, Scope},
         virtual_service::{Bound, Context, default_route, http_routes},
     },
@@ -175,13 +177,19 @@ impl<'a> Router<'a> {
     /// The routes of `name` on a port. Traffic that no virtual service routes goes to `host`.
     fn port_routes(&self, name: &str, host: &Host, port: &Port) -> Vec<Route> {
         let (service, cluster) = (self.service(name, port.number), outbound_cluster(port.number, "", &host.name));
-        let mut routes = match &service {
+        let (resolver, caller) = (Resolver::of(self.mesh), &self.proxy.namespace);
+        let mut routes = match (resolver.service_routes(host, port, caller), &service) {
             _ if !port.protocol.is_http() => Vec::new(),
-            Some(service) if !service.spec.http.is_empty() => {
+            (Some(attached), _) => attached,
+            (None, Some(service)) if !service.spec.http.is_empty() => {
                 http_routes(&service.spec.http, self.context(service, port.number))
             }
             _ => vec![default_route(cluster.clone(), &self.mesh.snapshot.settings)],
         };
+        if let Some(clusters) = resolver.service_clusters(host, port, caller) {
+            routes.extend(self.proxy.tunnels.then(|| tunnel(clusters)));
+            return routes;
+        }
         // A tunnel leads to any port. As in Istio, `tls` and `tcp` entries do not count on a port for HTTP.
         if let Some(service) = service.filter(|_| matches!(port.protocol, Protocol::Tcp | Protocol::Unknown)) {
             routes.extend(self.tunnels(&service, name, &host.addresses(), port.number));

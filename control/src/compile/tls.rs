@@ -78,13 +78,16 @@ pub(super) struct Credential {
 /// The TLS settings of a client towards `host`, which is outside of the mesh.
 pub(super) fn web(settings: &ClientTls, credential: Credential, host: &str, protocol: Protocol) -> TransportSocket {
     // A certificate for all names of a wildcard is valid for this one.
-    let host = host.replacen('*', "any", 1);
+    let concrete = |name: &str| name.replacen('*', "any", 1);
+    let host = concrete(host);
     let names =
         if settings.subject_alt_names.is_empty() { vec![host.clone()] } else { settings.subject_alt_names.clone() };
-    let dns = |name| SubjectAltNameMatcher {
-        san_type: SanType::Dns.into(),
-        matcher: Some(exactly(name)),
-        ..Default::default()
+    let typed = |name: String| {
+        if name.contains("://") {
+            san(exactly(name))
+        } else {
+            SubjectAltNameMatcher { san_type: SanType::Dns.into(), ..san(exactly(concrete(&name))) }
+        }
     };
     let roots = Some(&settings.ca_certificates).filter(|file| !file.is_empty()).map_or(SYSTEM_ROOTS, String::as_str);
     let crl = if settings.ca_crl.is_empty() {
@@ -97,7 +100,7 @@ pub(super) fn web(settings: &ClientTls, credential: Credential, host: &str, prot
         trusted_ca: credential.authorities.map_or_else(|| file_source(roots), inline),
         only_verify_leaf_cert_crl: crl.is_some(),
         crl,
-        match_typed_subject_alt_names: names.into_iter().map(dns).collect(),
+        match_typed_subject_alt_names: names.into_iter().map(typed).collect(),
         ..Default::default()
     };
     let certificate = TlsCertificate {

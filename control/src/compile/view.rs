@@ -20,7 +20,9 @@ use super::{
 };
 use crate::{
     kinds::{
+        Kind,
         destination_rule::{Caller, Merged, Subset},
+        gateway_api::GATEWAY_LABEL,
         peer_authentication::PeerAuthentications,
     },
     mesh::{Changes, Host, Mesh, OrderedMap, Port, Read, Reads, Stored, recording},
@@ -124,7 +126,14 @@ pub(super) fn host(caller: &Caller, name: &str, inputs: Inputs<'_>, pool: &Pool)
         let Mesh { snapshot, catalog, destination_rules, .. } = inputs.mesh;
         let host = catalog.find(name, &caller.namespace)?;
         let rules = destination_rules.followed(&host.name, host.namespace(), caller);
-        let relevant = Merged(&rules).relevant(caller, &snapshot.settings);
+        let mut relevant = Merged(&rules).relevant(caller, &snapshot.settings);
+        // A Gateway may show a certificate of its own to a backend with TLS.
+        let has_policy =
+            || snapshot.attached_to_host(host).iter().any(|stored| stored.id().kind == Kind::BackendTlsPolicy);
+        if let Some(gateway) = caller.labels.get(GATEWAY_LABEL).filter(|_| has_policy()) {
+            relevant.namespace.clone_from(&caller.namespace);
+            relevant.labels.insert(GATEWAY_LABEL.to_owned(), gateway.clone());
+        }
         let [now, before] = inputs.peer_authentications.of(host.namespace());
         Some(pool.get(host, [rules, now, before], relevant, inputs))
     })

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::routes;
+use super::{gateway_api, routes};
 use crate::{
     compile::Compiled,
     kinds::{
@@ -10,8 +10,10 @@ use crate::{
         authorization_policy::{Action, AuthorizationPolicy, is_dry_run},
         destination_rule::{ClientTlsMode, DestinationRule, LoadBalancer, SimpleLb, TrafficPolicy},
         gateway::Gateway,
+        gateway_api::{KubernetesGateway, ListenerSet},
         objective::Objective,
-        peer_authentication::{MatchLabels, MutualTlsMode, PeerAuthentication, holds_for},
+        peer_authentication::{MutualTlsMode, PeerAuthentication, holds_for},
+        policy_scope::Scope,
         request_authentication::RequestAuthentication,
         sidecar::{OutboundTrafficMode, Sidecar},
         telemetry::{ProviderRef, Telemetry},
@@ -52,8 +54,19 @@ impl<'a> Subject<'a> {
             Spec::Sidecar(sidecar) => self.sidecar(stored, sidecar),
             Spec::Telemetry(telemetry) => self.telemetry(stored, telemetry),
             Spec::Objective(objective) => self.objective(stored, objective),
+            Spec::HttpRoute(_) | Spec::GrpcRoute(_) | Spec::TlsRoute(_) | Spec::TcpRoute(_) => {
+                self.virtual_service(stored, &gateway_api::outline(self.compiled, stored)?)
+            }
+            Spec::KubernetesGateway(KubernetesGateway { listeners, .. })
+            | Spec::ListenerSet(ListenerSet { listeners, .. }) => {
+                gateway_api::listeners(self.compiled, stored, listeners, self.host)
+            }
+            Spec::BackendTlsPolicy(_) => gateway_api::policy(self.compiled, stored, self.host),
             Spec::WorkloadEntry(_)
             | Spec::WorkloadGroup(_)
+            | Spec::GatewayClass(_)
+            | Spec::ReferenceGrant(_)
+            | Spec::Namespace(_)
             | Spec::Secret(_)
             | Spec::ConfigMap(_)
             | Spec::RegistrationEntry(_)
@@ -140,17 +153,20 @@ impl<'a> Subject<'a> {
             MutualTlsMode::Unset => "Sets whether single ports need mutual TLS",
         };
         let narrower = if policy.selector.is_none() { ", unless a narrower policy says otherwise" } else { "" };
-        self.holds(stored, policy.selector.as_ref()).then(|| format!("{accepts}{narrower}."))
+        self.labels
+            .iter()
+            .any(|labels| holds_for(stored, policy.selector.as_ref(), self.host.namespace(), labels))
+            .then(|| format!("{accepts}{narrower}."))
     }
 
     fn request_authentication(&self, stored: &Stored, policy: &RequestAuthentication) -> Option<String> {
         let issuers: Vec<_> = policy.jwt_rules.iter().map(|rule| &*rule.issuer).collect();
-        let holds = self.holds(stored, policy.selector.as_ref()) && !issuers.is_empty();
+        let holds = self.holds(stored, policy.scope()) && !issuers.is_empty();
         holds.then(|| format!("Checks users' tokens of {}, and refuses invalid ones.", issuers.join(", ")))
     }
 
     fn authorization_policy(&self, stored: &Stored, policy: &AuthorizationPolicy) -> Option<String> {
-        if !self.holds(stored, policy.selector.as_ref()) {
+        if !self.holds(stored, policy.scope()) {
             return None;
         }
         let rules = match policy.rules.len() {
@@ -199,8 +215,8 @@ impl<'a> Subject<'a> {
         });
         let metrics = (!telemetry.metrics.is_empty()).then(|| "changes metrics".to_owned());
         let does: Vec<_> = traces.chain(logs).chain(metrics).collect();
-        let narrower = if telemetry.selector.is_none() { ", unless a narrower resource says otherwise" } else { "" };
-        let holds = !does.is_empty() && self.holds(stored, telemetry.selector.as_ref());
+        let narrower = if telemetry.is_wide() { ", unless a narrower resource says otherwise" } else { "" };
+        let holds = !does.is_empty() && self.holds(stored, telemetry.scope());
         holds.then(|| format!("Its proxy {}{narrower}.", does.join(", ")))
     }
 
@@ -213,8 +229,8 @@ impl<'a> Subject<'a> {
     }
 
     /// Whether a policy holds for one of the workloads.
-    fn holds(&self, policy: &Stored, selector: Option<&MatchLabels>) -> bool {
-        self.labels.iter().any(|labels| holds_for(policy, selector, self.host.namespace(), labels))
+    fn holds(&self, policy: &Stored, scope: Scope<'_>) -> bool {
+        self.labels.iter().any(|labels| scope.holds_for(policy, &self.compiled.snapshot, self.host.namespace(), labels))
     }
 }
 

@@ -8,6 +8,7 @@
 //! - Descriptions show no secrets.
 
 mod effects;
+mod gateway_api;
 mod routes;
 #[cfg(test)]
 mod tests;
@@ -75,7 +76,9 @@ pub struct EndpointDescription {
 /// A route to a service, with the shares that its rule asks for.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SplitDescription {
-    /// Namespace and name of the `VirtualService`.
+    /// The kind of the resource with the rule, for example `VirtualService` or `HTTPRoute`.
+    pub kind: String,
+    /// Its namespace and name.
     pub resource: (String, String),
     /// Which requests it takes, for example `all requests` or `header end-user is jason`.
     pub matches: String,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{DestinationDescription, SplitDescription};
+use super::{DestinationDescription, SplitDescription, gateway_api};
 use crate::{
     compile::Compiled,
     kinds::{
@@ -19,7 +19,9 @@ use crate::{
 pub(super) fn to(compiled: &Compiled, host: &str) -> Vec<SplitDescription> {
     let services = compiled.snapshot.all::<VirtualService>();
     let splits = services.flat_map(|(stored, service)| Routes { compiled, stored }.of(service, host));
-    splits.collect()
+    let outlines =
+        compiled.snapshot.iter().filter_map(|stored| Some((stored, gateway_api::outline(compiled, stored)?)));
+    splits.chain(outlines.flat_map(|(stored, outline)| Routes { compiled, stored }.of(&outline, host))).collect()
 }
 
 /// Whether a virtual service leads requests to `host`.
@@ -49,6 +51,7 @@ impl Routes<'_> {
         let all = http.chain(other).filter(|(_, to)| to.iter().any(|to| to.host == host));
         let id = self.stored.id();
         let split = |(matches, destinations)| SplitDescription {
+            kind: id.kind.name().to_owned(),
             resource: (id.namespace.clone(), id.name.clone()),
             matches,
             destinations,

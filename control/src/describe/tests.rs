@@ -42,6 +42,23 @@ fn routes_are_told_in_words_with_their_shares() {
 }
 
 #[test]
+fn routes_of_the_gateway_api_are_told_alike() {
+    let files = [
+        BOOKINFO,
+        include_str!("../../../examples/gateway-api/gateway.yaml"),
+        include_str!("../../../examples/gateway-api/canary.yaml"),
+    ];
+    let mesh = described(&files.join("---\n"));
+    let split = mesh.splits("reviews-v2.default.svc.cluster.local").remove(0);
+    let shares: Vec<_> = split.destinations.iter().map(|to| to.percent).collect();
+    assert_eq!((&*split.kind, &*split.matches, shares), ("HTTPRoute", "all requests", vec![90.0, 10.0]));
+    let resources = mesh.resources("productpage.default.svc.cluster.local");
+    for (kind, name) in [("Gateway", "edge"), ("HTTPRoute", "bookinfo")] {
+        assert!(resources.iter().any(|one| one.kind == kind && one.name == name), "{kind}");
+    }
+}
+
+#[test]
 fn each_resource_says_what_it_does_to_a_service() {
     let policy = "---\napiVersion: security.istio.io/v1\nkind: AuthorizationPolicy\nmetadata: {name: only}\nspec:\n  selector: {matchLabels: {app: reviews}}\n  rules: [{}]\n";
     let telemetry = "---\napiVersion: telemetry.istio.io/v1\nkind: Telemetry\nmetadata: {name: all, namespace: istio-system}\nspec:\n  tracing: [{randomSamplingPercentage: 5}]\n  accessLogging: [{providers: [{name: envoy}], filter: {expression: response.code >= 500}}]\n";

@@ -80,6 +80,7 @@ fn section(kind: Kind) -> String {
         spec => vec![("spec", spec)],
     };
     let fields = fields::describe(&fields, kind.not_supported(), kind.unsupported());
+    let name = if kind == Kind::KubernetesGateway { "Gateway of the Gateway API" } else { name };
     format!("### {name}\n\n`apiVersion: {api_version}`{older}\n{fields}")
 }
 
@@ -122,22 +123,32 @@ fn examples_are_valid() {
     }
 }
 
-/// The examples of `docs/telemetry.md` are the files of `examples/telemetry`, and fit Bookinfo.
 #[test]
 fn examples_of_telemetry_are_valid() {
+    apply_examples("telemetry", problems);
+}
+
+/// A resource that is not accepted gets only a warning.
+#[test]
+fn examples_of_the_gateway_api_are_accepted() {
+    apply_examples("gateway-api", crate::testing::warnings);
+}
+
+/// The examples of `docs/TOPIC.md` are the files of `examples/TOPIC`, and fit Bookinfo.
+fn apply_examples(topic: &str, problems: fn(&Snapshot, &str) -> Vec<Problem>) {
     let root = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
     let read = |path: &str| std::fs::read_to_string(root.join(path)).unwrap_or_else(|error| panic!("{path}: {error}"));
     let mut mesh = Snapshot::empty(Revision::FIRST);
     for file in ["services.yaml", "destination-rules.yaml"] {
         mesh = with(&mesh, &read(&format!("examples/bookinfo/{file}")));
     }
-    let document = read("docs/telemetry.md");
+    let document = read(&format!("docs/{topic}.md"));
     let named = |(info, example): (&str, String)| Some((info.strip_prefix("yaml ")?.to_owned(), example));
     let shown: Vec<_> = blocks(&document).into_iter().filter_map(named).collect();
-    let files = std::fs::read_dir(root.join("examples/telemetry")).expect("a folder").count();
+    let files = std::fs::read_dir(root.join("examples").join(topic)).expect("a folder").count();
     assert_eq!(shown.len(), files, "the page shows every example");
     for (name, example) in shown {
-        assert_eq!(example, read(&format!("examples/telemetry/{name}")), "the page shows {name} as it is");
+        assert_eq!(example, read(&format!("examples/{topic}/{name}")), "the page shows {name} as it is");
         assert_eq!(problems(&mesh, &example), [], "{name}");
         mesh = with(&mesh, &example);
     }

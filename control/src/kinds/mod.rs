@@ -20,16 +20,19 @@
 //!
 //! - HTTP filters: one line in `compile/http_filters.rs`, at the filter's place in the order.
 //! - Hosts, and with them clusters and endpoints: `hosts` is enough.
-//! - Routes: `virtual_service::bound_to` is where route tables get their rules from.
+//! - Routes: `virtual_service::bound_to` and `gateway_api::Resolver` are where route tables get their rules from.
 //! - Listeners: `compile/inbound.rs`, `compile/outbound.rs` and `compile/gateway.rs`.
 
 pub(crate) mod authorization_policy;
 pub(crate) mod config_map;
 pub(crate) mod destination_rule;
 pub(crate) mod gateway;
+pub(crate) mod gateway_api;
 pub(crate) mod health_check;
+pub(crate) mod namespace;
 pub(crate) mod objective;
 pub(crate) mod peer_authentication;
+pub(crate) mod policy_scope;
 pub(crate) mod registration_entry;
 pub(crate) mod request_authentication;
 pub(crate) mod secret;
@@ -83,6 +86,9 @@ pub(crate) trait ConfigKind: Typed + Default + Serialize + DeserializeOwned {
     /// Whether the kind's fields are beside `metadata`, not in `spec`.
     const FIELDS_AT_TOP: bool = false;
 
+    /// Whether each resource belongs to a namespace. If not, the namespace in its name is empty.
+    const IS_NAMESPACED: bool = true;
+
     /// Whether the store keeps the kind's resources encrypted. The mesh API shows them after [`Self::hide_secrets`].
     const IS_CONFIDENTIAL: bool = false;
 
@@ -127,6 +133,16 @@ table::kinds! {
     destination_rule::DestinationRule
     health_check::HealthCheck
     gateway::Gateway
+    gateway_api::GatewayClass
+    gateway_api::KubernetesGateway
+    gateway_api::ListenerSet
+    gateway_api::HttpRoute
+    gateway_api::GrpcRoute
+    gateway_api::TlsRoute
+    gateway_api::TcpRoute
+    gateway_api::ReferenceGrant
+    gateway_api::BackendTlsPolicy
+    namespace::Namespace
     secret::Secret
     peer_authentication::PeerAuthentication
     request_authentication::RequestAuthentication

@@ -27,6 +27,8 @@ pub(crate) struct Names {
 pub(crate) enum KindFilter {
     All,
     One(Kind),
+    /// The kinds of several API groups that have this name.
+    Named(&'static str),
 }
 
 /// Why `apiVersion` and `kind` name no supported kind.
@@ -59,21 +61,26 @@ impl Kind {
         if group.is_empty() { versions[0].to_owned() } else { format!("{group}/{}", versions[0]) }
     }
 
-    /// Whether field names may also be written in `snake_case`, as protobuf's JSON form allows. The core kinds of
+    /// Whether field names may also be written in `snake_case`, as protobuf's JSON form allows. The kinds of
     /// Kubernetes allow `camelCase` only.
     pub(crate) fn allows_snake_case(self) -> bool {
-        !self.group().is_empty()
+        !matches!(self.group(), "" | super::gateway_api::GROUP)
     }
 
-    /// The kind with exactly this name.
-    pub(crate) fn of_name(name: &str) -> Option<Self> {
-        Self::ALL.iter().copied().find(|kind| kind.name() == name)
+    /// The kind with exactly this API group and name. The core group is empty or `core`.
+    pub(crate) fn of_name(group: &str, name: &str) -> Option<Self> {
+        Self::named(name).find(|kind| kind.group() == group || kind.key_group() == group)
+    }
+
+    /// The kinds of all API groups with exactly this name.
+    pub(crate) fn named(name: &str) -> impl Iterator<Item = Self> {
+        Self::ALL.iter().copied().filter(move |kind| kind.name() == name)
     }
 
     /// The kind that a document's `apiVersion` and `kind` name.
     pub(crate) fn of_document(api_version: &str, name: &str) -> Result<Self, UnknownKind> {
-        let kind = Self::of_name(name).ok_or_else(|| unknown_kind(name))?;
         let (group, version) = api_version.rsplit_once('/').unwrap_or(("", api_version));
+        let kind = Self::of_name(group, name).or_else(|| Self::named(name).next()).ok_or_else(|| unknown_kind(name))?;
         if group == kind.group() && kind.names().versions.contains(&version) {
             return Ok(kind);
         }
@@ -86,26 +93,32 @@ impl Kind {
 }
 
 impl KindFilter {
-    /// Reads a kind from the command line: its name, plural or short name in any case. `all` or nothing selects all kinds.
+    /// Reads a kind from the command line: its name, plural or short name in any case, and `.GROUP` if that is
+    /// ambiguous. `all` or nothing selects all kinds.
     pub(crate) fn parse(text: &str) -> Result<Self, UnknownKind> {
         let word = text.to_ascii_lowercase();
         if word.is_empty() || word == "all" {
             return Ok(Self::All);
         }
+        let (word, group) = word.split_once('.').map_or((&*word, None), |(word, group)| (word, Some(group)));
         let is_named = |kind: &Kind| {
             let Names { kind, plural, short, .. } = kind.names();
-            kind.eq_ignore_ascii_case(&word) || *plural == word || short.contains(&&*word)
+            kind.eq_ignore_ascii_case(word) || *plural == word || short.contains(&word)
         };
-        Kind::ALL.iter().copied().find(is_named).map(Self::One).ok_or_else(|| unknown_kind(text))
+        let mut kinds =
+            Kind::ALL.iter().copied().filter(is_named).filter(|kind| group.is_none_or(|group| group == kind.group()));
+        let first = kinds.next().ok_or_else(|| unknown_kind(text))?;
+        Ok(if kinds.next().is_some() { Self::Named(first.name()) } else { Self::One(first) })
     }
 
     pub(crate) fn contains(self, kind: Kind) -> bool {
-        self == Self::All || self == Self::One(kind)
+        self == Self::All || self == Self::One(kind) || self == Self::Named(kind.name())
     }
 }
 
 fn unknown_kind(kind: &str) -> UnknownKind {
-    let names = || Kind::ALL.iter().map(|kind| kind.name());
+    let is_first = |kind: &&Kind| Kind::named(kind.name()).next() == Some(**kind);
+    let names = || Kind::ALL.iter().filter(is_first).map(|kind| kind.name());
     let supported = format!("supported kinds are {}", names().collect::<Vec<_>>().join(", "));
     let suggestion = closest(kind, names()).map_or(supported, |meant| format!("did you mean {meant:?}?"));
     UnknownKind { field: "kind", message: format!("unknown kind {kind:?}"), suggestion }
@@ -122,6 +135,9 @@ mod tests {
             ("all", KindFilter::All),
             ("vs", KindFilter::One(Kind::VirtualService)),
             ("VirtualServices", KindFilter::One(Kind::VirtualService)),
+            ("gateways", KindFilter::Named("Gateway")),
+            ("gateway.networking.istio.io", KindFilter::One(Kind::Gateway)),
+            ("gateways.gateway.networking.k8s.io", KindFilter::One(Kind::KubernetesGateway)),
             ("svc", KindFilter::One(Kind::Service)),
             ("peerauthentication", KindFilter::One(Kind::PeerAuthentication)),
         ] {
@@ -140,6 +156,7 @@ mod tests {
     fn documents_may_use_every_published_version() {
         for (api_version, kind, expected) in [
             ("v1", "Service", Kind::Service),
+            ("gateway.networking.k8s.io/v1beta1", "Gateway", Kind::KubernetesGateway),
             ("networking.istio.io/v1alpha3", "Gateway", Kind::Gateway),
             ("networking.istio.io/v1beta1", "DestinationRule", Kind::DestinationRule),
             ("security.istio.io/v1", "PeerAuthentication", Kind::PeerAuthentication),

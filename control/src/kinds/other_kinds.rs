@@ -16,7 +16,7 @@ pub(super) const OTHER_KINDS: &[Unsupported] = &[
     Unsupported::ignored("", &["ServiceAccount"], "an account needs no resource, only a join token"),
     Unsupported::ignored(
         "",
-        &["Event", "LimitRange", "Namespace", "Node", "PersistentVolume", "PersistentVolumeClaim", "ResourceQuota"],
+        &["Event", "LimitRange", "Node", "PersistentVolume", "PersistentVolumeClaim", "ResourceQuota"],
         NOT_NEEDED,
     ),
     Unsupported::ignored("", &["Endpoints"], OWN_ENDPOINTS),

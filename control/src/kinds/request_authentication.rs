@@ -9,9 +9,14 @@ use jsonwebtoken::{DecodingKey, jwk::JwkSet};
 
 use super::{
     ConfigKind, Names, NotSupported,
-    peer_authentication::{MatchLabels, holds_for},
+    peer_authentication::MatchLabels,
+    policy_scope::{Scope, TargetRef},
 };
-use crate::{mesh::Snapshot, model::field::message, validate::Check};
+use crate::{
+    mesh::Snapshot,
+    model::field::message,
+    validate::{Check, MeshIndex, References},
+};
 
 /// Most rules of one policy. Istio's limit.
 const RULES_MAX: usize = 4096;
@@ -22,6 +27,10 @@ message! {
     RequestAuthentication {
         /// Unset means all workloads of the namespace, or of the mesh in the root namespace.
         selector: Option<MatchLabels>,
+        /// The older form of `target_refs`.
+        target_ref: Option<Box<TargetRef>>,
+        /// Instead of `selector`: Gateways, their classes, or Services.
+        target_refs: Vec<TargetRef>,
         jwt_rules: Vec<JwtRule>,
     }
 }
@@ -67,6 +76,17 @@ message! {
     }
 }
 
+impl RequestAuthentication {
+    /// The fields that name its workloads.
+    pub(crate) fn scope(&self) -> Scope<'_> {
+        Scope {
+            selector: self.selector.as_ref(),
+            target_ref: self.target_ref.as_deref(),
+            target_refs: &self.target_refs,
+        }
+    }
+}
+
 impl ConfigKind for RequestAuthentication {
     const NAMES: Names = Names {
         kind: "RequestAuthentication",
@@ -76,15 +96,18 @@ impl ConfigKind for RequestAuthentication {
         short: &["ra"],
     };
 
-    const NOT_SUPPORTED: &'static [NotSupported] =
-        &[("RequestAuthentication", &["targetRef", "targetRefs"]), ("JwtRule", &["timeout"])];
+    const NOT_SUPPORTED: &'static [NotSupported] = &[("JwtRule", &["timeout"])];
 
     const HAS_REFERENCES: bool = false;
 
-    fn validate(&self, check: &mut Check) {
-        if let Some(selector) = &self.selector {
-            check.labels("spec.selector.matchLabels", &selector.match_labels);
+    fn check_references(mesh: &MeshIndex<'_>, references: &mut References) {
+        for (stored, policy) in mesh.snapshot.all::<Self>() {
+            policy.scope().check_references(stored.id(), mesh.snapshot, references);
         }
+    }
+
+    fn validate(&self, check: &mut Check) {
+        self.scope().validate(check);
         if self.jwt_rules.len() > RULES_MAX {
             check.issue("spec.jwtRules", format!("more than {RULES_MAX} rules"), "write several policies");
         }
@@ -186,7 +209,7 @@ pub(crate) fn applying<'a>(
 ) -> impl Iterator<Item = &'a JwtRule> {
     let policies = snapshot
         .all::<RequestAuthentication>()
-        .filter(move |(stored, policy)| holds_for(stored, policy.selector.as_ref(), namespace, labels));
+        .filter(move |(stored, policy)| policy.scope().holds_for(stored, snapshot, namespace, labels));
     policies.flat_map(|(_, policy)| &policy.jwt_rules)
 }
 

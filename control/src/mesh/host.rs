@@ -29,6 +29,11 @@ pub(crate) fn covers(pattern: &str, host: &str) -> bool {
     }
 }
 
+/// The more specific of two host patterns, if one covers the other.
+pub(crate) fn narrower<'a>(left: &'a str, right: &'a str) -> Option<&'a str> {
+    if covers(left, right) { Some(right) } else { covers(right, left).then_some(left) }
+}
+
 /// Orders patterns for the same host, the more specific first: the exact host, then the longer suffix.
 pub(crate) fn more_specific(left: &str, right: &str) -> Ordering {
     let rank = |pattern: &str| (pattern.starts_with('*'), std::cmp::Reverse(pattern.len()));

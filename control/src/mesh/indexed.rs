@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Catalog, Changes, Read, Snapshot, host_names::HostNames};
+use super::{Catalog, Changes, Read, Snapshot, attachments, host_names::HostNames};
 use crate::{
     compile::Proxy,
     kinds::{
@@ -56,6 +56,7 @@ impl Mesh {
             history.change(Read::Kind(change.key.kind));
             history.change(Read::Resource(change.key.clone()));
         }
+        attachments::note_changes(&mesh.snapshot, &changed, history);
         Arc::make_mut(&mut mesh.catalog).update(&mesh.snapshot, &changed);
         mesh.catalog.note_changes(&before.catalog, history);
         Arc::make_mut(&mut mesh.host_names).update(&changed, history);

@@ -3,6 +3,7 @@
 //! - Everything here is a pure function of a [`Snapshot`]. Nothing reads a clock or depends on the order of a hash map.
 //! - Of two resources in conflict the older one wins, then the one with the lesser name, then the lesser namespace.
 
+mod attachments;
 mod catalog;
 mod host;
 mod host_names;
@@ -14,7 +15,9 @@ mod subnet;
 mod visibility;
 
 pub(crate) use catalog::{Catalog, Host, Port, Protocol, Resolution, Source, Target};
-pub(crate) use host::{DOMAIN, MESH, ROOT_NAMESPACE, covers, full_name, gateway_id, more_specific, selects, visible};
+pub(crate) use host::{
+    DOMAIN, MESH, ROOT_NAMESPACE, covers, full_name, gateway_id, more_specific, narrower, selects, visible,
+};
 pub(crate) use indexed::Mesh;
 pub(crate) use ordered_map::OrderedMap;
 pub(crate) use reads::{Changes, Read, Reads, note, recording};

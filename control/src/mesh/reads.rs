@@ -28,6 +28,8 @@ pub(crate) enum Read {
     Resource(Id),
     /// The destination rules that name a secret with a client certificate.
     ClientCertificates,
+    /// The routes, listener sets and policies that name a resource as their parent.
+    Attached(Id),
     /// All hosts, with their workloads.
     Hosts,
     /// A host by its full name, with its workloads, destination rules and virtual services.

@@ -5,6 +5,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use types::Revision;
 
 use super::{
+    Host,
+    attachments::Attachments,
     ordered_map::{Difference, OrderedMap},
     reads::{Read, note},
 };
@@ -51,6 +53,7 @@ pub(crate) type ChangedResource = Difference<Id, Arc<Stored>>;
 pub(crate) struct Snapshot {
     pub(crate) revision: Revision,
     kinds: BTreeMap<Kind, Arc<OfKind>>,
+    attachments: Attachments,
     /// The keys of issuers of tokens, by the URLs that policies name.
     pub(crate) issuer_keys: Arc<BTreeMap<String, String>>,
     /// The settings of the mesh, from one of its resources.
@@ -61,7 +64,13 @@ impl Snapshot {
     /// A mesh without configuration.
     pub(crate) fn empty(revision: Revision) -> Self {
         let kinds = Kind::ALL.iter().map(|kind| (*kind, Arc::default())).collect();
-        Self { revision, kinds, issuer_keys: Arc::default(), settings: Arc::default() }
+        Self {
+            revision,
+            kinds,
+            attachments: Attachments::default(),
+            issuer_keys: Arc::default(),
+            settings: Arc::default(),
+        }
     }
 
     pub(crate) fn put(&mut self, stored: Arc<Stored>) {
@@ -69,6 +78,7 @@ impl Snapshot {
             self.settings = Arc::new(settings);
         }
         let of_kind = self.kinds.entry(stored.id().kind).or_default();
+        self.attachments.replace(of_kind.get(stored.id()), Some(&stored));
         Arc::make_mut(of_kind).insert(stored.id().clone(), stored);
     }
 
@@ -78,6 +88,7 @@ impl Snapshot {
         }
         let Some(of_kind) = self.kinds.get_mut(&id.kind) else { return };
         if of_kind.contains_key(id) {
+            self.attachments.replace(of_kind.get(id), None);
             Arc::make_mut(of_kind).remove(id);
         }
     }
@@ -85,6 +96,18 @@ impl Snapshot {
     pub(crate) fn get(&self, id: &Id) -> Option<&Arc<Stored>> {
         note(|| Read::Resource(id.clone()));
         self.kinds.get(&id.kind)?.get(id)
+    }
+
+    /// The resources that attach themselves to `parent`, the oldest first.
+    pub(crate) fn attached(&self, parent: &Id) -> Vec<&Stored> {
+        note(|| Read::Attached(parent.clone()));
+        self.attachments.of(parent)
+    }
+
+    /// The same for the resource that declares a host. They count as a part of the host.
+    pub(crate) fn attached_to_host(&self, host: &Host) -> Vec<&Stored> {
+        note(|| Read::Host(host.name.clone()));
+        self.attachments.of(host.stored.id())
     }
 
     /// All resources, ordered by kind, namespace and name.

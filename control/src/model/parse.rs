@@ -194,6 +194,7 @@ fn label(kind: &str, document: &Node, default_namespace: &str) -> String {
     let metadata = document.get("metadata");
     let field = |name| metadata.and_then(|metadata| metadata.node.get(name)).and_then(|entry| entry.node.text());
     match field("name") {
+        Some(name) if Kind::named(kind).any(|kind| !kind.is_namespaced()) => format!("{kind} {name}"),
         Some(name) => format!("{kind} {}/{name}", field("namespace").unwrap_or(default_namespace)),
         None => kind.to_owned(),
     }

@@ -27,6 +27,12 @@ pub(crate) struct Id {
 }
 
 impl Id {
+    /// The name of a resource. `namespace` is dropped for a kind without namespaces.
+    pub(crate) fn new(kind: Kind, namespace: &str, name: &str) -> Self {
+        let namespace = if kind.is_namespaced() { namespace } else { "" };
+        Self { kind, namespace: namespace.to_owned(), name: name.to_owned() }
+    }
+
     /// The resource's key in the store.
     pub(crate) fn key(&self) -> String {
         format!("{KEY_PREFIX}{}/{}/{}/{}", self.kind.key_group(), self.kind.name(), self.namespace, self.name)
@@ -37,15 +43,16 @@ impl Id {
         let rest = std::str::from_utf8(key).ok()?.strip_prefix(KEY_PREFIX)?;
         let mut parts = rest.split('/');
         let (group, kind, namespace, name) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
-        let kind = Kind::of_name(kind).filter(|kind| kind.key_group() == group)?;
-        let named = parts.next().is_none() && !namespace.is_empty() && !name.is_empty();
+        let kind = Kind::of_name(group, kind).filter(|kind| kind.key_group() == group)?;
+        let named = parts.next().is_none() && namespace.is_empty() != kind.is_namespaced() && !name.is_empty();
         named.then(|| Self { kind, namespace: namespace.to_owned(), name: name.to_owned() })
     }
 }
 
 impl fmt::Display for Id {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}/{}", self.kind.name(), self.namespace, self.name)
+        let separator = if self.kind.is_namespaced() { "/" } else { "" };
+        write!(f, "{} {}{separator}{}", self.kind.name(), self.namespace, self.name)
     }
 }
 
@@ -195,7 +202,7 @@ impl Resource {
     ) -> Option<Self> {
         let (metadata, spec) = kind.decode(node, findings)?;
         let namespace = if metadata.namespace.is_empty() { default_namespace.to_owned() } else { metadata.namespace };
-        let id = Id { kind, namespace, name: metadata.name };
+        let id = Id::new(kind, &namespace, &metadata.name);
         Some(Self { id, labels: metadata.labels, annotations: metadata.annotations, spec })
     }
 

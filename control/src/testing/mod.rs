@@ -129,6 +129,6 @@ pub(crate) fn sidecar(app: &str) -> Proxy {
 }
 
 pub(crate) fn gateway() -> Proxy {
-    let labels = labels(&[("istio", "ingressgateway")]);
+    let labels = labels(&[("istio", "ingressgateway"), (crate::kinds::gateway_api::GATEWAY_LABEL, "edge")]);
     Proxy { role: Role::Gateway, labels, http_proxy_port: None, ..sidecar("gateway") }
 }

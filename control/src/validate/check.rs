@@ -61,7 +61,9 @@ impl Check {
             let message = format!("{name:?} is not a valid name: use a-z, 0-9, '-' and '.', at most {NAME_BYTES_MAX}");
             self.issue("metadata.name", message, valid_name(&name.replace('_', "-")));
         }
-        if let Err(error) = Namespace::parse(namespace) {
+        if resource.id.kind.is_namespaced()
+            && let Err(error) = Namespace::parse(namespace)
+        {
             self.issue("metadata.namespace", error.to_string(), "");
         }
         self.labels("metadata.labels", &resource.labels);

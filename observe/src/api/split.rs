@@ -28,6 +28,7 @@ pub(super) fn splits(asked: &[SplitDescription], host: &str, history: &TrafficRe
             seen_percent: count.filter(|_| !is_shared && all > 0).map(|count| percent(count, all)),
         };
         Split {
+            kind: split.kind.clone(),
             namespace: split.resource.0.clone(),
             resource: split.resource.1.clone(),
             matches: split.matches.clone(),

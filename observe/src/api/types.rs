@@ -159,6 +159,7 @@ pub(crate) struct Neighbour {
 
 #[derive(Debug, PartialEq, Serialize)]
 pub(crate) struct Split {
+    pub(crate) kind: String,
     pub(crate) namespace: String,
     pub(crate) resource: String,
     #[serde(rename = "match")]

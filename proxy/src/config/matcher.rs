@@ -280,7 +280,13 @@ impl Share {
 
     /// Decides at random whether one request belongs to the share.
     pub(crate) fn draw(self) -> bool {
-        self.0 == Self::WHOLE || (self.0 > 0 && rand::random_range(0..Self::WHOLE) < self.0)
+        self.includes(&mut None)
+    }
+
+    /// The same by the number that the request has `drawn` before, if any.
+    pub(crate) fn includes(self, drawn: &mut Option<u32>) -> bool {
+        self.0 == Self::WHOLE
+            || (self.0 > 0 && *drawn.get_or_insert_with(|| rand::random_range(0..Self::WHOLE)) < self.0)
     }
 }
 

@@ -150,7 +150,12 @@ impl RouteTable {
     pub(crate) fn route(&self, request: &RequestView<'_>) -> Option<&Arc<Route>> {
         let host = self.virtual_host(request.authority)?;
         let redirect = host.https_redirect.as_ref().filter(|_| request.scheme != "https");
-        redirect.or_else(|| host.routes.iter().find(|(matcher, _)| matcher.matches(request)).map(|(_, route)| route))
+        // As in Envoy, a request draws one number for all routes. So growing shares divide the requests among them.
+        let mut drawn = None;
+        let mut takes = |matcher: &RouteMatch| {
+            matcher.matches(request) && matcher.share.is_none_or(|share| share.includes(&mut drawn))
+        };
+        redirect.or_else(|| host.routes.iter().find(|(matcher, _)| takes(matcher)).map(|(_, route)| route))
     }
 
     /// Whether it has routes for requests with this authority, and not for tunnels only.
@@ -356,7 +361,6 @@ impl RouteMatch {
             && self.headers.iter().all(|header| header.matches(request))
             && self.query.iter().all(|query| query.matches(request.query))
             && self.claims.iter().all(|claim| claim.matches(request.claims))
-            && self.share.is_none_or(Share::draw)
     }
 }
 

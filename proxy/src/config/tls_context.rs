@@ -52,7 +52,7 @@ pub(crate) enum Transport {
 pub(crate) struct WebTls {
     pub(crate) sni: Option<String>,
     pub(crate) trust: Trust,
-    /// The server's certificate must be valid for one of these DNS names. Empty: for the one in `sni`.
+    /// The server's certificate must be valid for one of these DNS names and URIs. Empty: for the one in `sni`.
     pub(crate) names: Vec<String>,
     /// The files of the proxy's certificate and key.
     pub(crate) identity: Option<(PathBuf, PathBuf)>,
@@ -180,7 +180,7 @@ fn web(mut context: UpstreamTlsContext) -> Result<WebTls, Invalid> {
             let trust = trust(&mut validation)?;
             let names = mem::take(&mut validation.match_typed_subject_alt_names);
             reject_unread_fields(&validation)?;
-            (trust, names.into_iter().map(dns_name).collect::<Result<_, _>>()?)
+            (trust, names.into_iter().map(server_name).collect::<Result<_, _>>()?)
         }
         _ => ((Trust::Unchecked, None), Vec::new()),
     };
@@ -219,10 +219,11 @@ pub(super) fn file(field: &'static str, source: Option<DataSource>) -> Result<Pa
     }
 }
 
-fn dns_name(name: SubjectAltNameMatcher) -> Result<String, Invalid> {
+fn server_name(name: SubjectAltNameMatcher) -> Result<String, Invalid> {
     match name.matcher.and_then(|matcher| matcher.match_pattern) {
         Some(MatchPattern::Exact(text)) if name.san_type == i32::from(SanType::Dns) => Ok(text),
-        _ => Err(Invalid::Unsupported("a subject alternative name other than an exact DNS name".to_owned())),
+        Some(MatchPattern::Exact(text)) if name.san_type == i32::from(SanType::Uri) && text.contains("://") => Ok(text),
+        _ => Err(Invalid::Unsupported("a subject alternative name other than an exact DNS name or URI".to_owned())),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Prints resources, changes and problems.
 
-use super::Output;
+use super::{Output, conditions};
 use crate::cli::{failure::Failure, output::table};
 use client::mesh::{Action, Change, Problem, Resource};
 use serde_json::{Value, json};
@@ -66,7 +66,14 @@ pub(super) fn resources(resources: &[Resource], output: Output, one: bool, out: 
             if output == Output::Wide {
                 header.extend(["GROUP", "CREATE REVISION"]);
             }
-            let rows: Vec<_> = resources.iter().map(|resource| row(resource, header.len())).collect();
+            let mut rows: Vec<_> = resources.iter().map(|resource| row(resource, header.len())).collect();
+            let statuses: Vec<_> = resources.iter().map(|resource| conditions::summary(&resource.json)).collect();
+            if statuses.iter().any(Option::is_some) {
+                header.push("STATUS");
+                for (row, status) in rows.iter_mut().zip(statuses) {
+                    row.push(status.unwrap_or_else(|| "-".to_owned()));
+                }
+            }
             Ok(table::columns(&header, &rows, out)?)
         }
     }
@@ -75,7 +82,7 @@ pub(super) fn resources(resources: &[Resource], output: Output, one: bool, out: 
 fn row(resource: &Resource, columns: usize) -> Vec<String> {
     let group = if resource.group.is_empty() { "core" } else { &resource.group };
     let cells = [
-        resource.namespace.clone(),
+        if resource.namespace.is_empty() { "-".to_owned() } else { resource.namespace.clone() },
         name(resource),
         hosts(resource),
         resource.mod_revision.to_string(),
@@ -98,8 +105,10 @@ fn hosts(resource: &Resource) -> String {
         _ => Vec::new(),
     };
     let servers = spec["servers"].as_array().into_iter().flatten().flat_map(|server| texts(&server["hosts"]));
-    let named = ["hosts", "host", "address"].into_iter().flat_map(|field| texts(&spec[field]));
-    let hosts: Vec<_> = named.chain(servers).collect();
+    let listeners =
+        spec["listeners"].as_array().into_iter().flatten().flat_map(|listener| texts(&listener["hostname"]));
+    let named = ["hosts", "hostnames", "host", "address"].into_iter().flat_map(|field| texts(&spec[field]));
+    let hosts: Vec<_> = named.chain(servers).chain(listeners).collect();
     if hosts.is_empty() { "-".to_owned() } else { hosts.join(",") }
 }
 

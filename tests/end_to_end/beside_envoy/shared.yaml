@@ -36,3 +36,24 @@ spec:
   hosts: [ready.test]
   gateways: [mesh, edge-ours, edge-envoy]
   http: [{route: [{destination: {host: echo.test, subset: v1}}]}]
+---
+# The Gateway API has no subsets, so each backend is also a Service.
+apiVersion: networking.istio.io/v1
+kind: WorkloadEntry
+metadata: {name: backends}
+spec: {address: 127.0.0.1, labels: {app: backends}, ports: {v1: {v1}, v2: {v2}, v3: {v3}, secure: {secure}}}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: v1}
+spec: {selector: {app: backends}, ports: [{name: http, port: 80, targetPort: v1}, {name: grpc, port: 90, targetPort: v1}]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: v2}
+spec: {selector: {app: backends}, ports: [{name: http, port: 80, targetPort: v2}, {name: grpc, port: 90, targetPort: v2}]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: v3}
+spec: {selector: {app: backends}, ports: [{name: http, port: 80, targetPort: v3}, {name: grpc, port: 90, targetPort: v3}]}

@@ -17,7 +17,7 @@ export function Splits({ splits }: { splits: Split[] }) {
         </span>
       </p>
       {splits.map((split) => (
-        <SplitView key={`${split.namespace}/${split.resource} ${split.match}`} split={split} />
+        <SplitView key={`${split.kind} ${split.namespace}/${split.resource} ${split.match}`} split={split} />
       ))}
     </section>
   );
@@ -31,7 +31,7 @@ function SplitView({ split }: { split: Split }) {
       <h3>
         {split.match}{" "}
         <span class="soft">
-          VirtualService {split.namespace}/{split.resource}
+          {split.kind} {split.namespace}/{split.resource}
           {isUnseen && " · no such requests yet"}
         </span>
       </h3>

@@ -22,25 +22,28 @@ use super::{Destination, http::Version};
 use crate::{
     compile::{
         Proxy, endpoint,
-        names::server_name,
+        names::{self, server_name},
         tls::{self, Accept, Credential},
         wire::{fields, text},
     },
     kinds::{
         Kind,
         destination_rule::{ClientTls, ClientTlsMode},
+        gateway_api::{BackendTls, backend_tls, client_certificate},
         secret::Secret,
     },
     mesh::{Mesh, Protocol, Snapshot},
     model::Id,
 };
 
-/// Sets mutual TLS for endpoints that support it, unless the destination rule sets a mode.
+/// Sets mutual TLS for endpoints that support it, unless a destination rule or a `BackendTLSPolicy` says otherwise.
 pub(super) fn set(cluster: &mut Cluster, destination: &Destination<'_>, version: Version) {
     // As for TCP, there is no ALPN in the settings then. A proxy offers the version that it opens the connection for.
     let protocol = version.protocol().unwrap_or(Protocol::Tcp);
     let Some(settings) = &destination.policy.tls else {
-        if destination.snapshot.settings.enable_auto_mtls != Some(false) {
+        if let Some(policy) = backend_tls(destination.snapshot, destination.host, destination.port) {
+            set_by_policy(cluster, destination, policy, protocol);
+        } else if destination.snapshot.settings.enable_auto_mtls != Some(false) {
             cluster.transport_socket_matches = automatic(of_mesh(destination, &ClientTls::default(), protocol));
         }
         return;
@@ -55,6 +58,19 @@ pub(super) fn set(cluster: &mut Cluster, destination: &Destination<'_>, version:
             None => *cluster = without_endpoints(cluster),
         },
     }
+}
+
+fn set_by_policy(cluster: &mut Cluster, destination: &Destination<'_>, policy: BackendTls<'_>, protocol: Protocol) {
+    let (Destination { snapshot, caller, host, .. }, BackendTls { sni, names, authorities, .. }) =
+        (destination, policy);
+    if authorities.as_ref().is_some_and(Vec::is_empty) {
+        *cluster = without_endpoints(cluster);
+        return;
+    }
+    let certificate = client_certificate(snapshot, &caller.namespace, &caller.labels).map(|(id, _)| names::secret(&id));
+    let settings = ClientTls { sni, subject_alt_names: names, ..ClientTls::default() };
+    let credential = Credential { authorities, certificate, ..Credential::default() };
+    cluster.transport_socket = Some(tls::web(&settings, credential, &host.name, protocol));
 }
 
 fn automatic(mutual_tls: TransportSocket) -> Vec<TransportSocketMatch> {
@@ -126,9 +142,12 @@ fn without_endpoints(cluster: &Cluster) -> Cluster {
 
 /// The client certificates that the clusters of `proxy` refer to.
 pub(in crate::compile) fn secrets(mesh: &Mesh, proxy: &Proxy) -> Vec<WireSecret> {
-    let compile = |name| {
-        let certificate = secret(&mesh.snapshot, &proxy.namespace, name)?.certificate()?;
-        Some(tls::certificate_secret(name, certificate.chain, certificate.key))
+    let named = mesh.destination_rules.client_certificates(proxy).into_iter();
+    let of_rules = named.filter_map(|name| Some((name.to_owned(), secret(&mesh.snapshot, &proxy.namespace, name)?)));
+    let of_gateway = client_certificate(&mesh.snapshot, &proxy.namespace, &proxy.labels);
+    let compile = |(name, secret): (String, &Secret)| {
+        let certificate = secret.certificate()?;
+        Some(tls::certificate_secret(&name, certificate.chain, certificate.key))
     };
-    mesh.destination_rules.client_certificates(proxy).into_iter().filter_map(compile).collect()
+    of_rules.chain(of_gateway.map(|(id, secret)| (names::secret(&id), secret))).filter_map(compile).collect()
 }

@@ -5,7 +5,7 @@
 //! - A server whose certificate is missing in the proxy's namespace is left out. The others of the port serve.
 //! - A host whose server asks for client certificates cannot be reached over a connection to another server.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use proto::envoy::{
     config::{
@@ -16,9 +16,9 @@ use proto::envoy::{
     extensions::transport_sockets::tls::v3::Secret as WireSecret,
 };
 
-use super::{GatewayPort, Gateways, Hosts, PortServers, narrower, server_of};
+use super::{GatewayPort, Gateways, Hosts, PortListeners, PortServers, listeners, narrower, server_of};
 use crate::{
-    compile::{authorization::Authorization, listener, names, tls},
+    compile::{authorization::Authorization, listener, tls},
     kinds::{
         Kind,
         gateway::{GatewayProtocol, Server, ServerTls, TlsMode},
@@ -69,8 +69,7 @@ impl Group<'_> {
 
     /// The name of the route table: `https.8443.shop.example.com`.
     fn table(&self, port: GatewayPort<'_>) -> String {
-        let name = names::gateway_routes(port.bind, port.port).replacen("http", "https", 1);
-        format!("{name}.{}", self.names[0])
+        port.https_table(self.names[0])
     }
 }
 
@@ -78,6 +77,7 @@ impl Group<'_> {
 pub(super) fn chains(
     port: GatewayPort<'_>,
     servers: &PortServers<'_>,
+    declared: &PortListeners<'_>,
     authorization: &Authorization,
 ) -> Vec<FilterChain> {
     let (ending, passing): (Vec<_>, Vec<_>) = groups(servers).into_iter().partition(Group::ends_tls);
@@ -96,18 +96,19 @@ pub(super) fn chains(
         let names: Vec<_> = names.iter().map(String::as_str).collect();
         chains.add(&names, None, &port.tcp_filters(clusters, authorization));
     }
+    listeners::add_chains(port, declared, authorization, &mut chains);
     chains.all
 }
 
 /// Filter chains with different server names, since Envoy refuses two chains for the same.
 #[derive(Default)]
-struct Chains {
+pub(super) struct Chains {
     all: Vec<FilterChain>,
     names: BTreeSet<String>,
 }
 
 impl Chains {
-    fn add(&mut self, names: &[&str], socket: Option<TransportSocket>, filters: &[Filter]) {
+    pub(super) fn add(&mut self, names: &[&str], socket: Option<TransportSocket>, filters: &[Filter]) {
         let free = names.iter().filter(|name| self.names.insert((**name).to_owned()));
         let (any, specific): (Vec<String>, Vec<_>) = free.map(|name| (*name).to_owned()).partition(|name| name == "*");
         if !any.is_empty() {
@@ -172,7 +173,7 @@ fn refuse_guarded(hosts: &mut Hosts, group: &Group<'_>, servers: &PortServers<'_
     }
 }
 
-fn misdirected() -> Route {
+pub(super) fn misdirected() -> Route {
     let answer = DirectResponseAction { status: MISDIRECTED_REQUEST, ..Default::default() };
     let every_path = PathSpecifier::Prefix("/".to_owned());
     Route {
@@ -183,7 +184,7 @@ fn misdirected() -> Route {
 }
 
 /// The secrets that a server names. `None` if one of them is missing in the proxy's namespace.
-fn secrets_of(gateways: Gateways<'_>, settings: &ServerTls) -> Option<Vec<WireSecret>> {
+pub(super) fn secrets_of(gateways: Gateways<'_>, settings: &ServerTls) -> Option<Vec<WireSecret>> {
     let find = |name: &str| {
         let id = Id { kind: Kind::Secret, namespace: gateways.proxy.namespace.clone(), name: name.to_owned() };
         gateways.snapshot.get(&id).and_then(|stored| stored.spec::<Secret>())
@@ -198,10 +199,4 @@ fn secrets_of(gateways: Gateways<'_>, settings: &ServerTls) -> Option<Vec<WireSe
     };
     let certificates = settings.certificate_secrets().into_iter().map(certificate);
     certificates.chain(settings.authorities_secret().map(authorities)).collect()
-}
-
-/// The secrets that servers with these settings refer to, each once.
-pub(super) fn secrets<'a>(gateways: Gateways<'_>, settings: impl Iterator<Item = &'a ServerTls>) -> Vec<WireSecret> {
-    let all = settings.filter_map(|settings| secrets_of(gateways, settings)).flatten();
-    all.map(|secret| (secret.name.clone(), secret)).collect::<BTreeMap<_, _>>().into_values().collect()
 }

@@ -11,6 +11,7 @@ use crate::{
         names::{HTTP_PROXY_ROUTES, outbound_cluster},
     },
     kinds::{
+        gateway_api::Resolver,
         sidecar::{EgressListener, Sidecar},
         virtual_service::Called,
     },
@@ -65,7 +66,12 @@ impl Router<'_> {
             .service(name, port)
             .map(|service| service.spec.connection_routes(name, &addresses, self.context(&service, port)));
         let route = routes.into_iter().flatten().find(|route| route.called == Called::Any);
-        let clusters = route.map_or_else(|| vec![(outbound_cluster(port, "", name), 1)], |route| route.clusters);
+        let attached = host.and_then(|host| {
+            let port = host.ports.iter().find(|known| known.number == port)?;
+            Resolver::of(self.mesh).service_clusters(host, port, &self.proxy.namespace)
+        });
+        let clusters = attached.or(route.map(|route| route.clusters));
+        let clusters = clusters.unwrap_or_else(|| vec![(outbound_cluster(port, "", name), 1)]);
         let stats = listener::stat_prefix("outbound", address.ip(), address.port(), Protocol::Tcp);
         let filter = listener::tcp(&stats, clusters);
         listener::listener(address.ip(), address.port(), TrafficDirection::Outbound, vec![filter])

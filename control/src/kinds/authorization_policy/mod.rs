@@ -14,8 +14,9 @@ mod warnings;
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
-    ConfigKind, Names, NotSupported,
-    peer_authentication::{MatchLabels, holds_for},
+    ConfigKind, Names,
+    peer_authentication::MatchLabels,
+    policy_scope::{Scope, TargetRef},
 };
 use crate::{
     mesh::{Snapshot, Stored},
@@ -34,6 +35,10 @@ message! {
     AuthorizationPolicy {
         /// Unset means all workloads of the namespace, or of the mesh in the root namespace.
         selector: Option<MatchLabels>,
+        /// The older form of `target_refs`.
+        target_ref: Option<Box<TargetRef>>,
+        /// Instead of `selector`: Gateways, their classes, or Services.
+        target_refs: Vec<TargetRef>,
         /// One of them has to match. Without rules, an `ALLOW` policy matches nothing, so everything is refused.
         rules: Vec<Rule>,
         action: Action,
@@ -132,6 +137,17 @@ message! {
     }
 }
 
+impl AuthorizationPolicy {
+    /// The fields that name its workloads.
+    pub(crate) fn scope(&self) -> Scope<'_> {
+        Scope {
+            selector: self.selector.as_ref(),
+            target_ref: self.target_ref.as_deref(),
+            target_refs: &self.target_refs,
+        }
+    }
+}
+
 impl ConfigKind for AuthorizationPolicy {
     const NAMES: Names = Names {
         kind: "AuthorizationPolicy",
@@ -141,8 +157,6 @@ impl ConfigKind for AuthorizationPolicy {
         short: &["ap"],
     };
 
-    const NOT_SUPPORTED: &'static [NotSupported] = &[("AuthorizationPolicy", &["targetRef", "targetRefs"])];
-
     const HAS_REFERENCES: bool = false;
 
     fn validate(&self, check: &mut Check) {
@@ -151,6 +165,9 @@ impl ConfigKind for AuthorizationPolicy {
     }
 
     fn check_references(mesh: &MeshIndex<'_>, references: &mut References) {
+        for (stored, policy) in mesh.snapshot.all::<Self>() {
+            policy.scope().check_references(stored.id(), mesh.snapshot, references);
+        }
         warnings::check_references(mesh, references);
         provider::check_references(mesh, references);
     }
@@ -185,7 +202,7 @@ impl Applying {
 /// The policies for a workload of `namespace` with these labels, ordered by namespace and name.
 pub(crate) fn applying(snapshot: &Snapshot, namespace: &str, labels: &BTreeMap<String, String>) -> Vec<Applying> {
     let holds = |(stored, policy): &(&Arc<Stored>, &AuthorizationPolicy)| {
-        holds_for(stored, policy.selector.as_ref(), namespace, labels)
+        policy.scope().holds_for(stored, snapshot, namespace, labels)
     };
     let found = snapshot.all::<AuthorizationPolicy>().filter(holds);
     found.map(|(stored, _)| Applying { stored: stored.clone(), is_dry_run: is_dry_run(stored) }).collect()

@@ -87,6 +87,9 @@ pub(super) fn check_references(mesh: &MeshIndex<'_>, references: &mut References
 
 /// Whether a policy holds for all workloads of another one.
 fn covers(wide: &Arc<Stored>, policy: &AuthorizationPolicy, narrow: &Arc<Stored>, other: &AuthorizationPolicy) -> bool {
+    if policy.scope().has_targets() {
+        return wide.id().namespace == narrow.id().namespace && policy.scope().targets().eq(other.scope().targets());
+    }
     let labels = |policy: &AuthorizationPolicy| {
         policy.selector.as_ref().map_or_else(BTreeMap::new, |selector| selector.match_labels.clone())
     };

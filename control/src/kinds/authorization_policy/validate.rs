@@ -20,9 +20,7 @@ const KEYS: [&str; 12] = [
 ];
 
 pub(super) fn validate(policy: &AuthorizationPolicy, check: &mut Check) {
-    if let Some(selector) = &policy.selector {
-        check.labels("spec.selector.matchLabels", &selector.match_labels);
-    }
+    policy.scope().validate(check);
     if policy.action == Action::Deny && policy.rules.is_empty() {
         check.issue(
             "spec.rules",

@@ -4,7 +4,7 @@ use std::ops::Not;
 
 use super::{Action, AuthorizationPolicy, Port, Rule, rule_conditions};
 use crate::{
-    mesh::{Host, ROOT_NAMESPACE, Source},
+    mesh::{Host, Snapshot, Source, Stored},
     model::Id,
     validate::{Check, MeshIndex, References},
 };
@@ -52,7 +52,7 @@ pub(super) fn check_references(mesh: &MeshIndex<'_>, references: &mut References
     for (stored, policy) in mesh.snapshot.all::<AuthorizationPolicy>() {
         let rules = policy.rules.iter().enumerate().filter(|_| policy.action == Action::Deny);
         for (index, rule) in rules {
-            let hosts = mesh.catalog.all().filter(|host| holds_for(stored.id(), policy, host));
+            let hosts = mesh.catalog.all().filter(|host| holds_for(stored, policy, host, mesh.snapshot));
             let mut ports = hosts.flat_map(|host| host.ports.iter().map(move |port| (host, port)));
             let closed =
                 ports.find(|(_, port)| !port.protocol.is_http() && refuses_all(rule, stored.id(), port.number));
@@ -67,11 +67,9 @@ pub(super) fn check_references(mesh: &MeshIndex<'_>, references: &mut References
 }
 
 /// Whether a policy certainly holds for the workloads of a Service.
-fn holds_for(policy: &Id, spec: &AuthorizationPolicy, host: &Host) -> bool {
+fn holds_for(policy: &Stored, spec: &AuthorizationPolicy, host: &Host, snapshot: &Snapshot) -> bool {
     let Source::Selector(labels) = &host.source else { return false };
-    let selected = spec.selector.iter().flat_map(|selector| &selector.match_labels);
-    (policy.namespace == host.namespace() || policy.namespace == ROOT_NAMESPACE)
-        && selected.into_iter().all(|(key, value)| labels.get(key) == Some(value))
+    spec.scope().holds_for(policy, snapshot, host.namespace(), labels)
 }
 
 fn refuses_all(rule: &Rule, policy: &Id, port: u16) -> bool {

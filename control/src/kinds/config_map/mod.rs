@@ -2,6 +2,7 @@
 //! in Istio.
 //!
 //! - Texts are stored as they were written, with comments. [`Snapshot`](crate::mesh::Snapshot) has the settings.
+//! - One with the text `ca.crt` holds certificate authorities, which resources of the Gateway API refer to.
 //! - All others are accepted with a warning, since they are often in one file with a program's Service.
 
 mod defaults;
@@ -41,6 +42,8 @@ message! {
 pub(crate) const DEFAULT_TRUST_DOMAIN: &str = "cluster.local";
 /// The `ConfigMap` with the settings.
 const NAME: &str = "istio";
+/// The name of the text with certificate authorities.
+pub(crate) const AUTHORITIES: &str = "ca.crt";
 /// The name of the text with the settings.
 const MESH: &str = "mesh";
 
@@ -55,6 +58,9 @@ impl ConfigKind for ConfigMap {
 
     fn validate(&self, check: &mut Check) {
         if !has_settings(check.id()) {
+            if self.authorities().is_some() {
+                return;
+            }
             let (message, suggestion) = (
                 "the mesh does not use this ConfigMap",
                 format!("its settings are in the ConfigMap {NAME} of namespace {ROOT_NAMESPACE}"),
@@ -100,6 +106,11 @@ impl ConfigKind for ConfigMap {
 }
 
 impl ConfigMap {
+    /// Its certificate authorities, PEM.
+    pub(crate) fn authorities(&self) -> Option<Vec<u8>> {
+        self.data.get(AUTHORITIES).map(|text| text.clone().into_bytes())
+    }
+
     /// The settings of the mesh.
     fn mesh(&self) -> &str {
         self.data.get(MESH).map(String::as_str).unwrap_or_default()

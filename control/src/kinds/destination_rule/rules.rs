@@ -12,7 +12,7 @@ use std::{
 use super::{Caller, DestinationRule, Locality, LocalityLbSetting};
 use crate::{
     compile::{Proxy, Role},
-    kinds::{config_map::MeshConfig, health_check::HealthCheck},
+    kinds::{config_map::MeshConfig, gateway_api::GATEWAY_LABEL, health_check::HealthCheck},
     mesh::{
         ChangedResource, Changes, OrderedMap, ROOT_NAMESPACE, Read, Stored, covers, full_name, more_specific, note,
         selects, visible,
@@ -70,7 +70,9 @@ impl DestinationRules {
     /// Of a proxy, what any rule asks for.
     pub(crate) fn caller(&self, proxy: &Proxy, mesh: &MeshConfig) -> Caller {
         let of_mesh = || mesh.locality_lb_setting.iter().flat_map(LocalityLbSetting::caller_labels);
-        let is_asked = |name: &String| self.labels.contains_key(name) || of_mesh().any(|asked| asked == name);
+        let is_asked = |name: &String| {
+            name == GATEWAY_LABEL || self.labels.contains_key(name) || of_mesh().any(|asked| asked == name)
+        };
         let asked = proxy.labels.iter().filter(|(name, _)| is_asked(name));
         let asked = asked.map(|(name, value)| (name.clone(), value.clone()));
         Caller {

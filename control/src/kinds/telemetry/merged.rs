@@ -10,7 +10,7 @@ use super::{
     AccessLogging, CustomTag, Metric, MetricMatch, Metrics, ModeMatch, ProviderRef, TagOperation, Telemetry, Tracing,
     WorkloadMode, provider::ENVOY,
 };
-use crate::mesh::{ROOT_NAMESPACE, Snapshot, selects};
+use crate::mesh::{ROOT_NAMESPACE, Snapshot};
 
 /// The share of requests that get a trace, in percent, if neither a resource nor the mesh has one. Istio's default.
 const SAMPLING: f64 = 1.0;
@@ -47,14 +47,23 @@ pub(crate) struct Applying<'a> {
 /// The resources for a workload of `namespace` with these labels.
 pub(crate) fn applying<'a>(snapshot: &'a Snapshot, namespace: &str, labels: &BTreeMap<String, String>) -> Applying<'a> {
     let all = snapshot.oldest_first::<Telemetry>();
-    let oldest = |namespace: &str, fits: &dyn Fn(&Telemetry) -> bool| {
-        let mut found = all.iter().filter(|(stored, telemetry)| stored.id().namespace == namespace && fits(telemetry));
+    let oldest = |owner: &str, is_wide: bool| {
+        let mut found = all.iter().filter(|(stored, telemetry)| {
+            // Of the narrower resources in the root namespace, only those for a class of gateways reach into other namespaces.
+            let reaches = owner == namespace || telemetry.labels().is_none();
+            stored.id().namespace == owner
+                && telemetry.is_wide() == is_wide
+                && reaches
+                && telemetry.scope().holds_for(stored, snapshot, namespace, labels)
+        });
         found.next().map(|(_, telemetry)| *telemetry)
     };
-    let is_wide = |telemetry: &Telemetry| telemetry.labels().is_none();
-    let is_own = |telemetry: &Telemetry| telemetry.labels().is_some_and(|selected| selects(selected, labels));
-    let of_namespace = (namespace != ROOT_NAMESPACE).then(|| oldest(namespace, &is_wide)).flatten();
-    let scopes = [oldest(ROOT_NAMESPACE, &is_wide), of_namespace, oldest(namespace, &is_own)];
+    let of_namespace = (namespace != ROOT_NAMESPACE).then(|| oldest(namespace, true)).flatten();
+    let scopes = [
+        oldest(ROOT_NAMESPACE, true),
+        of_namespace,
+        oldest(namespace, false).or_else(|| oldest(ROOT_NAMESPACE, false)),
+    ];
     Applying { resources: scopes.into_iter().flatten().collect(), snapshot }
 }
 

@@ -11,7 +11,11 @@ mod validate;
 
 use std::collections::BTreeMap;
 
-use super::{ConfigKind, Names, NotSupported, peer_authentication::MatchLabels};
+use super::{
+    ConfigKind, Names, NotSupported,
+    peer_authentication::MatchLabels,
+    policy_scope::{Scope, TargetRef},
+};
 use crate::{
     model::field::{choice, message},
     validate::{Check, MeshIndex, References},
@@ -25,6 +29,10 @@ message! {
     Telemetry {
         /// Unset means all workloads of the namespace, or of the mesh in the root namespace.
         selector: Option<MatchLabels>,
+        /// The older form of `target_refs`.
+        target_ref: Option<Box<TargetRef>>,
+        /// Instead of `selector`: Gateways, their classes, or Services.
+        target_refs: Vec<TargetRef>,
         tracing: Vec<Tracing>,
         metrics: Vec<Metrics>,
         access_logging: Vec<AccessLogging>,
@@ -179,11 +187,8 @@ impl ConfigKind for Telemetry {
         short: &["telemetry"],
     };
 
-    const NOT_SUPPORTED: &'static [NotSupported] = &[
-        ("Telemetry", &["targetRef", "targetRefs"]),
-        ("Metrics", &["reportingInterval"]),
-        ("MetricMatch", &["customMetric"]),
-    ];
+    const NOT_SUPPORTED: &'static [NotSupported] =
+        &[("Metrics", &["reportingInterval"]), ("MetricMatch", &["customMetric"])];
 
     fn validate(&self, check: &mut Check) {
         validate::validate(self, check);
@@ -195,7 +200,21 @@ impl ConfigKind for Telemetry {
 }
 
 impl Telemetry {
-    /// The labels that it selects workloads by. `None` if it holds for a whole namespace or mesh.
+    /// The fields that name its workloads.
+    pub(crate) fn scope(&self) -> Scope<'_> {
+        Scope {
+            selector: self.selector.as_ref(),
+            target_ref: self.target_ref.as_deref(),
+            target_refs: &self.target_refs,
+        }
+    }
+
+    /// Whether it holds for a whole namespace or mesh.
+    pub(crate) fn is_wide(&self) -> bool {
+        self.labels().is_none() && !self.scope().has_targets()
+    }
+
+    /// The labels that it selects workloads by, if any.
     fn labels(&self) -> Option<&BTreeMap<String, String>> {
         self.selector.as_ref().map(|selector| &selector.match_labels).filter(|labels| !labels.is_empty())
     }

@@ -10,9 +10,7 @@ use crate::{
 };
 
 pub(super) fn validate(telemetry: &Telemetry, check: &mut Check) {
-    if let Some(selector) = &telemetry.selector {
-        check.labels("spec.selector.matchLabels", &selector.match_labels);
-    }
+    telemetry.scope().validate(check);
     for (index, entry) in telemetry.tracing.iter().enumerate() {
         tracing(entry, &format!("spec.tracing[{index}]"), check);
     }
@@ -110,7 +108,10 @@ pub(super) fn check_references(mesh: &MeshIndex<'_>, references: &mut References
             let message = "no back end takes traces yet, so there are none";
             references.warn(id, "spec.tracing", message, "add a TelemetryBackend");
         }
-        let has_scope = |other: &Telemetry| other.labels() == telemetry.labels();
+        telemetry.scope().check_references(id, mesh.snapshot, references);
+        let has_scope = |other: &Telemetry| {
+            other.labels() == telemetry.labels() && other.scope().targets().eq(telemetry.scope().targets())
+        };
         let mut older = all[..at].iter().filter(|(other, _)| other.id().namespace == id.namespace);
         if let Some((other, _)) = older.find(|(_, other)| has_scope(other)) {
             let message = format!("{} already holds for the same workloads, so this has no effect", other.id());

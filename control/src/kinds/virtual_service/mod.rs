@@ -32,10 +32,11 @@ use crate::{
 
 pub(crate) use bound::{Bound, bound_to};
 pub(crate) use connections::{Called, ConnectionRoute};
-pub(crate) use cors::CorsPolicy;
+pub(crate) use cors::{CorsPolicy, UnmatchedPreflights};
 pub(crate) use fault::fault_filter;
 pub(crate) use index::VirtualServices;
-pub(crate) use retries::inbound_retry_policy;
+pub(crate) use mirror::HttpMirror;
+pub(crate) use retries::{RETRY_ON, inbound_retry_policy};
 pub(crate) use routes::{
     Context, WeightedClusters, default_route, http_routes, is_catch_all, tcp_clusters, tls_clusters,
 };
@@ -76,7 +77,7 @@ message! {
         mirror_percentage: Option<Percent>,
         /// The older form of `mirrorPercentage`, a whole number.
         mirror_percent: Option<u32>,
-        mirrors: Vec<mirror::HttpMirror>,
+        mirrors: Vec<HttpMirror>,
         cors_policy: Option<CorsPolicy>,
         headers: Option<Headers>,
     }

@@ -16,7 +16,7 @@ use crate::{
 
 /// By default, a request is retried only if no server can have processed it. Istio's default also retries some requests
 /// that a server may have processed.
-const RETRY_ON: &str = "connect-failure,refused-stream,reset-before-request";
+pub(crate) const RETRY_ON: &str = "connect-failure,refused-stream,reset-before-request";
 const ATTEMPTS: u32 = 2;
 /// How often Envoy looks for an endpoint that it has not tried yet, before it takes one again.
 const HOST_ATTEMPTS: i64 = 5;

@@ -37,7 +37,7 @@ use crate::{
         names::outbound_cluster,
         wire::{any, boolean, duration, fields, metadata, number, regex, string_matcher, text},
     },
-    kinds::config_map::MeshConfig,
+    kinds::{Kind, config_map::MeshConfig},
     mesh::{Catalog, Snapshot, full_name, selects},
     model::{Id, StringMatch},
 };
@@ -163,10 +163,15 @@ fn http_route(entry: &HttpRoute, matched: Option<&HttpMatch>, context: Context<'
     }
 }
 
-/// Names the virtual service of a route as Istio does. A proxy that refuses the route names it in its error message.
+/// Names the resource of a route as Istio does. A proxy that refuses the route names it in its error message.
 fn source_metadata(service: &Id) -> Metadata {
-    let Id { namespace, name, .. } = service;
-    let path = format!("/apis/networking.istio.io/v1alpha3/namespaces/{namespace}/virtual-service/{name}");
+    let Id { kind, namespace, name } = service;
+    let path = match kind {
+        Kind::VirtualService => {
+            format!("/apis/networking.istio.io/v1alpha3/namespaces/{namespace}/virtual-service/{name}")
+        }
+        _ => format!("/apis/{}/namespaces/{namespace}/{}/{name}", kind.api_version(), kind.name()),
+    };
     metadata([("istio", fields([("config", text(&path))]))])
 }
 

@@ -1,0 +1,145 @@
+//! The kinds of Kubernetes' Gateway API, standard channel, version 1.6.
+//!
+//! Owns: their fields, which route attaches to which listener or Service, and their statuses.
+//! In:   a snapshot with its hosts, as a [`Resolver`].
+//! Out:  the listeners of a gateway proxy; routes, by way of the entries of a virtual service; the TLS of backends.
+//!
+//! - A resource is refused for what Kubernetes refuses: mistakes that show without looking at other resources.
+//! - A broken reference is a [`Fault`]. The resource is stored, and its status and a warning name the fault.
+//! - Statuses are not stored. They come from the same functions as the proxies' configuration, so the two cannot differ.
+
+mod attachment;
+mod authorities;
+mod backend_tls;
+mod class;
+mod filter;
+mod gateway;
+mod listeners;
+mod matches;
+mod outline;
+mod reference;
+mod route;
+mod route_kinds;
+mod routing;
+mod selector;
+mod status;
+mod termination;
+#[cfg(test)]
+mod tests;
+mod translate;
+
+use std::fmt::Display;
+
+use super::Names;
+use crate::{
+    mesh::{Catalog, Mesh, Snapshot, Stored},
+    model::Id,
+    validate::{Check, is_dns_name},
+};
+use reference::ObjectRef;
+
+pub(crate) use backend_tls::{BackendTls, BackendTlsPolicy, backend_tls, client_certificate};
+pub(crate) use class::GatewayClass;
+pub(crate) use gateway::{GATEWAY_LABEL, KubernetesGateway, ListenerProtocol, ListenerSet, ListenerSpec, gateway_of};
+pub(crate) use listeners::Listener;
+pub(crate) use reference::ReferenceGrant;
+pub(crate) use route::Route;
+pub(crate) use route_kinds::{GrpcRoute, HttpRoute, TcpRoute, TlsRoute};
+pub(crate) use termination::Termination;
+
+/// The API group of these kinds.
+pub(crate) const GROUP: &str = "gateway.networking.k8s.io";
+
+/// Why default Gateways are refused.
+const NO_DEFAULT_GATEWAYS: &str = "it is experimental: name the Gateway in the route's parentRefs";
+
+/// Follows the references between resources.
+#[derive(Clone, Copy)]
+pub(crate) struct Resolver<'a> {
+    pub(crate) snapshot: &'a Snapshot,
+    pub(crate) catalog: &'a Catalog,
+}
+
+impl<'a> Resolver<'a> {
+    pub(crate) fn of(mesh: &'a Mesh) -> Self {
+        Self { snapshot: &mesh.snapshot, catalog: &mesh.catalog }
+    }
+}
+
+/// Why a condition of a status does not hold.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Fault {
+    /// The specification's word, for example `BackendNotFound`.
+    reason: &'static str,
+    message: String,
+}
+
+impl Fault {
+    fn new(reason: &'static str, message: impl Into<String>) -> Self {
+        Self { reason, message: message.into() }
+    }
+}
+
+/// The resources that `stored` attaches itself to.
+pub(crate) fn parents(stored: &Stored) -> Vec<Id> {
+    let namespace = &stored.id().namespace;
+    if let Some(route) = Route::of(stored) {
+        route.parent_refs.iter().filter_map(|parent| parent.target(namespace).id()).collect()
+    } else if let Some(set) = stored.spec::<ListenerSet>() {
+        set.parent_ref.target(namespace).id().into_iter().collect()
+    } else if let Some(policy) = stored.spec::<BackendTlsPolicy>() {
+        policy.target_refs.iter().filter_map(|target| target.target(namespace).id()).collect()
+    } else {
+        Vec::new()
+    }
+}
+
+const fn names(
+    kind: &'static str,
+    versions: &'static [&'static str],
+    plural: &'static str,
+    short: &'static [&'static str],
+) -> Names {
+    Names { kind, group: GROUP, versions, plural, short }
+}
+
+/// Checks the length of a list, and returns its items with their fields. Callers pass the specification's limits.
+fn items<'a, T>(
+    check: &mut Check,
+    field: impl Display,
+    list: &'a [T],
+    lengths: std::ops::RangeInclusive<usize>,
+) -> Vec<(String, &'a T)> {
+    if list.len() < *lengths.start() {
+        check.issue(&field, "at least one entry is required", "");
+    } else if list.len() > *lengths.end() {
+        check.issue(&field, format!("the list has {} entries, at most {} are allowed", list.len(), lengths.end()), "");
+    }
+    list.iter().take(*lengths.end()).enumerate().map(|(index, item)| (format!("{field}[{index}]"), item)).collect()
+}
+
+fn check_required(check: &mut Check, field: impl Display, text: &str) {
+    if text.is_empty() {
+        check.issue(field, "a value is required", "");
+    }
+}
+
+/// A hostname without a wildcard.
+fn check_precise_hostname(check: &mut Check, field: impl Display, hostname: &str) {
+    if !is_dns_name(hostname) {
+        check.issue(
+            field,
+            format!("{hostname:?} is not a valid hostname"),
+            "use a DNS name in lower case, without a port",
+        );
+    }
+}
+
+/// A hostname, which may start with `*.`.
+fn check_hostname(check: &mut Check, field: impl Display, hostname: &str) {
+    if hostname == "*" {
+        check.issue(field, "\"*\" is not a valid hostname", "leave it out to match every host");
+    } else {
+        check_precise_hostname(check, field, hostname.strip_prefix("*.").unwrap_or(hostname));
+    }
+}

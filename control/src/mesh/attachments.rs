@@ -1,0 +1,48 @@
+//! Finds the resources that attach themselves to another one: the routes of a Gateway, the policies of a Service.
+
+use std::sync::Arc;
+
+use super::{ChangedResource, Changes, OrderedMap, Read, Snapshot, Stored};
+use crate::{kinds::gateway_api::parents, model::Id};
+
+/// Resources by their parent and their own name. The parent need not exist.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Attachments(Arc<OrderedMap<Key, Arc<Stored>>>);
+
+/// No entry has `None`, which marks where those of a parent start.
+type Key = (Id, Option<Id>);
+
+impl Attachments {
+    /// Follows the change of one resource.
+    pub(super) fn replace(&mut self, before: Option<&Arc<Stored>>, after: Option<&Arc<Stored>>) {
+        if let Some(before) = before {
+            keys(before).for_each(|key| Arc::make_mut(&mut self.0).remove(&key));
+        }
+        if let Some(after) = after {
+            keys(after).for_each(|key| Arc::make_mut(&mut self.0).insert(key, after.clone()));
+        }
+    }
+
+    /// The resources that name `parent`: the oldest first, then by namespace and name, as the Gateway API orders them.
+    pub(super) fn of(&self, parent: &Id) -> Vec<&Stored> {
+        let own = self.0.from(&(parent.clone(), None)).take_while(|((other, _), _)| other == parent);
+        let mut found: Vec<_> = own.map(|(_, stored)| &**stored).collect();
+        found.sort_by_key(|stored| (stored.created, &stored.id().namespace, &stored.id().name));
+        found
+    }
+}
+
+fn keys(stored: &Stored) -> impl Iterator<Item = Key> {
+    parents(stored).into_iter().map(|parent| (parent, Some(stored.id().clone())))
+}
+
+/// Notes which parents, and which of their hosts, have other attachments now.
+pub(super) fn note_changes(snapshot: &Snapshot, changed: &[ChangedResource], history: &mut Changes) {
+    let states = changed.iter().flat_map(|change| change.before.iter().chain(&change.after));
+    for parent in states.flat_map(|stored| parents(stored)) {
+        for host in snapshot.get(&parent).into_iter().flat_map(|stored| parent.kind.hosts(stored)) {
+            history.change_hosts(&host.name);
+        }
+        history.change(Read::Attached(parent));
+    }
+}
