@@ -14,6 +14,7 @@ use super::{
         client_at_edge, client_behind_proxies, join_cookies, mark_upgrade, set_forwarded, strip_hop_by_hop,
         strip_internal, upgrade,
     },
+    http2,
     layers::{self, Handle},
     mirror,
     normalize::{Malformed, Rules, normalize},
@@ -159,6 +160,9 @@ async fn serve(
         destination = last.as_deref().and_then(|last| choose(last, &received.head, &snapshot, report));
     }
     let target = destination.as_ref().map(|destination| destination.target);
+    if (refusal.is_some() || target.is_none()) && received.head.version == Version::HTTP_2 {
+        Box::pin(http2::discard_short_body(&mut received.body)).await;
+    }
     let outcome = match (refusal, &last) {
         (Some(failure), _) => Err(failure),
         (None, None) => Err(Failure::NoRoute),

@@ -10,15 +10,17 @@ use std::{
 };
 
 use http::Request;
+use http_body::Body;
+use http_body_util::BodyExt;
 use hyper::{body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    time::{Sleep, sleep},
+    time::{Sleep, sleep, timeout},
 };
 
 use super::{
-    body::{BodyError, ClientBody},
+    body::{BodyError, ClientBody, RequestBody},
     connection::HttpConnection,
     frame_errors::FrameErrors,
     handler::handle,
@@ -31,6 +33,9 @@ const KEEP_ALIVE: Duration = Duration::from_mins(1);
 const SLOW_UPLOADS: u32 = 16;
 /// How long a client may send after the last frame of the connection.
 const LINGER: Duration = Duration::from_secs(1);
+/// A body of at most one frame follows its head at once.
+const SHORT_BODY_BYTES_MAX: u64 = 16_384;
+const SHORT_BODY_WAIT: Duration = Duration::from_millis(250);
 
 /// Serves requests until the connection closes.
 pub(super) async fn serve(connection: Arc<HttpConnection>, wire: Wire) -> Result<(), BodyError> {
@@ -49,6 +54,16 @@ pub(super) async fn serve(connection: Arc<HttpConnection>, wire: Wire) -> Result
     }
     served.as_mut().graceful_shutdown();
     Ok(served.await?)
+}
+
+/// Reads the body of a request that the proxy answers itself, if the client has announced a short one.
+///
+/// An answer before the request's end resets the stream. RFC 9113 allows that, but curl 7 then drops the answer.
+pub(super) async fn discard_short_body(body: &mut RequestBody) {
+    if body.size_hint().exact().is_some_and(|bytes| (1..=SHORT_BODY_BYTES_MAX).contains(&bytes)) {
+        // The answer is the same if the body is late or broken.
+        let _ = timeout(SHORT_BODY_WAIT, async { while let Some(Ok(_)) = body.frame().await {} }).await;
+    }
 }
 
 fn builder(edge: bool, limits: &Limits) -> http2::Builder<TokioExecutor> {
