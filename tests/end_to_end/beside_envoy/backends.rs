@@ -22,7 +22,10 @@ use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpListener,
 };
-use tokio_rustls::{TlsAcceptor, rustls::ServerConfig};
+use tokio_rustls::{
+    TlsAcceptor,
+    rustls::{ServerConfig, server::WebPkiClientVerifier},
+};
 
 use super::{
     certificates,
@@ -33,8 +36,8 @@ use crate::harness::free_port;
 
 /// How long the record of a request may take to be as expected. Copies arrive after the response.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// The backend that speaks TLS, with the certificate of its name.
-const SECURE: &str = "secure";
+/// The backends that speak TLS, each with the certificate of its name.
+const SECURE: [&str; 2] = ["secure", "revoked"];
 
 /// One request, as a backend saw it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,6 +49,8 @@ pub(super) struct Asked {
     pub(super) body_bytes: usize,
 }
 
+/// A header that tells how a connection came: with which client certificate, or through which tunnel.
+type Origin = Option<(&'static str, String)>;
 type Record = Arc<Mutex<HashMap<String, Vec<Asked>>>>;
 
 pub(super) struct Backends {
@@ -57,7 +62,7 @@ impl Backends {
     pub(super) async fn start() -> Self {
         let record = Record::default();
         let mut addresses = Vec::new();
-        for name in ["v1", "v2", "v3", SECURE] {
+        for name in ["v1", "v2", "v3"].into_iter().chain(SECURE) {
             let address = free_port();
             tokio::spawn(serve(name, TcpListener::bind(address).await.unwrap(), record.clone()));
             addresses.push((name, address));
@@ -91,25 +96,43 @@ async fn serve(name: &'static str, listener: TcpListener, record: Record) {
     while let Ok((stream, _)) = listener.accept().await {
         let record = record.clone();
         tokio::spawn(async move {
-            if name != SECURE {
-                converse(name, stream, record).await;
-            } else if let Ok(stream) = acceptor().accept(stream).await {
-                converse(name, stream, record).await;
+            if !SECURE.contains(&name) {
+                converse(name, stream, record, None).await;
+            } else if let Ok(stream) = acceptor(name).accept(stream).await {
+                let shown = stream.get_ref().1.peer_certificates();
+                let client = shown.map(|chain| ("client", certificates::name_of(&chain[0]).to_owned()));
+                converse(name, stream, record, client).await;
             }
         });
     }
 }
 
-fn acceptor() -> TlsAcceptor {
+fn acceptor(name: &str) -> TlsAcceptor {
     let builder = ServerConfig::builder_with_provider(tls::provider()).with_safe_default_protocol_versions().unwrap();
-    Arc::new(builder.with_no_client_auth().with_cert_resolver(certificates::identity(SECURE))).into()
+    let clients = WebPkiClientVerifier::builder_with_provider(certificates::roots().into(), tls::provider());
+    let builder = builder.with_client_cert_verifier(clients.allow_unauthenticated().build().unwrap());
+    Arc::new(builder.with_cert_resolver(certificates::identity(name))).into()
 }
 
-async fn converse(name: &'static str, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, record: Record) {
-    let service = service_fn(move |request| answer(name, request, record.clone()));
+async fn converse(
+    name: &'static str,
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    record: Record,
+    origin: Origin,
+) {
+    let service = service_fn(move |request| answer(name, request, record.clone(), origin.clone()));
     // Fails where a request asks for that.
     let _ =
         auto::Builder::new(TokioExecutor::new()).serve_connection_with_upgrades(TokioIo::new(stream), service).await;
+}
+
+/// Accepts CONNECT. Whatever the target, the tunnel leads to the backend itself.
+fn tunnel(name: &'static str, request: Request<Incoming>, record: Record) -> Response<BoxBody<Bytes, Infallible>> {
+    let target = Some(("tunnel", request.uri().to_string()));
+    tokio::spawn(async move {
+        converse(name, TokioIo::new(hyper::upgrade::on(request).await.unwrap()), record, target).await;
+    });
+    Response::default()
 }
 
 /// The backend's name, as a line or as the message of a gRPC call.
@@ -126,7 +149,11 @@ async fn answer(
     name: &'static str,
     request: Request<Incoming>,
     record: Record,
+    origin: Origin,
 ) -> Result<Response<BoxBody<Bytes, Infallible>>, String> {
+    if request.method() == http::Method::CONNECT {
+        return Ok(tunnel(name, request, record));
+    }
     let (head, body) = request.into_parts();
     let id = head.headers.get(ID).and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned();
     let orders = head.headers.get("x-do").and_then(|orders| orders.to_str().ok()).unwrap_or_default().to_owned();
@@ -153,6 +180,10 @@ async fn answer(
     {
         if order == "close" {
             return Err("asked to close".to_owned());
+        } else if order == "connection" {
+            for (name, value) in origin.clone().into_iter().chain([("version", format!("{:?}", head.version))]) {
+                response = response.header(name, value);
+            }
         } else if let Some(time) = order.strip_suffix("ms") {
             tokio::time::sleep(Duration::from_millis(time.parse().unwrap())).await;
         } else if let Some((name, value)) = order.split_once('=') {
@@ -161,5 +192,8 @@ async fn answer(
             response = response.status(order.parse::<u16>().unwrap());
         }
     }
-    Ok(response.body(body_of(name, is_grpc)).unwrap())
+    // The messages SERVING and NOT_SERVING.
+    let health = if name == "v2" { "\x08\x01" } else { "\x08\x02" };
+    let text = if head.uri.path() == "/grpc.health.v1.Health/Check" { health } else { name };
+    Ok(response.body(body_of(text, is_grpc)).unwrap())
 }

@@ -23,7 +23,8 @@
 //!
 //! The backends are in `shared.yaml`. The header `x-do:503@v1` makes v1 answer with this status, `x-do:300ms@v1` lets it wait,
 //! and `x-do:close@v1` lets it close the connection without an answer. `x-do:once-503@v1` holds for the first attempt only.
-//! The backend `secure` speaks TLS. `certificates.rs` says how the configuration names certificates.
+//! With `x-do:connection@v1` the response tells the HTTP `version`, the `client` certificate and the `tunnel` that v1 saw.
+//! The backends `secure` and `revoked` speak TLS. `certificates.rs` says how the configuration names certificates.
 //!
 //! Beside `requests`, `ready` lists requests that are repeated first, until they are as expected. `alone: true` gives a file a mesh
 //! of its own, for settings that would change the other cases.

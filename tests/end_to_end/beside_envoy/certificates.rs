@@ -16,6 +16,7 @@ use rcgen::{
 };
 use sha2::{Digest, Sha256};
 use tokio_rustls::rustls::{
+    RootCertStore,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     sign::{CertifiedKey, SingleCertAndKey},
 };
@@ -87,6 +88,11 @@ pub(super) fn render(config: String, folder: &Path) -> String {
 
 fn certificate(name: &str) -> CertificateDer<'static> {
     CertificateDer::from_pem_slice(TEXTS[&format!("{name}.crt")].as_bytes()).unwrap()
+}
+
+/// The authority `ca`.
+pub(super) fn roots() -> RootCertStore {
+    tls::web::authorities(TEXTS["ca.crt"].as_bytes()).unwrap()
 }
 
 /// A certificate with its key, for a client or a server.
