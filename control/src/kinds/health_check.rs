@@ -2,8 +2,9 @@
 //!
 //! - Callers find the checks of a host as they find its destination rules. For each port, the oldest one that fits counts.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use proto::envoy::{
     config::core::v3::{
         HeaderValue, HeaderValueOption, HealthCheck as WireCheck,
@@ -16,9 +17,9 @@ use proto::envoy::{
 use super::{ConfigKind, Names};
 use crate::{
     compile::wire::{boolean, duration, number},
-    mesh::{Port, Protocol},
+    mesh::{Port, Protocol, Stored, full_name},
     model::{GoDuration, field::message},
-    validate::Check,
+    validate::{Check, MeshIndex, References},
 };
 
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -96,6 +97,21 @@ impl ConfigKind for HealthCheck {
             }
             (None, Some(_), None) | (None, None, Some(_)) => {}
             _ => check.issue("spec", "exactly one of http, grpc and tcp is required", "`tcp: {}` only connects"),
+        }
+    }
+
+    fn check_own_references(&self, stored: &Arc<Stored>, mesh: &MeshIndex<'_>, references: &mut References) {
+        let id = stored.id();
+        let name = full_name(&self.host, &id.namespace);
+        match mesh.catalog.find(&name, &id.namespace) {
+            None if !name.starts_with('*') => {
+                references.warn(id, "spec.host", format!("there is no Service or ServiceEntry with host {name:?}"), "");
+            }
+            Some(host) if !host.ports.iter().any(|port| self.is_for(port)) => {
+                let suggestion = "check spec.ports; http needs a port for HTTP, and grpc one for gRPC or HTTP/2";
+                references.warn(id, "spec", format!("no port of {name} is checked"), suggestion);
+            }
+            _ => {}
         }
     }
 }
@@ -181,8 +197,9 @@ impl HttpCheck {
 
 impl TcpCheck {
     fn compile(&self) -> TcpHealthCheck {
-        let bytes =
-            |text: &str| (!text.is_empty()).then(|| Payload { payload: Some(payload::Payload::Binary(text.into())) });
+        // Envoy would not send a payload in binary form.
+        let hex = |text: &str| payload::Payload::Text(format!("{:x}", Bytes::copy_from_slice(text.as_bytes())));
+        let bytes = |text: &str| (!text.is_empty()).then(|| Payload { payload: Some(hex(text)) });
         TcpHealthCheck {
             send: bytes(&self.send),
             receive: bytes(&self.expect).into_iter().collect(),

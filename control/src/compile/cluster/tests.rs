@@ -8,7 +8,7 @@ use proto::envoy::config::endpoint::v3::ClusterLoadAssignment;
 use super::*;
 use crate::{
     compile::{Compiled, Encoded, Proxy, ResourceType},
-    testing::{gateway, labels, mesh, problems, secret, sidecar, trust_domain},
+    testing::{gateway, labels, mesh, problems, secret, sidecar, trust_domain, warnings},
 };
 
 const SHOP: &str = "
@@ -167,5 +167,28 @@ fn policies_that_cannot_work_are_refused() {
     for (text, part) in balancers.into_iter().chain(others.map(|(text, part)| (policy(text), part))) {
         let found = problems(&mesh(SHOP), &text);
         assert!(matches!(&found[..], [one] if one.message.contains(part)), "{text}: {found:?}");
+    }
+}
+
+#[test]
+fn settings_without_effect_get_a_warning() {
+    let check = |spec: &str| {
+        format!("---\napiVersion: meshstore.io/v1\nkind: HealthCheck\nmetadata: {{name: a}}\nspec: {{{spec}}}\n")
+    };
+    let failover = policy("loadBalancer: {localityLbSetting: {failoverPriority: [version]}}");
+    for (text, part) in [
+        (failover.clone(), Some("nothing notices")),
+        (failover + &check("host: shop.test, tcp: {}"), None),
+        (
+            policy("retryBudget: {}") + &policy("outlierDetection: {}").replace("name: shop", "name: younger"),
+            Some("the older"),
+        ),
+        (policy("tls: {mode: SIMPLE, credentialName: gone}"), Some("no Secret")),
+        (check("host: shop.test, grpc: {}"), Some("no port")),
+        (check("host: gone.test, tcp: {}"), Some("no Service")),
+    ] {
+        let found = warnings(&mesh(SHOP), &text);
+        assert_eq!(found.len(), usize::from(part.is_some()), "{text}: {found:?}");
+        assert!(part.is_none_or(|part| found[0].message.contains(part)), "{found:?}");
     }
 }

@@ -4,10 +4,11 @@ mod caller;
 mod load_balancer;
 mod locality;
 mod policy;
+mod references;
 mod rules;
 mod validate;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
     ConfigKind, Names, NotSupported, Unsupported,
@@ -16,11 +17,12 @@ use super::{
     virtual_service::PortSelector,
 };
 use crate::{
+    mesh::Stored,
     model::{
         GoDuration,
         field::{choice, message},
     },
-    validate::Check,
+    validate::{Check, MeshIndex, References},
 };
 
 pub(crate) use caller::Caller;
@@ -224,6 +226,10 @@ impl ConfigKind for DestinationRule {
 
     fn validate(&self, check: &mut Check) {
         validate::destination_rule(check, self);
+    }
+
+    fn check_own_references(&self, stored: &Arc<Stored>, mesh: &MeshIndex<'_>, references: &mut References) {
+        references::check(self, stored, mesh, references);
     }
 }
 

@@ -99,6 +99,18 @@ impl DestinationRules {
         [found(false), found(true)].concat()
     }
 
+    /// The rules that all callers of `stored` follow together with it, itself included. The oldest first.
+    pub(super) fn merged_with(&self, stored: &Stored) -> Vec<(&Id, &DestinationRule)> {
+        let Some(rule) = stored.spec::<DestinationRule>() else { return Vec::new() };
+        let key = (stored.id().namespace.clone(), full_name(&rule.host, &stored.id().namespace));
+        note(|| Read::Host(key.1.clone()));
+        let of_host = self.rules.0.get(&key).into_iter().flatten();
+        let of_host = of_host.filter_map(|other| Some((other.id(), other.spec::<DestinationRule>()?)));
+        let has_same_callers =
+            |other: &DestinationRule| other.selector() == rule.selector() && other.export_to == rule.export_to;
+        of_host.filter(|(id, other)| *id == stored.id() || has_same_callers(other)).collect()
+    }
+
     /// The health checks that the clients of the namespace `client` make of `host`.
     pub(crate) fn health_checks(&self, host: &str, owner: &str, client: &str) -> Vec<Arc<Stored>> {
         self.health_checks.find(host, owner, client, |_| true)
