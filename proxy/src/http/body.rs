@@ -85,6 +85,8 @@ pub(crate) struct Meter {
     fault: AtomicU8,
     /// Whether the response has begun. Client and endpoint may then be silent for as long as they like.
     answered: AtomicBool,
+    /// Whether the last attempt to read more of the body brought nothing, or an error.
+    awaits_client: AtomicBool,
 }
 
 impl Meter {
@@ -99,6 +101,11 @@ impl Meter {
     /// What is wrong with the body, if the client caused its end.
     pub(crate) fn fault(&self) -> Option<BodyFault> {
         [BodyFault::Malformed, BodyFault::Stalled].into_iter().find(|fault| *fault as u8 == self.fault.load(Relaxed))
+    }
+
+    /// Whether the request is held up by its client, and not by the endpoint.
+    pub(crate) fn awaits_client(&self) -> bool {
+        self.awaits_client.load(Relaxed)
     }
 
     pub(crate) fn answered(&self) {
@@ -278,6 +285,7 @@ impl Body for Upload {
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let this = self.get_mut();
+        this.meter.awaits_client.store(true, Relaxed);
         let mut frame = match this.ahead.pop_front() {
             None if !this.ended => ready!(this.poll_client(cx)).transpose().inspect_err(|_| this.copies.clear())?,
             ahead => ahead,
@@ -285,6 +293,7 @@ impl Body for Upload {
         if let Some(decoder) = &mut this.base64 {
             frame = decoder.decode(frame).inspect_err(|_| this.meter.blame(BodyFault::Malformed))?;
         }
+        this.meter.awaits_client.store(false, Relaxed);
         this.copy(frame.as_ref());
         Poll::Ready(frame.map(Ok))
     }

@@ -70,8 +70,8 @@ impl Cluster {
         }
     }
 
-    /// Records that the endpoint at `address` did not respond in time.
-    pub(crate) fn note_timeout(&self, address: SocketAddr) {
+    /// Records that the endpoint at `address` did not respond to a request.
+    pub(crate) fn note_no_response(&self, address: SocketAddr) {
         if let Some(endpoint) = self.balancer.endpoints().find(|endpoint| endpoint.address == address) {
             self.note(endpoint, RequestResult::NoResponse);
         }

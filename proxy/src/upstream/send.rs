@@ -74,11 +74,7 @@ pub(crate) async fn send(
                 return Ok(Sent { response: Response::from_parts(parts, body), labels, address });
             }
             Err(SendFailure::Unsent(unsent)) if reused => request = unsent,
-            Err(SendFailure::Unsent(unsent)) => return Err(SendFailure::Unsent(unsent)),
-            Err(failure) => {
-                cluster.note(endpoint, RequestResult::NoResponse);
-                return Err(failure);
-            }
+            Err(failure) => return Err(failure),
         }
     }
 }

@@ -62,7 +62,7 @@ impl Handle for Balance {
                 if let Some(spans) = &mut exchange.stats.spans {
                     spans.end(Err(failure.reason()));
                 }
-                Err(failure)
+                Err(exchange.unanswered(failure))
             }
         }
     }

@@ -27,7 +27,7 @@ impl<S: Handle> Handle for WithTimeout<S> {
         let deadline = Instant::now() + limit;
         let mut response = timeout_at(deadline, self.0.handle(exchange))
             .await
-            .map_err(|_| timed_out(exchange, Failure::Timeout))??;
+            .map_err(|_| exchange.unanswered(Failure::Timeout))??;
         response.body_mut().until(deadline);
         Ok(response)
     }
@@ -50,17 +50,8 @@ impl<S: Handle> Handle for WithTryTimeout<S> {
         match exchange.retry.as_ref().and_then(|policy| policy.per_try_timeout) {
             None => self.0.handle(exchange).await,
             Some(limit) => {
-                timeout(limit, self.0.handle(exchange)).await.map_err(|_| timed_out(exchange, Failure::TryTimeout))?
+                timeout(limit, self.0.handle(exchange)).await.map_err(|_| exchange.unanswered(Failure::TryTimeout))?
             }
         }
     }
-}
-
-/// Tells outlier detection of the endpoint that did not respond in time.
-fn timed_out(exchange: &Exchange, failure: Failure) -> Failure {
-    // Between two attempts the exchange has the request, and no endpoint is to blame.
-    if let (Ok(cluster), Some(address), None) = (&exchange.cluster, exchange.stats.upstream, &exchange.request) {
-        cluster.note_timeout(address);
-    }
-    failure
 }
