@@ -94,6 +94,9 @@ pub(super) fn outbound(destination: &Destination<'_>) -> Cluster {
     };
     balancing::set(&mut cluster, destination);
     set_discovery(&mut cluster, destination);
+    if host.resolution == Resolution::Requested {
+        http::name_server_by_request(&mut cluster, policy);
+    }
     transport::set(&mut cluster, destination, version);
     cluster
 }

@@ -29,7 +29,7 @@ pub(crate) use self::{
     hash_key::{hash_of_ip, xxhash},
     health_check::{ActiveCheck, CheckMethod, HttpCheck},
     limits::{Outlier, RetryBudget, Thresholds},
-    options::Protocol,
+    options::{Protocol, TcpTimeouts},
 };
 use self::{
     limits::{outlier, thresholds},
@@ -134,13 +134,14 @@ pub(crate) struct Workload {
 impl ClusterConfig {
     pub(crate) fn compile(mut wire: Cluster) -> Result<Self, Invalid> {
         let name: Arc<str> = mem::take(&mut wire.name).into();
+        let discovery = discovery(&name, &mut wire)?;
         let config = Self {
-            discovery: discovery(&name, &mut wire)?,
             balancing: Balancing::compile(&mut wire)?,
             connect_timeout: optional_duration("connect_timeout", wire.connect_timeout.take())?
                 .unwrap_or(CONNECT_TIMEOUT),
             keepalive: keepalive(wire.upstream_connection_options.take())?,
-            http: HttpOptions::compile(&mut wire)?,
+            http: HttpOptions::compile(&mut wire, &discovery)?,
+            discovery,
             tcp: TcpOptions::compile(wire.metadata.as_ref())?,
             health_check: ActiveCheck::compile(&mut wire).within(|| "health_checks".to_owned())?.map(Arc::new),
             transport_matches: transport_matches(&mut wire)?,

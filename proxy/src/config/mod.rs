@@ -48,7 +48,8 @@ pub(crate) use action::{Action, Direct, Forward, Redirect, Target};
 pub(crate) use client_certificate::ClientCertificate;
 pub(crate) use cluster::{
     ActiveCheck, Algorithm, Balancing, CheckMethod, ClusterConfig, Discovery, EndpointConfig, HashTable, HttpCheck,
-    Keepalive, Locality, Outlier, Protocol, RetryBudget, Service, Thresholds, Workload, endpoints, hash_of_ip, xxhash,
+    Keepalive, Locality, Outlier, Protocol, RetryBudget, Service, TcpTimeouts, Thresholds, Workload, endpoints,
+    hash_of_ip, xxhash,
 };
 #[cfg(test)]
 pub(crate) use dns::HostPort;

@@ -29,6 +29,7 @@ use super::{
 use crate::{
     http::{BodyError, ClientBody, HttpConnection, ResponseBody, Tunnel, handle, refuse},
     tcp,
+    upstream::Lease,
 };
 
 const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
@@ -72,10 +73,10 @@ pub(crate) async fn serve(connection: Arc<HttpConnection>, wire: Wire) -> io::Re
             }
             Next::Tunnel(tunnel) => {
                 let Some(client) = server.shared.0.lock().wire.take() else { return Ok(()) };
-                let (connection, Tunnel { endpoint, lease: _lease, mut report }) = (&server.connection, *tunnel);
-                let idle = connection.shared.limits.tcp_idle_timeout;
+                let (connection, Tunnel { endpoint, lease, mut report }) = (&server.connection, *tunnel);
+                let timeouts = lease.as_ref().map(Lease::timeouts).unwrap_or_default();
                 let meter = Arc::default();
-                tcp::join(&connection.shared, client, endpoint, idle, &connection.drain, &meter).await;
+                tcp::join(&connection.shared, client, endpoint, timeouts, &connection.drain, &meter).await;
                 let (received, sent) = meter.bytes();
                 if let Some(report) = &mut report {
                     report.tunnelled(received, sent);

@@ -16,12 +16,13 @@ use parking_lot::Mutex;
 
 use super::{Resolver, resolver::Answer};
 use crate::{
-    config::{ClusterConfig, Discovery, EndpointConfig, Family, Locality, Service, Workload},
+    config::{ClusterConfig, Discovery, EndpointConfig, Family, Locality, Service, Transport, Workload},
     upstream::{Cluster, ClusterBuilder},
 };
 
 /// The port of a host without one.
 const HTTP_PORT: u16 = 80;
+const HTTPS_PORT: u16 = 443;
 /// The shortest and the longest time that an answer is used.
 const LIFETIME: (Duration, Duration) = (Duration::from_secs(5), Duration::from_mins(5));
 /// Hosts that telemetry tells apart. More have the name of the xDS cluster.
@@ -90,7 +91,8 @@ impl RequestedHosts {
             known.until = now + LIFETIME.0;
             old = Some(known.cluster.clone());
         }
-        let (host, port) = host_and_port(authority);
+        let usual_port = if let Transport::Web(_) = config.transport { HTTPS_PORT } else { HTTP_PORT };
+        let (host, port) = host_and_port(authority, usual_port);
         let (addresses, lifetime) = match (self.addresses(host, family).await, &old) {
             (Ok(found), _) => found,
             (Err(_), Some(old)) => return Ok(old.clone()),
@@ -100,7 +102,11 @@ impl RequestedHosts {
         if endpoints.iter().any(|endpoint| is_own(endpoint.address, own)) {
             return Err(HostFailure::Loop(own));
         }
-        let named = ClusterConfig { service: self.service(config, host), ..ClusterConfig::clone(config) };
+        let named = ClusterConfig {
+            service: self.service(config, host),
+            transport: config.transport_to(host),
+            ..ClusterConfig::clone(config)
+        };
         let cluster = self.builder.cluster(&Arc::new(named), &Arc::new(endpoints), old.as_ref());
         let until = now + lifetime.clamp(LIFETIME.0, LIFETIME.1);
         let mut known = self.known.lock();
@@ -141,6 +147,19 @@ impl RequestedHosts {
 }
 
 impl ClusterConfig {
+    /// The transport to the host that a request names.
+    fn transport_to(&self, host: &str) -> Transport {
+        let Transport::Web(mut tls) = self.transport.clone() else { return self.transport.clone() };
+        let host = host.trim_matches(['[', ']']);
+        if self.http.sends_host {
+            tls.sni = Some(host.to_owned());
+        }
+        if self.http.checks_host {
+            tls.names = vec![host.to_owned()];
+        }
+        Transport::Web(tls)
+    }
+
     /// The address family to look up, if the endpoints are the hosts that requests name.
     pub(crate) fn requested(&self) -> Option<Family> {
         match self.discovery {
@@ -151,10 +170,10 @@ impl ClusterConfig {
 }
 
 /// Splits a normalized authority.
-fn host_and_port(authority: &str) -> (&str, u16) {
+fn host_and_port(authority: &str, usual_port: u16) -> (&str, u16) {
     match authority.rsplit_once(':') {
-        Some((host, port)) if !port.ends_with(']') => (host, port.parse().unwrap_or(HTTP_PORT)),
-        _ => (authority, HTTP_PORT),
+        Some((host, port)) if !port.ends_with(']') => (host, port.parse().unwrap_or(usual_port)),
+        _ => (authority, usual_port),
     }
 }
 
@@ -187,7 +206,7 @@ mod tests {
             ("[::1]", ("[::1]", 80)),
             ("[::1]:81", ("[::1]", 81)),
         ] {
-            assert_eq!(host_and_port(authority), expected);
+            assert_eq!(host_and_port(authority, HTTP_PORT), expected);
         }
     }
 

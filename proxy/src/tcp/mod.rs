@@ -8,13 +8,14 @@ mod report;
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::OptionFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::metered::Meter;
 use self::{metered::Metered, report::Report};
 use crate::{
-    config::{Flags, TcpConfig},
+    config::{Flags, TcpConfig, TcpTimeouts},
     http::Downstream,
     upstream::{Cluster, ConnectFailure, Io, Resource},
     worker::Shared,
@@ -102,17 +103,18 @@ async fn forward(
     client.reset_on_close(false);
     report.key.destination = endpoint.labels(connected.peer.map(|peer| peer.to_string()));
     report.opened();
-    let idle = cluster.config.tcp.idle_timeout.or(config.idle_timeout).unwrap_or(shared.limits.tcp_idle_timeout);
-    join(shared, client, connected.io, idle, &drain, &report.meter).await;
+    let mut timeouts = cluster.config.tcp.timeouts;
+    timeouts.idle = timeouts.idle.or(config.idle_timeout);
+    join(shared, client, connected.io, timeouts, &drain, &report.meter).await;
     Ok(())
 }
 
-/// Copies bytes both ways until both sides have closed, or none has sent anything for `idle`.
+/// Copies bytes both ways until both sides have closed, or one of the timeouts is over.
 pub(crate) async fn join<S: AsyncRead + AsyncWrite + Unpin, T: AsyncRead + AsyncWrite + Unpin>(
     shared: &Shared,
     client: S,
     endpoint: T,
-    idle: Duration,
+    timeouts: TcpTimeouts,
     drain: &CancellationToken,
     meter: &Arc<Meter>,
 ) {
@@ -124,7 +126,8 @@ pub(crate) async fn join<S: AsyncRead + AsyncWrite + Unpin, T: AsyncRead + Async
                 tracing::debug!(%error, "connection ended");
             }
         }
-        () = meter.idle(idle) => {}
+        () = meter.idle(timeouts.idle.unwrap_or(shared.limits.tcp_idle_timeout)) => {}
+        Some(()) = OptionFuture::from(timeouts.lifetime.map(tokio::time::sleep)) => {}
         () = drained(drain, shared.limits.drain) => {}
     }
 }

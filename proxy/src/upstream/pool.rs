@@ -23,7 +23,7 @@ use super::{
     endpoint::{Busy, ConnectionSettings},
 };
 use crate::{
-    config::{Thresholds, Transport},
+    config::{TcpTimeouts, Thresholds, Transport},
     http::RequestBody,
     http1::{Client, Wire},
     telemetry::PeerLabelsId,
@@ -223,7 +223,13 @@ impl Endpoint {
         let busy = self.busy();
         let connected = cluster.open_stream(self).await.map_err(CheckoutFailure::Connect)?;
         let labels = self.labels(connected.peer.map(|peer| peer.to_string()));
-        let lease = Lease { held: None, worker, busy, _request: request, tunnel: Some(open) };
+        let lease = Lease {
+            held: None,
+            worker,
+            busy,
+            _request: request,
+            tunnel: Some(Box::new((open, cluster.config.tcp.timeouts))),
+        };
         Ok((Wire::new(connected.io), lease, labels))
     }
 
@@ -333,12 +339,17 @@ pub(crate) struct Lease {
     busy: Busy,
     _request: Permit,
     /// Counts a connection that has become a tunnel.
-    tunnel: Option<Open>,
+    tunnel: Option<Box<(Open, TcpTimeouts)>>,
 }
 
 impl Lease {
     pub(crate) fn new(held: Checkout, worker: usize, busy: Busy, request: Permit) -> Self {
         Self { held: Some(held), worker, busy, _request: request, tunnel: None }
+    }
+
+    /// When a tunnel ends. The cluster's settings for TCP hold for CONNECT, not for an upgraded request.
+    pub(crate) fn timeouts(&self) -> TcpTimeouts {
+        self.tunnel.as_deref().map(|(_, timeouts)| *timeouts).unwrap_or_default()
     }
 
     /// The connection, if it is HTTP/1.1.
@@ -363,7 +374,7 @@ impl Lease {
             return None;
         };
         let H1 { client, open, .. } = *connection;
-        self.tunnel = Some(open);
+        self.tunnel = Some(Box::new((open, TcpTimeouts::default())));
         Some(client.into_wire())
     }
 

@@ -5,9 +5,11 @@ use std::collections::HashMap;
 use proto::{
     envoy::{
         config::{
+            cluster::v3::Cluster,
             common::matcher::v3::{HttpHeadersMatch, MatchPredicate, match_predicate::Rule},
             core::v3::{
                 Http1ProtocolOptions, Http2ProtocolOptions, HttpProtocolOptions as CommonOptions, KeepaliveSettings,
+                UpstreamHttpProtocolOptions,
             },
             route::v3::{HeaderMatcher, header_matcher::HeaderMatchSpecifier},
         },
@@ -28,10 +30,10 @@ use super::{
     limits::{span, unless_zero},
 };
 use crate::{
-    compile::wire::{any, whole_text},
+    compile::wire::{any, edit, whole_text},
     kinds::{
         config_map::H2UpgradePolicy,
-        destination_rule::{ConnectionPool, H2Upgrade, HttpPool, Policy},
+        destination_rule::{ClientTlsMode, ConnectionPool, H2Upgrade, HttpPool, Policy},
     },
     mesh::Protocol,
 };
@@ -95,6 +97,21 @@ pub(super) fn options(version: Version, policy: &Policy) -> HashMap<String, Any>
     }
     options.upstream_protocol_options = Some(protocol_options(version, &http));
     [(HTTP_OPTIONS.to_owned(), any(&options))].into()
+}
+
+/// With TLS, each host of a wildcard is asked for its own name and must prove it, unless the rule has names.
+pub(super) fn name_server_by_request(cluster: &mut Cluster, policy: &Policy) {
+    let tls = policy.tls.as_ref().filter(|tls| matches!(tls.mode, ClientTlsMode::Simple | ClientTlsMode::Mutual));
+    let (Some(tls), Some(options)) = (tls, cluster.typed_extension_protocol_options.get_mut(HTTP_OPTIONS)) else {
+        return;
+    };
+    edit(options, |options: &mut HttpProtocolOptions| {
+        options.upstream_http_protocol_options = Some(UpstreamHttpProtocolOptions {
+            auto_sni: tls.sni.is_empty(),
+            auto_san_validation: tls.subject_alt_names.is_empty() && !tls.insecure_skip_verify,
+            ..Default::default()
+        });
+    });
 }
 
 fn protocol_options(version: Version, pool: &HttpPool) -> UpstreamProtocolOptions {

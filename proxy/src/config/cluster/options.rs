@@ -23,7 +23,7 @@ use proto::{
     google::protobuf::Duration as WireDuration,
 };
 
-use super::hash_key::HashKey;
+use super::{Discovery, hash_key::HashKey};
 use crate::config::{
     matcher::Text,
     wire::{Invalid, number, optional_duration, reject_unread_fields, unpack},
@@ -45,6 +45,9 @@ pub(crate) struct HttpOptions {
     /// An older connection gets no more requests.
     pub(crate) lifetime: Option<Duration>,
     pub(crate) requests_per_connection: Option<u32>,
+    /// For TLS to the host that a request names: whether that name is sent, and whether the certificate must have it.
+    pub(crate) sends_host: bool,
+    pub(crate) checks_host: bool,
     pub(crate) hash_key: Option<HashKey>,
     /// The statuses that outlier detection counts as errors, instead of 500 to 599.
     pub(crate) error_statuses: Option<Vec<StatusCode>>,
@@ -72,24 +75,33 @@ pub(crate) struct Http2Options {
 /// The settings for connections whose bytes are forwarded as they are.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TcpOptions {
-    /// `None`: that of the listener.
-    pub(crate) idle_timeout: Option<Duration>,
-    /// An older connection is closed.
-    pub(crate) lifetime: Option<Duration>,
+    pub(crate) timeouts: TcpTimeouts,
     /// The key for consistent hashing is the client's address.
     pub(crate) hashes_source: bool,
     /// The endpoints are HTTP proxies, which are asked to connect to this target.
     pub(crate) tunnel: Option<Authority>,
 }
 
+/// When such a connection ends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct TcpTimeouts {
+    /// `None`: that of the listener, else the proxy's default.
+    pub(crate) idle: Option<Duration>,
+    /// An older connection is closed.
+    pub(crate) lifetime: Option<Duration>,
+}
+
 impl HttpOptions {
-    pub(super) fn compile(cluster: &mut Cluster) -> Result<Self, Invalid> {
+    pub(super) fn compile(cluster: &mut Cluster, discovery: &Discovery) -> Result<Self, Invalid> {
         let packed = cluster.typed_extension_protocol_options.remove(HTTP_OPTIONS);
         let mut wire: HttpProtocolOptions = packed.as_ref().map(unpack).transpose()?.unwrap_or_default();
         let mut common = wire.common_http_protocol_options.take().unwrap_or_default();
         #[expect(deprecated, reason = "control planes still send the old form")]
         let requests = cluster.max_requests_per_connection.take().or(common.max_requests_per_connection.take());
         let (protocol, http2) = protocol(wire.upstream_protocol_options.take())?;
+        // In other clusters, requests for several hosts share connections.
+        let names = wire.upstream_http_protocol_options.take_if(|_| matches!(discovery, Discovery::Requested(_)));
+        let mut names = names.unwrap_or_default();
         let errors = wire.outlier_detection.take().and_then(|detection| detection.error_matcher);
         let options = Self {
             protocol,
@@ -97,9 +109,12 @@ impl HttpOptions {
             idle_timeout: idle_timeout(common.idle_timeout.take())?,
             lifetime: optional_duration("max_connection_duration", common.max_connection_duration.take())?,
             requests_per_connection: number(requests).filter(|max| *max > 0),
+            sends_host: mem::take(&mut names.auto_sni),
+            checks_host: mem::take(&mut names.auto_san_validation),
             hash_key: wire.hash_policy.pop().map(HashKey::compile).transpose()?,
             error_statuses: errors.map(statuses).transpose()?,
         };
+        reject_unread_fields(&names)?;
         reject_unread_fields(&common)?;
         reject_unread_fields(&wire)?;
         Ok(options)
@@ -165,8 +180,10 @@ impl TcpOptions {
             wire.hash_policy.pop_if(|policy| matches!(policy.policy_specifier, Some(PolicySpecifier::SourceIp(_))));
         let lifetime = wire.max_downstream_connection_duration.take();
         let options = Self {
-            idle_timeout: idle_timeout(wire.idle_timeout.take())?,
-            lifetime: optional_duration("max_downstream_connection_duration", lifetime)?,
+            timeouts: TcpTimeouts {
+                idle: idle_timeout(wire.idle_timeout.take())?,
+                lifetime: optional_duration("max_downstream_connection_duration", lifetime)?,
+            },
             hashes_source: by_source.is_some(),
             tunnel: tunnel.transpose()?,
         };
