@@ -84,9 +84,13 @@ pub fn configuration(resources: &[Resource], edits: &[u8]) {
     builder.build(start + Duration::from_mins(2));
 }
 
+/// Builds clusters outside of a running proxy.
+pub(crate) fn cluster_builder() -> ClusterBuilder {
+    ClusterBuilder::new(CREDENTIALS.clone(), TELEMETRY.clone(), Limits { workers: 1, ..Limits::default() })
+}
+
 fn builder() -> SnapshotBuilder {
-    let limits = Limits { workers: 1, ..Limits::default() };
-    let clusters = ClusterBuilder::new(CREDENTIALS.clone(), TELEMETRY.clone(), limits.clone());
+    let (clusters, limits) = (cluster_builder(), Limits::default());
     let resolver = Resolver::new(Some(([127, 0, 0, 1], 53).into())).expect("a resolver needs only an address");
     let names = Names::new(resolver, TELEMETRY.clone(), limits.dns_endpoints_max);
     SnapshotBuilder::new(clusters, names, limits.warming)

@@ -136,3 +136,6 @@ impl Balancer {
         next.pick(&self.slots, now, preference)
     }
 }
+
+#[cfg(test)]
+mod tests;

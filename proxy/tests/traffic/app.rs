@@ -45,6 +45,8 @@ pub(crate) fn local(port: u16) -> SocketAddr {
 pub(crate) struct App {
     pub(crate) address: SocketAddr,
     pub(crate) hits: Arc<AtomicUsize>,
+    /// The connections that it has accepted.
+    pub(crate) accepted: Arc<AtomicUsize>,
     task: JoinHandle<()>,
 }
 
@@ -76,6 +78,17 @@ impl App {
         .await
     }
 
+    /// Responds with its name. For `/health`, the status is the number that is returned beside the application.
+    pub(crate) async fn with_health(name: &'static str, status: u16) -> (Self, Arc<AtomicU16>) {
+        let status = Arc::new(AtomicU16::new(status));
+        let health = status.clone();
+        let app = Self::start(move |request, _| {
+            let status = if request.uri().path() == "/health" { health.load(SeqCst) } else { 200 };
+            Box::pin(async move { Response::builder().status(status).body(full(name)).unwrap() })
+        });
+        (app.await, status)
+    }
+
     /// `handler` gets the request and the number of earlier requests.
     pub(crate) async fn start(
         handler: impl Fn(Request<Incoming>, usize) -> BoxFuture<'static, Response<Body>> + Send + Sync + 'static,
@@ -91,10 +104,13 @@ impl App {
         let address = listener.local_addr().unwrap();
         let hits = Arc::new(AtomicUsize::new(0));
         let (counter, handler) = (hits.clone(), Arc::new(handler));
+        let accepted = Arc::new(AtomicUsize::new(0));
+        let accepting = accepted.clone();
         let task = tokio::spawn(async move {
             let mut connections = tokio::task::JoinSet::new();
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
+                accepting.fetch_add(1, SeqCst);
                 let (handler, counter) = (handler.clone(), counter.clone());
                 connections.spawn(async move {
                     let service = service_fn(move |request| {
@@ -106,7 +122,7 @@ impl App {
                 });
             }
         });
-        Self { address, hits, task }
+        Self { address, hits, accepted, task }
     }
 
     pub(crate) fn hits(&self) -> usize {

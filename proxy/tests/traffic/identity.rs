@@ -116,6 +116,29 @@ async fn a_workload_is_registered_only_while_it_serves() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_workload_is_registered_only_while_the_probe_of_its_group_passes() {
+    use proto::mesh::{HttpProbe, Probe, probe::Request};
+    let (mesh, dir, (app, status)) = (Mesh::start(), tempdir().unwrap(), App::with_health("a", 503).await);
+    mesh.state.probe.send_replace(Some(Probe {
+        timeout_seconds: 20,
+        address: app.address.to_string(),
+        request: Some(Request::Http(HttpProbe { path: "/health".to_owned(), ..HttpProbe::default() })),
+        ..Probe::default()
+    }));
+    let proxy = Proxy::ready(sidecar(&mesh, &dir, app.address)).await;
+    let registered = || mesh.state.registered.lock().unwrap().len();
+    eventually("two probes", async || app.hits() >= 2).await;
+    assert_eq!(registered(), 0);
+    status.store(200, Relaxed);
+    eventually("registered", async || registered() == 1).await;
+    status.store(503, Relaxed);
+    eventually("left", async || mesh.state.left.load(Relaxed) == 1).await;
+    mesh.state.probe.send_replace(None);
+    eventually("registered without a probe", async || registered() == 2).await;
+    proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_proxy_goes_on_with_a_server_that_it_has_learned() {
     let (mut first, dir, app) = (Mesh::start(), tempdir().unwrap(), App::echo("a").await);
     let second = first.another();

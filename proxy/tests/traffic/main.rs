@@ -5,6 +5,7 @@
 extern crate meshstore_proxy as proxy;
 
 mod app;
+mod balancing;
 mod configuration;
 mod framing;
 mod full_ports;
@@ -15,6 +16,7 @@ mod mutual_tls;
 mod name_server;
 mod names;
 mod observer;
+mod pools;
 mod requests;
 mod resources;
 mod routing;

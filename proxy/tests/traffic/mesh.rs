@@ -24,8 +24,9 @@ use proto::{
         istio_certificate_service_server::{IstioCertificateService, IstioCertificateServiceServer},
     },
     mesh::{
-        AwaitProxiesRequest, AwaitProxiesResponse, ProbesRequest, ProbesResponse, RegisterRequest, RegisterResponse,
-        RegistrationEntriesRequest, RegistrationEntriesResponse, Server, ServersRequest, ServersResponse, Workload,
+        AwaitProxiesRequest, AwaitProxiesResponse, Probe, ProbesRequest, ProbesResponse, RegisterRequest,
+        RegisterResponse, RegistrationEntriesRequest, RegistrationEntriesResponse, Server, ServersRequest,
+        ServersResponse, Workload,
         observe_server::ObserveServer,
         register_request,
         workloads_server::{Workloads, WorkloadsServer},
@@ -77,6 +78,8 @@ pub(crate) struct State {
     pub(crate) registered: Mutex<Vec<Workload>>,
     /// How often a workload has left.
     pub(crate) left: AtomicUsize,
+    /// The readiness probe of all workloads.
+    pub(crate) probe: watch::Sender<Option<Probe>>,
     /// The mesh ports that proxies learn.
     pub(crate) servers: Mutex<Vec<SocketAddr>>,
     pub(crate) issued: watch::Sender<u64>,
@@ -114,6 +117,7 @@ impl State {
             rejections: Mutex::default(),
             registered: Mutex::default(),
             left: AtomicUsize::new(0),
+            probe: watch::Sender::default(),
             servers: Mutex::default(),
             issued: watch::Sender::new(0),
             observed: Observed::default(),
@@ -482,7 +486,13 @@ impl Workloads for Face {
     type ProbesStream = Pin<Box<dyn Stream<Item = Result<ProbesResponse, Status>> + Send>>;
 
     async fn probes(&self, _: Request<ProbesRequest>) -> Result<Response<Self::ProbesStream>, Status> {
-        Err(Status::unimplemented("no workload has a group here"))
+        let mut probes = self.0.probe.subscribe();
+        probes.mark_changed();
+        Ok(Response::new(Box::pin(futures_util::stream::unfold(probes, |mut probes| async {
+            probes.changed().await.ok()?;
+            let probe = probes.borrow_and_update().clone();
+            Some((Ok(ProbesResponse { probe }), probes))
+        }))))
     }
 
     type ServersStream = Pin<Box<dyn Stream<Item = Result<ServersResponse, Status>> + Send>>;

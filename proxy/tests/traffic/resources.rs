@@ -120,8 +120,13 @@ pub(crate) fn h2_cluster(name: &str) -> Cluster {
         upstream_protocol_options: Some(UpstreamProtocolOptions::ExplicitHttpConfig(explicit)),
         ..Default::default()
     };
+    http_cluster(name, &options)
+}
+
+/// An EDS cluster with these settings for HTTP.
+pub(crate) fn http_cluster(name: &str, options: &HttpProtocolOptions) -> Cluster {
     let key = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions".to_owned();
-    Cluster { typed_extension_protocol_options: [(key, any(&options))].into(), ..cluster(name) }
+    Cluster { typed_extension_protocol_options: [(key, any(options))].into(), ..cluster(name) }
 }
 
 /// A cluster whose endpoint has a host name. The name is looked up every 50 ms.

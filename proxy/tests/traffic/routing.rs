@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use proto::envoy::config::{
+    cluster::v3::Cluster,
     core::v3::{HeaderValue, HeaderValueOption, header_value_option::HeaderAppendAction},
+    endpoint::v3::ClusterLoadAssignment,
     route::v3::{
         DirectResponseAction, HeaderMatcher, QueryParameterMatcher, RedirectAction, Route, RouteAction,
         WeightedCluster,
@@ -40,8 +42,20 @@ impl Fixture {
         Self::with(routes, App::echo("a").await, App::echo("b").await).await
     }
 
+    /// All requests go to `cluster`.
+    pub(crate) async fn of_cluster(cluster: &Cluster, endpoints: &ClusterLoadAssignment) -> Self {
+        let mesh = Mesh::start();
+        mesh.state.put(&cluster.name, cluster);
+        mesh.state.put(&cluster.name, endpoints);
+        Self::in_mesh(mesh, vec![route_to(&cluster.name)], App::echo("a").await, App::echo("b").await).await
+    }
+
     pub(crate) async fn with(routes: Vec<Route>, a: App, b: App) -> Self {
-        let (mesh, dir, port) = (Mesh::start(), tempdir().unwrap(), free_port());
+        Self::in_mesh(Mesh::start(), routes, a, b).await
+    }
+
+    async fn in_mesh(mesh: Mesh, routes: Vec<Route>, a: App, b: App) -> Self {
+        let (dir, port) = (tempdir().unwrap(), free_port());
         for (name, app) in [("a", &a), ("b", &b)] {
             mesh.state.put(name, &cluster(name));
             mesh.state.put(name, &assignment(name, &[app.address]));

@@ -1,0 +1,117 @@
+//! The shares of endpoints. Each test says what time it is.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use proto::{
+    envoy::config::cluster::v3::{
+        Cluster as Wire, OutlierDetection,
+        cluster::{LbConfig, LbPolicy, RoundRobinLbConfig, SlowStartConfig},
+    },
+    google::protobuf::{Duration as WireDuration, UInt32Value},
+};
+
+use super::*;
+use crate::{
+    config::{ClusterConfig, EndpointConfig, Workload},
+    fuzzing::cluster_builder,
+    upstream::Cluster,
+};
+
+const PICKS: usize = 10_000;
+
+fn address(index: u16) -> SocketAddr {
+    ([10, 0, 0, 1], index).into()
+}
+
+/// One failure ejects an endpoint for 30 seconds.
+fn config(wire: Wire) -> ClusterConfig {
+    let [consecutive_5xx, max_ejection_percent] = [1, 100].map(|value| Some(UInt32Value { value }));
+    let outlier_detection = Some(OutlierDetection { consecutive_5xx, max_ejection_percent, ..Default::default() });
+    ClusterConfig::compile(Wire { outlier_detection, ..wire }).unwrap()
+}
+
+/// A cluster with one endpoint for each entry of `localities`.
+fn cluster(config: ClusterConfig, localities: &[Locality], old: Option<&Arc<Cluster>>) -> Arc<Cluster> {
+    let endpoints = (0..).zip(localities).map(|(index, locality)| EndpointConfig {
+        address: address(index),
+        weight: 1,
+        locality: *locality,
+        healthy: true,
+        transport_labels: BTreeMap::new(),
+        workload: Workload::default(),
+    });
+    cluster_builder().cluster(&Arc::new(config), &Arc::new(endpoints.collect()), old)
+}
+
+/// The tolerance is six standard deviations at least.
+#[track_caller]
+fn assert_percents(cluster: &Cluster, now: Instant, expected: &[usize]) {
+    let mut counts = vec![0_usize; expected.len()];
+    for _ in 0..PICKS {
+        counts[usize::from(cluster.balancer.pick(now, Preference::default()).unwrap().address.port())] += 1;
+    }
+    let is_near =
+        |(count, percent): (&usize, &usize)| count.abs_diff(percent * PICKS / 100) <= percent.min(&3) * PICKS / 100;
+    assert!(counts.iter().zip(expected).all(is_near), "{counts:?}");
+}
+
+#[test]
+fn requests_spill_over_during_an_ejection_and_return_after_it() {
+    let (near, far) = (Locality::default(), Locality { priority: 1, ..Locality::default() });
+    let cluster = cluster(config(Wire::default()), &[near, near, far], None);
+    let now = Instant::now();
+    assert_percents(&cluster, now, &[50, 50, 0]);
+    cluster.note_no_response(address(0));
+    assert_percents(&cluster, now, &[0, 70, 30]);
+    assert_percents(&cluster, now + Duration::from_hours(1), &[50, 50, 0]);
+}
+
+#[test]
+fn a_request_of_an_earlier_version_ejects_from_the_current_one() {
+    let old = cluster(config(Wire::default()), &[Locality::default(); 2], None);
+    let new = cluster(config(Wire::default()), &[Locality::default(); 3], Some(&old));
+    let now = Instant::now();
+    assert_percents(&new, now, &[33, 33, 33]);
+    old.note_no_response(address(0));
+    assert_percents(&new, now, &[0, 50, 50]);
+}
+
+#[test]
+fn a_locality_has_its_share_as_far_as_it_is_healthy() {
+    let mut config = config(Wire::default());
+    config.balancing.by_locality = true;
+    let [large, small] = [(0, 80), (1, 20)].map(|(index, weight)| Locality { priority: 0, index, weight });
+    let (cluster, now) = (cluster(config, &[large, small, small], None), Instant::now());
+    assert_percents(&cluster, now, &[80, 10, 10]);
+    cluster.note_no_response(address(1));
+    assert_percents(&cluster, now, &[85, 0, 15]);
+}
+
+#[test]
+fn the_share_of_a_new_endpoint_grows() {
+    let slow_start_window = Some(WireDuration { seconds: 100, nanos: 0 });
+    let slow_start_config = Some(SlowStartConfig { slow_start_window, ..Default::default() });
+    let lb_config = Some(LbConfig::RoundRobinLbConfig(RoundRobinLbConfig { slow_start_config }));
+    let mut cluster = cluster(config(Wire { lb_config, ..Default::default() }), &[Locality::default(); 2], None);
+    let joined = Instant::now() + Duration::from_hours(1);
+    Arc::get_mut(&mut cluster).unwrap().balancer.slots[1].joined = joined;
+    for (seconds, percent) in [(0, 9), (25, 20), (50, 33), (100, 50)] {
+        assert_percents(&cluster, joined + Duration::from_secs(seconds), &[100 - percent, percent]);
+    }
+}
+
+#[test]
+fn a_retry_gets_another_endpoint_while_there_is_one() {
+    for policy in [LbPolicy::RoundRobin, LbPolicy::LeastRequest, LbPolicy::Random, LbPolicy::RingHash, LbPolicy::Maglev]
+    {
+        let cluster =
+            cluster(config(Wire { lb_policy: policy.into(), ..Default::default() }), &[Locality::default(); 20], None);
+        let (by_key, mut tried) = (Preference { hash: Some(7), ..Preference::default() }, Vec::new());
+        for attempt in 0..=20 {
+            let preference = Preference { tried: &tried, ..by_key };
+            let chosen = cluster.balancer.pick(Instant::now(), preference).unwrap().address;
+            assert_eq!(tried.contains(&chosen), attempt == 20, "{policy:?}");
+            tried.push(chosen);
+        }
+    }
+}

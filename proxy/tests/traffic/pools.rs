@@ -1,0 +1,98 @@
+//! The limits of connections to endpoints.
+
+use std::sync::{Arc, atomic::Ordering::SeqCst};
+
+use futures_util::future::join_all;
+use http::Response;
+use proto::envoy::{
+    config::{
+        cluster::v3::{CircuitBreakers, Cluster, circuit_breakers::Thresholds},
+        core::v3::{Http2ProtocolOptions, HttpProtocolOptions as CommonOptions, Metadata},
+    },
+    extensions::{
+        filters::network::tcp_proxy::v3::TcpProxy,
+        upstreams::http::v3::{
+            HttpProtocolOptions,
+            http_protocol_options::{
+                ExplicitHttpConfig, UpstreamProtocolOptions, explicit_http_config::ProtocolConfig,
+            },
+        },
+    },
+};
+use tokio::{
+    io::AsyncReadExt,
+    net::TcpStream,
+    sync::Semaphore,
+    time::{Duration, sleep, timeout},
+};
+
+use crate::{
+    app::{App, free_port, full, get, local},
+    mesh::eventually,
+    resources::{any, assignment, cluster, http_cluster, millis, number, tcp_listener},
+    routing::Fixture,
+};
+
+/// The workers of the fixture's proxy. Each may always open one connection.
+const WORKERS: usize = 2;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_connection_gets_no_more_requests() {
+    let app = App::echo("c").await;
+    let common = CommonOptions { max_connection_duration: millis(50), ..Default::default() };
+    let options = HttpProtocolOptions { common_http_protocol_options: Some(common), ..Default::default() };
+    let fixture = Fixture::of_cluster(&http_cluster("c", &options), &assignment("c", &[app.address])).await;
+    eventually("connections are replaced", async || {
+        assert_eq!(get(local(fixture.port), "/", &[]).await.unwrap().status, 200);
+        app.accepted.load(SeqCst) > 2 * WORKERS
+    })
+    .await;
+    fixture.proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_wait_for_a_free_stream() {
+    let room = Arc::new(Semaphore::new(WORKERS));
+    let app = App::start(move |_, _| {
+        let place = room.clone().try_acquire_owned();
+        Box::pin(async move {
+            sleep(Duration::from_millis(20)).await;
+            Response::builder().status(if place.is_ok() { 200 } else { 429 }).body(full("c")).unwrap()
+        })
+    })
+    .await;
+    let http2 = Http2ProtocolOptions { max_concurrent_streams: number(1), ..Default::default() };
+    let explicit = ExplicitHttpConfig { protocol_config: Some(ProtocolConfig::Http2ProtocolOptions(http2)) };
+    let options = HttpProtocolOptions {
+        upstream_protocol_options: Some(UpstreamProtocolOptions::ExplicitHttpConfig(explicit)),
+        ..Default::default()
+    };
+    let thresholds = vec![Thresholds { max_connections: number(1), ..Default::default() }];
+    let limited = Cluster {
+        circuit_breakers: Some(CircuitBreakers { thresholds, ..Default::default() }),
+        ..http_cluster("c", &options)
+    };
+    let fixture = Fixture::of_cluster(&limited, &assignment("c", &[app.address])).await;
+    let replies = timeout(Duration::from_secs(20), join_all((0..8).map(|_| get(local(fixture.port), "/", &[])))).await;
+    assert_eq!(replies.unwrap().into_iter().map(|reply| reply.unwrap().status).collect::<Vec<_>>(), [200; 8]);
+    fixture.proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_ends_tcp_connections_that_are_idle_or_old() {
+    for settings in [
+        TcpProxy { idle_timeout: millis(50), ..Default::default() },
+        TcpProxy { idle_timeout: millis(0), max_downstream_connection_duration: millis(50), ..Default::default() },
+    ] {
+        let (app, port) = (App::echo("c").await, free_port());
+        let typed_filter_metadata = [("meshstore.tcp_proxy".to_owned(), any(&settings))].into();
+        let limited =
+            Cluster { metadata: Some(Metadata { typed_filter_metadata, ..Default::default() }), ..cluster("c") };
+        let fixture = Fixture::of_cluster(&limited, &assignment("c", &[app.address])).await;
+        fixture.mesh.state.put("tcp", &tcp_listener("tcp", port, &[("c", 1)]));
+        eventually("the listener forwards", async || get(local(port), "/", &[]).await.is_ok()).await;
+        let mut silent = TcpStream::connect(local(port)).await.unwrap();
+        assert!(timeout(Duration::from_secs(20), silent.read_u8()).await.expect("closed in time").is_err());
+        fixture.proxy.stop().await;
+    }
+}
