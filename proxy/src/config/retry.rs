@@ -1,14 +1,20 @@
 //! Retry policies.
 
-use std::{mem, time::Duration};
+use std::{mem, num::NonZeroU32, time::Duration};
 
 use http::{HeaderMap, StatusCode};
-use proto::envoy::config::route::v3::RetryPolicy as WireRetry;
+use proto::envoy::{
+    config::route::v3::{
+        RetryPolicy as WireRetry,
+        retry_policy::{RetryPriority, retry_priority::ConfigType},
+    },
+    extensions::retry::priority::previous_priorities::v3::PreviousPrioritiesConfig,
+};
 
 use super::{
     Protocol,
     matcher::HeaderMatch,
-    wire::{Invalid, number, optional_duration, reject_unread_fields},
+    wire::{Invalid, number, optional_duration, reject_unread_fields, unpack},
 };
 
 /// Envoy's defaults: retries, base interval, and the longest interval as a multiple of the base.
@@ -33,6 +39,8 @@ pub(crate) struct RetryPolicy {
     pub(crate) max_interval: Duration,
     /// If set, a retry avoids endpoints that have already failed this request.
     pub(crate) avoid_tried: Option<u32>,
+    /// If set, a request goes on to the next priority after so many attempts.
+    pub(crate) attempts_per_priority: Option<NonZeroU32>,
 }
 
 /// The failures that are retried.
@@ -74,6 +82,7 @@ impl RetryPolicy {
             base_interval,
             max_interval: max_interval.unwrap_or(base_interval * MAX_INTERVAL_FACTOR).max(base_interval),
             avoid_tried: avoid_tried(&mut wire)?,
+            attempts_per_priority: wire.retry_priority.take().map(attempts_per_priority).transpose()?,
         };
         reject_unread_fields(&wire)?;
         Ok(policy)
@@ -150,6 +159,12 @@ impl RetryOn {
 fn status(code: u32) -> Result<StatusCode, Invalid> {
     let code = u16::try_from(code).map_err(|error| Invalid::bad("status code", error))?;
     StatusCode::from_u16(code).map_err(|error| Invalid::bad("status code", error))
+}
+
+fn attempts_per_priority(wire: RetryPriority) -> Result<NonZeroU32, Invalid> {
+    let ConfigType::TypedConfig(config) = wire.config_type.ok_or(Invalid::Missing("retry_priority.typed_config"))?;
+    let attempts = u32::try_from(unpack::<PreviousPrioritiesConfig>(&config)?.update_frequency).ok();
+    attempts.and_then(NonZeroU32::new).ok_or_else(|| Invalid::bad("update_frequency", "must be positive"))
 }
 
 fn avoid_tried(wire: &mut WireRetry) -> Result<Option<u32>, Invalid> {

@@ -66,7 +66,7 @@ pub fn configuration(resources: &[Resource], edits: &[u8]) {
     for cluster in snapshot.clusters.values() {
         cluster.balancer.pick(start, Preference::default());
         let tried: Vec<_> = cluster.balancer.endpoints().map(|endpoint| endpoint.address).collect();
-        cluster.balancer.pick(start, Preference { hash: Some(u64::MAX), tried: &tried });
+        cluster.balancer.pick(start, Preference { hash: Some(u64::MAX), tried: &tried, priorities_tried: 1 });
     }
     for any in resources.iter().filter_map(|resource| resource.resource.as_ref()) {
         if any.type_url == RouteConfiguration::type_url()

@@ -66,6 +66,8 @@ pub(crate) struct Preference<'a> {
     pub(crate) hash: Option<u64>,
     /// The endpoints of earlier attempts. They are chosen only for want of others.
     pub(crate) tried: &'a [SocketAddr],
+    /// The number of priorities that earlier attempts have used up. After the last one comes the first again.
+    pub(crate) priorities_tried: usize,
 }
 
 impl HealthChanges {

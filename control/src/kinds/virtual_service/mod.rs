@@ -18,7 +18,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use base64::{Engine, engine::general_purpose::STANDARD};
 
 use super::{
-    ConfigKind, Names, NotSupported, Unsupported,
+    ConfigKind, Names, Unsupported,
     names::{NETWORKING, NETWORKING_VERSIONS},
 };
 use crate::{
@@ -209,6 +209,8 @@ message! {
         per_try_timeout: Option<GoDuration>,
         /// Conditions and status codes, separated by commas. Empty means: only if no server can have processed the request.
         retry_on: String,
+        /// Whether retries go on to the localities that are there for failover.
+        retry_remote_localities: bool,
         retry_ignore_previous_hosts: Option<bool>,
         backoff: Option<GoDuration>,
     }
@@ -294,8 +296,6 @@ impl ConfigKind for VirtualService {
         plural: "virtualservices",
         short: &["vs"],
     };
-
-    const NOT_SUPPORTED: &'static [NotSupported] = &[("HttpRetry", &["retryRemoteLocalities"])];
 
     const UNSUPPORTED: &'static [Unsupported] = &[
         Unsupported::ignored("L4Match", &["sourceSubnet"], "Istio ignores it, too"),

@@ -3,9 +3,11 @@
 use proto::envoy::{
     config::route::v3::{
         RetryPolicy,
-        retry_policy::{RetryBackOff, RetryHostPredicate, retry_host_predicate},
+        retry_policy::{RetryBackOff, RetryHostPredicate, RetryPriority, retry_host_predicate, retry_priority},
     },
-    extensions::retry::host::previous_hosts::v3::PreviousHostsPredicate,
+    extensions::retry::{
+        host::previous_hosts::v3::PreviousHostsPredicate, priority::previous_priorities::v3::PreviousPrioritiesConfig,
+    },
 };
 
 use super::HttpRetry;
@@ -20,6 +22,8 @@ pub(crate) const RETRY_ON: &str = "connect-failure,refused-stream,reset-before-r
 const ATTEMPTS: u32 = 2;
 /// How often Envoy looks for an endpoint that it has not tried yet, before it takes one again.
 const HOST_ATTEMPTS: i64 = 5;
+/// With `retryRemoteLocalities`, so many attempts go to each priority. Source: Istio.
+const ATTEMPTS_PER_PRIORITY: i32 = 2;
 
 /// The retry policy of a route, or that of the mesh, or the default.
 pub(super) fn retry_policy(retry: Option<&HttpRetry>, mesh: &MeshConfig) -> Option<RetryPolicy> {
@@ -38,7 +42,16 @@ pub(super) fn retry_policy(retry: Option<&HttpRetry>, mesh: &MeshConfig) -> Opti
         policy.retry_host_predicate.clear();
         policy.host_selection_retry_max_attempts = 0;
     }
+    policy.retry_priority = retry.retry_remote_localities.then(previous_priorities);
     Some(policy)
+}
+
+fn previous_priorities() -> RetryPriority {
+    let config = PreviousPrioritiesConfig { update_frequency: ATTEMPTS_PER_PRIORITY };
+    RetryPriority {
+        name: "envoy.retry_priorities.previous_priorities".to_owned(),
+        config_type: Some(retry_priority::ConfigType::TypedConfig(any(&config))),
+    }
 }
 
 /// The retry policy between a sidecar and its workload, which may close an idle connection at any time.

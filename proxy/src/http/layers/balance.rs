@@ -22,7 +22,9 @@ impl Handle for Balance {
     async fn handle(&self, exchange: &mut Exchange) -> Outcome {
         let cluster = exchange.cluster.clone().map_err(Failure::NoCluster)?;
         let avoid = exchange.retry.as_ref().is_some_and(|policy| policy.avoid_tried.is_some());
-        let preference = Preference { hash: exchange.hash, tried: &exchange.tried };
+        let per_priority = exchange.retry.as_ref().and_then(|policy| policy.attempts_per_priority);
+        let priorities_tried = per_priority.map_or(0, |attempts| exchange.stats.attempts / attempts) as usize;
+        let preference = Preference { hash: exchange.hash, tried: &exchange.tried, priorities_tried };
         let endpoint = cluster.balancer.choose(preference).await.ok_or(Failure::NoHealthy)?.clone();
         let Some(mut request) = exchange.request.take() else { return Err(Failure::Reset) };
         let permit = exchange.permit.take();

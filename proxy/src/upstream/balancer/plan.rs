@@ -79,8 +79,9 @@ impl Plan {
         now: Instant,
         preference: Preference<'_>,
     ) -> Option<&'a Arc<Endpoint>> {
-        let Preference { hash, tried } = preference;
-        let priority = self.priorities.get(hash.map_or_else(|| self.loads.draw(), |hash| self.loads.at(hash)))?;
+        let Preference { hash, tried, priorities_tried } = preference;
+        let first = hash.map_or_else(|| self.loads.draw(), |hash| self.loads.at(hash));
+        let priority = self.priorities.iter().cycle().nth(first + priorities_tried)?;
         let is_new = |endpoint: &Endpoint| !tried.contains(&endpoint.address);
         priority
             .pick(slots, hash, |endpoint| is_new(endpoint) && !endpoint.health.is_unreachable(now))

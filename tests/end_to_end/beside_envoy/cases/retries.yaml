@@ -20,6 +20,8 @@ requests:
 - GET retries.test/grpc x-do:grpc-status=8@v1 => 200 asked:v1,v1
 - GET retries.test/grpc x-do:grpc-status=5@v1 => 200 asked:v1
 - gateway GET retries.test/default x-envoy-retry-on:5xx x-do:500@v1 => 500 asked:v1
+- GET remote.test/ x-do:500@v1 => 200 v2 asked:v1,v1,v2
+- GET remote.test/near x-do:500@v1 => 500 asked:v1,v1,v1
 - GET retries.test/slow-try x-do:once-20000ms@v1 => 200 asked:v1,v1 >x-envoy-expected-rq-timeout-ms:3000
 - GET retries.test/timeout x-do:20000ms@v1 => 504 asked:v1
 - GET retries.test/abort => 418 asked:none x-fault:yes
@@ -78,3 +80,35 @@ spec:
     timeout: 10ms
     route: [{destination: {host: echo.test, subset: v1}}]
   - route: [{destination: {host: echo.test, subset: v1}}]
+---
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: {name: remote}
+spec:
+  hosts: [remote.test]
+  resolution: STATIC
+  ports: [{number: 80, name: http, protocol: HTTP}]
+  endpoints:
+  - {address: 127.0.0.1, ports: {http: {v1}}, labels: {version: v1}}
+  - {address: 127.0.0.1, ports: {http: {v2}}, labels: {version: v2}}
+---
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: {name: remote}
+spec:
+  host: remote.test
+  trafficPolicy:
+    loadBalancer: {localityLbSetting: {failoverPriority: [version]}}
+    outlierDetection: {consecutive5xxErrors: 100}
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: remote}
+spec:
+  hosts: [remote.test]
+  http:
+  - match: [{uri: {prefix: /near}}]
+    retries: {attempts: 2, retryOn: 5xx}
+    route: [{destination: {host: remote.test}}]
+  - retries: {attempts: 2, retryOn: 5xx, retryRemoteLocalities: true}
+    route: [{destination: {host: remote.test}}]
