@@ -56,13 +56,16 @@ use crate::{
 
 pub(crate) use self::address::kind_without_host;
 use self::{
-    address::check_address,
+    address::{check_address, check_own_address},
     owner::{INSTANCE, check_owner},
 };
 pub use self::{labels::LabelPolicy, registrations::Registrations};
 
 /// How often a registration is tried again because another client changed its key.
 const ATTEMPTS: usize = 8;
+
+/// With this value of [`TLS_MODE_LABEL`], callers speak mutual TLS only if a destination rule says so.
+const GATEWAY_TLS_MODE: &str = "disabled";
 
 /// The least time between two messages of a stream. Proxies send one in some seconds.
 const MESSAGE_PAUSE: Duration = Duration::from_millis(100);
@@ -285,6 +288,9 @@ impl Registration {
             return Err(Status::invalid_argument(format!("spec.address: {:?} is not an IP address", workload.address)));
         }
         check_address(&workload.address, self.info.as_ref().map(|peer| peer.addr))?;
+        if is_gateway(&workload) {
+            check_own_address(&workload.address, self.info.as_ref().map(|peer| peer.addr))?;
+        }
         let resource = resource(workload)?;
         if let Some(problem) = validate_workload(&resource).into_iter().next() {
             return Err(Status::invalid_argument(format!("{}: {}", problem.field, problem.message)));
@@ -481,6 +487,11 @@ impl Registration {
     }
 }
 
+/// A gateway has no ports of its own. Its Gateway resources say where it listens, and where it expects TLS.
+fn is_gateway(workload: &Workload) -> bool {
+    workload.ports.is_empty() && workload.labels.get(TLS_MODE_LABEL).is_some_and(|mode| mode == GATEWAY_TLS_MODE)
+}
+
 /// The entry of a workload. It is named after workload and account, `reviews-v1.reviews`.
 fn resource(workload: Workload) -> Result<Resource, Status> {
     if !is_dns_name(&workload.name) {
@@ -489,9 +500,10 @@ fn resource(workload: Workload) -> Result<Resource, Status> {
     }
     // Accounts may have dots. With dots in both, `a.b` of the account `c` would be `a` of the account `b.c`.
     let name = format!("{}.{}", workload.name.replace('.', "-"), workload.service_account);
+    let tls_mode = if is_gateway(&workload) { GATEWAY_TLS_MODE } else { "istio" };
     let id = Id { kind: Kind::WorkloadEntry, namespace: workload.namespace, name };
     let mut labels: BTreeMap<_, _> = workload.labels.into_iter().collect();
-    labels.insert(TLS_MODE_LABEL.to_owned(), "istio".to_owned());
+    labels.insert(TLS_MODE_LABEL.to_owned(), tls_mode.to_owned());
     let annotations = Some((INSTANCE.to_owned(), workload.instance)).filter(|(_, instance)| !instance.is_empty());
     let spec = WorkloadEntry {
         address: workload.address,

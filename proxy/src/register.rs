@@ -7,6 +7,7 @@
 //! - The workload is registered while it serves: its inbound listeners are open, it is healthy, and its group's probe passes.
 //! - The registration belongs to the workload. It moves to another member without a gap.
 //! - A workload that stops serving leaves at once. Its entry does not have to expire.
+//! - A gateway registers too, so that a Service can select it. If the server refuses that, the gateway serves all the same.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -30,7 +31,7 @@ use crate::{
     capture::AppNetwork,
     readiness::Readiness,
     servers::{Link, Links},
-    settings::Config,
+    settings::{Config, Role},
     telemetry::{Part, Problems},
 };
 
@@ -71,10 +72,17 @@ impl Registration {
         let (ready, is_ready) = watch::channel(false);
         let app = AppNetwork::new(self.config.capture.as_ref());
         let readiness = Readiness { labels: labels(&self.config), app, problems: self.problems.clone(), ready };
-        tokio::select! {
+        let role = self.config.role;
+        let end = tokio::select! {
             never = Box::pin(readiness.run(self.links.clone())) => match never {},
-            end = self.register(&is_ready, stop) => end,
+            end = self.register(&is_ready, stop.clone()) => end,
+        };
+        if let (Err(refusal), Role::Gateway) = (&end, role) {
+            tracing::warn!(error = refusal.message(), "the gateway is not registered, so no Service can select it");
+            stop.cancelled().await;
+            return Ok(0);
         }
+        end
     }
 
     async fn register(mut self, ready: &watch::Receiver<bool>, stop: CancellationToken) -> Result<i64, Status> {
@@ -185,7 +193,10 @@ impl Registration {
 }
 
 fn labels(config: &Config) -> HashMap<String, String> {
-    config.labels.clone().into_iter().chain(app_ports(config)).collect()
+    // Whether a gateway's port expects TLS is up to its Gateway resource.
+    let tls_mode =
+        (config.role == Role::Gateway).then(|| ("security.istio.io/tlsMode".to_owned(), "disabled".to_owned()));
+    config.labels.clone().into_iter().chain(app_ports(config)).chain(tls_mode).collect()
 }
 
 /// The labels that tell clients the workload's own ports. A `PeerAuthentication` may name them.

@@ -25,7 +25,7 @@ use crate::{
     register::Registration,
     resolve::{Names, RequestedHosts, Resolver},
     servers::{Servers, keep_connected},
-    settings::{Config, Role},
+    settings::Config,
     state_dir::StateDir,
     telemetry::{Admin, AdminState, OwnWorkload, Reporter, SharedFlag, Telemetry},
     upstream::ClusterBuilder,
@@ -143,7 +143,7 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyErr
         tasks.spawn(programs.follow(links.clone(), end.clone()));
     }
     let instance = dir.instance().map_err(cannot("write the state directory"))?;
-    let mut registration = (config.role == Role::Sidecar && !config.inbound.is_empty()).then(|| {
+    let mut registration = config.is_called().then(|| {
         let checker = HealthChecker::new(&config, shared.telemetry.problems.clone());
         let healthy = checker.healthy();
         let (telemetry, check_until) = (shared.telemetry.clone(), leave.clone());
@@ -196,8 +196,8 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyErr
 
 /// How long the proxy still accepts connections.
 fn delay(config: &Config) -> Duration {
-    let (delay, is_called) = (config.limits.drain_delay, config.role == Role::Gateway || !config.inbound.is_empty());
-    if is_called { delay } else { delay.min(LAST_REPORT) }
+    let delay = config.limits.drain_delay;
+    if config.is_called() { delay } else { delay.min(LAST_REPORT) }
 }
 
 /// The admin server and its address.

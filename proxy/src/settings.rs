@@ -197,6 +197,11 @@ impl Default for Config {
 }
 
 impl Config {
+    /// Whether others connect to the proxy.
+    pub(crate) fn is_called(&self) -> bool {
+        self.role == Role::Gateway || !self.inbound.is_empty()
+    }
+
     /// The SPIFFE ID of this workload in `trust_domain`.
     pub(crate) fn spiffe_id(&self, trust_domain: &TrustDomain) -> SpiffeId {
         SpiffeId::new(trust_domain.clone(), self.namespace.clone(), self.service_account.clone())
@@ -205,7 +210,7 @@ impl Config {
     /// Whether the proxy carries traffic. One that does not may still serve the Workload API.
     pub(crate) fn has_ports(&self) -> bool {
         let outbound = self.http_outbound.is_some() || !self.tcp_outbound.is_empty();
-        self.role == Role::Gateway || !self.inbound.is_empty() || outbound
+        self.is_called() || outbound
     }
 
     /// The listener of the program's outgoing requests. It is open until the program has ended.

@@ -101,6 +101,23 @@ pub(super) fn outbound(destination: &Destination<'_>) -> Cluster {
     cluster
 }
 
+/// The cluster by which a gateway passes on the mutual TLS of callers. It has the server name that they ask for.
+pub(super) fn by_server_name(destination: &Destination<'_>) -> Cluster {
+    let Destination { host, port, policy, snapshot, .. } = destination;
+    let name = names::server_name(port, destination.subset_name(), &host.name);
+    let mut assignment = endpoint::assignment(destination);
+    assignment.cluster_name.clone_from(&name);
+    for locality in &mut assignment.endpoints {
+        locality.lb_endpoints.retain(endpoint::accepts_mtls);
+    }
+    Cluster {
+        cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::Static.into())),
+        load_assignment: Some(assignment),
+        metadata: Some(service_metadata(&[host], destination.subset_name())),
+        ..with_pool(name, Version::of(destination), policy, &snapshot.settings)
+    }
+}
+
 /// A cluster with the settings of its connections: those of the policy, else those of the mesh.
 fn with_pool(name: String, version: Version, policy: &Policy, mesh: &MeshConfig) -> Cluster {
     let tcp = policy.pool.tcp.clone().unwrap_or_default();

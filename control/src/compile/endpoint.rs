@@ -125,6 +125,11 @@ fn endpoint(id: Option<&Id>, workload: &WorkloadEntry, address: Address, accepts
     }
 }
 
+/// Whether callers speak mutual TLS to a compiled endpoint.
+pub(super) fn accepts_mtls(endpoint: &LbEndpoint) -> bool {
+    endpoint.metadata.as_ref().is_some_and(|metadata| metadata.filter_metadata.contains_key(SOCKET_MATCH))
+}
+
 pub(super) fn supports_mtls(workload: &WorkloadEntry) -> bool {
     workload.labels.get(TLS_MODE_LABEL).is_some_and(|mode| mode == TLS_MODE)
 }
@@ -150,7 +155,8 @@ pub(super) fn identities(host: &Host, trust_domain: &TrustDomain) -> Vec<String>
         names.sort();
         return names;
     }
-    let with_mtls = host.endpoints().into_iter().filter(|(_, workload)| supports_mtls(workload));
+    // A gateway has the label with another value. It proves its identity on ports with `ISTIO_MUTUAL`.
+    let with_mtls = host.endpoints().into_iter().filter(|(_, workload)| workload.labels.contains_key(TLS_MODE_LABEL));
     let namespace = host.namespace();
     let mut uris: Vec<_> = with_mtls
         .filter(|(_, workload)| !workload.service_account.is_empty())

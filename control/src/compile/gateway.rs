@@ -5,6 +5,7 @@
 //! - If several virtual services route the same host, their routes are joined. Those of the oldest come first.
 //!   As in Istio, routes that fit every request come last, so that they hide none of a younger virtual service.
 
+mod auto_passthrough;
 mod listeners;
 mod tls;
 
@@ -15,6 +16,7 @@ use std::{
 
 use proto::envoy::{
     config::{
+        cluster::v3::Cluster,
         core::v3::TrafficDirection,
         listener::v3::{Filter, Listener},
         route::v3::{Route, RouteConfiguration, VirtualHost, virtual_host::TlsRequirementType},
@@ -31,8 +33,10 @@ use super::{
 };
 use crate::{
     kinds::{
+        destination_rule::DestinationRules,
         gateway::{Gateway, GatewayProtocol, Server},
         gateway_api,
+        peer_authentication::PeerAuthentications,
         virtual_service::{Bound, Context, WeightedClusters, bound_to, http_routes, is_catch_all, tcp_clusters},
     },
     mesh::{Catalog, Protocol, Snapshot, Target, covers, more_specific, narrower, selects},
@@ -53,6 +57,8 @@ type Hosts = BTreeMap<String, Vec<Route>>;
 pub(super) struct Gateways<'a> {
     pub(super) snapshot: &'a Snapshot,
     pub(super) catalog: &'a Catalog,
+    pub(super) destination_rules: &'a DestinationRules,
+    pub(super) peer_authentications: &'a PeerAuthentications,
     pub(super) trust_domain: &'a TrustDomain,
     pub(super) proxy: &'a Proxy,
 }
@@ -67,6 +73,11 @@ impl<'a> Gateways<'a> {
 
     pub(super) fn route_tables(self) -> Vec<RouteConfiguration> {
         self.ports().iter().flat_map(|(port, servers, declared)| port.route_tables(servers, declared)).collect()
+    }
+
+    /// The clusters that only this gateway has.
+    pub(super) fn clusters(self) -> Vec<Cluster> {
+        auto_passthrough::clusters(self, &self.ports().into_iter().flat_map(|(_, servers, ..)| servers).collect())
     }
 
     /// The certificates that the gateways name, with their private keys, and the authorities of clients.

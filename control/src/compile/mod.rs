@@ -293,7 +293,7 @@ impl Compiled {
             }
             Role::Gateway => {
                 let gateways = self.gateways(proxy);
-                (Vec::new(), gateways.listeners(&authorization), gateways.secrets())
+                (gateways.clusters(), gateways.listeners(&authorization), gateways.secrets())
             }
         };
         secrets.extend(cluster::transport::secrets(&self.mesh, proxy));
@@ -344,7 +344,14 @@ impl Compiled {
     }
 
     fn gateways<'a>(&'a self, proxy: &'a Proxy) -> Gateways<'a> {
-        Gateways { snapshot: &self.snapshot, catalog: &self.catalog, trust_domain: &self.trust_domain, proxy }
+        Gateways {
+            snapshot: &self.snapshot,
+            catalog: &self.catalog,
+            destination_rules: &self.destination_rules,
+            peer_authentications: &self.peer_authentications,
+            trust_domain: &self.trust_domain,
+            proxy,
+        }
     }
 }
 

@@ -5,7 +5,7 @@ mod tls;
 use std::collections::BTreeMap;
 
 use super::{
-    ConfigKind, Names, NotSupported,
+    ConfigKind, Names,
     names::{NETWORKING, NETWORKING_VERSIONS},
 };
 use crate::{
@@ -103,8 +103,6 @@ impl Server {
 impl ConfigKind for Gateway {
     const NAMES: Names =
         Names { kind: "Gateway", group: NETWORKING, versions: NETWORKING_VERSIONS, plural: "gateways", short: &["gw"] };
-
-    const NOT_SUPPORTED: &'static [NotSupported] = &[("TlsMode", &["AUTO_PASSTHROUGH"])];
 
     fn validate(&self, check: &mut Check) {
         check.labels("spec.selector", &self.selector);

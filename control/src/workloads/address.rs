@@ -4,6 +4,7 @@
 //!   as its loopback ports or the metadata service of its cloud.
 //! - A loopback address is allowed if the proxy came over loopback itself. Then it is on this member's host, and so are its
 //!   callers, unless the mesh has more hosts. Callers elsewhere demand the workload's certificate and find nobody with it.
+//! - Callers of a gateway may demand no certificate. So a gateway can register only the address that it connects from.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -32,6 +33,17 @@ pub(super) fn check_address(address: &str, peer: Option<SocketAddr>) -> Result<(
     )))
 }
 
+/// Checks that the gateway at `peer` registers its own address.
+pub(super) fn check_own_address(address: &str, peer: Option<SocketAddr>) -> Result<(), Status> {
+    let is_own = |ip: IpAddr| peer.is_some_and(|peer| peer.ip().to_canonical() == ip.to_canonical());
+    if address.parse().is_ok_and(is_own) {
+        return Ok(());
+    }
+    Err(Status::invalid_argument(format!(
+        "the gateway does not connect from {address}: write a WorkloadEntry for that address"
+    )))
+}
+
 const LOOPBACK: &str = "a loopback address";
 
 /// The kind of an address that does not name one certain host.
@@ -53,6 +65,13 @@ pub(crate) fn kind_without_host(ip: IpAddr) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_gateway_cannot_lead_its_callers_to_another_host() {
+        let peer = "[::ffff:10.0.0.9]:4000".parse().ok();
+        assert!(check_own_address("10.0.0.9", peer).is_ok());
+        assert!(check_own_address("10.0.0.7", peer).is_err() && check_own_address("10.0.0.9", None).is_err());
+    }
 
     #[test]
     fn an_address_means_one_host_for_all_callers() {

@@ -27,7 +27,7 @@ use crate::{
     register::Registration,
     run::{ProxyError, cannot, leave_mesh, lost_identity, refusal},
     servers::{Servers, keep_connected},
-    settings::{Config, InboundPort, Role, server_id},
+    settings::{Config, InboundPort, server_id},
     state_dir::StateDir,
     telemetry::{Gauges, Problems},
     workload_api::Programs,
@@ -71,7 +71,7 @@ pub(crate) async fn run(config: Config, program: &Path, stop: CancellationToken)
     tasks.spawn(roots::follow(node, identity.trust(), links.clone(), end.clone()));
     let instance = dir.instance().map_err(cannot("write the state directory"))?;
     let problems = Problems::default();
-    let mut registration = (config.role == Role::Sidecar && !config.inbound.is_empty()).then(|| {
+    let mut registration = config.is_called().then(|| {
         let checker = HealthChecker::new(&config, problems.clone());
         let healthy = checker.healthy();
         let check_until = end.clone();

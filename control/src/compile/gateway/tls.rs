@@ -16,7 +16,9 @@ use proto::envoy::{
     extensions::transport_sockets::tls::v3::Secret as WireSecret,
 };
 
-use super::{GatewayPort, Gateways, Hosts, PortListeners, PortServers, listeners, narrower, server_of};
+use super::{
+    GatewayPort, Gateways, Hosts, PortListeners, PortServers, auto_passthrough, listeners, narrower, server_of,
+};
 use crate::{
     compile::{authorization::Authorization, listener, tls},
     kinds::{
@@ -64,7 +66,7 @@ fn groups<'a>(servers: &PortServers<'a>) -> Vec<Group<'a>> {
 
 impl Group<'_> {
     fn ends_tls(&self) -> bool {
-        self.settings.mode != TlsMode::Passthrough
+        !matches!(self.settings.mode, TlsMode::Passthrough | TlsMode::AutoPassthrough)
     }
 
     /// The name of the route table: `https.8443.shop.example.com`.
@@ -132,6 +134,10 @@ fn transport_socket(gateways: Gateways<'_>, group: &Group<'_>) -> Option<Transpo
 
 /// The server names and weighted clusters of connections that pass through.
 fn passthrough(port: GatewayPort<'_>, group: &Group<'_>) -> Vec<(Vec<String>, WeightedClusters)> {
+    if group.settings.mode == TlsMode::AutoPassthrough {
+        let clusters = auto_passthrough::clusters(port.gateways, &group.servers).into_iter();
+        return clusters.map(|cluster| (vec![cluster.name.clone()], vec![(cluster.name, 1)])).collect();
+    }
     let gateways: BTreeSet<&Id> = group.servers.iter().map(|(gateway, _)| *gateway).collect();
     let mut found = Vec::new();
     for gateway in gateways {

@@ -58,6 +58,7 @@ choice! {
         Simple = "SIMPLE",
         Mutual = "MUTUAL",
         IstioMutual = "ISTIO_MUTUAL",
+        AutoPassthrough = "AUTO_PASSTHROUGH",
         OptionalMutual = "OPTIONAL_MUTUAL",
     }
 }

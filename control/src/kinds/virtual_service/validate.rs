@@ -8,7 +8,7 @@ use super::{
     routes::ignoring_case,
 };
 use crate::{
-    mesh::covers,
+    mesh::{MESH, covers},
     model::StringMatch,
     validate::{Check, did_you_mean},
 };
@@ -48,6 +48,7 @@ pub(super) fn virtual_service(check: &mut Check, service: &VirtualService) {
         check.issue("spec", "a VirtualService needs an http, tls or tcp entry", "");
     }
     claims::validate_gateways(check, service);
+    subnets_at_gateways(check, service);
     for (index, route) in service.http.iter().enumerate() {
         http_route(check, &format!("spec.http[{index}]"), route);
     }
@@ -56,6 +57,27 @@ pub(super) fn virtual_service(check: &mut Check, service: &VirtualService) {
     }
     for (index, route) in service.tls.iter().enumerate() {
         tls_route(check, &format!("spec.tls[{index}]"), route, service);
+    }
+}
+
+/// Warns of `destinationSubnets` in matches that a gateway follows.
+fn subnets_at_gateways(check: &mut Check, service: &VirtualService) {
+    let mut warn = |field: String, subnets: &[String], gateways: &[String]| {
+        let gateways = if gateways.is_empty() { &service.gateways } else { gateways };
+        if !subnets.is_empty() && gateways.iter().any(|name| name != MESH) {
+            let message = "as in Istio, a gateway ignores this: its clients connect to the gateway's own address";
+            check.warn(format_args!("{field}.destinationSubnets"), message, "match the port instead");
+        }
+    };
+    for (index, route) in service.tcp.iter().enumerate() {
+        for (at, matched) in route.r#match.iter().enumerate() {
+            warn(format!("spec.tcp[{index}].match[{at}]"), &matched.destination_subnets, &matched.gateways);
+        }
+    }
+    for (index, route) in service.tls.iter().enumerate() {
+        for (at, matched) in route.r#match.iter().enumerate() {
+            warn(format!("spec.tls[{index}].match[{at}]"), &matched.destination_subnets, &matched.gateways);
+        }
     }
 }
 
