@@ -31,8 +31,10 @@ requests:
 - gateway:7443 GET https://old.tls.test/ => 200 tls:1.2
 - gateway:7443 GET https://old.tls.test/ tls:1.3 => closed
 - gateway:7443 GET https://old.tls.test/ cipher:AES_128 => closed
+- gateway:7443 GET https://both.tls.test/ sni:rsa.test => 200 cert:rsa
 - gateway:7443 GET https://both.tls.test/ => 200 cert:shop
-- gateway:7443 GET https://both.tls.test/ tls:1.2 cipher:ECDHE_RSA => 200 cert:rsa
+- request: gateway:7443 GET https://both.tls.test/ tls:1.2 cipher:ECDHE_RSA => 200 cert:rsa
+  difference: If no certificate has the name, Envoy tries only the first.
 - gateway:7443 GET https://mesh.tls.test/ cert:alice => closed
 - gateway:7443 GET https://passed.tls.test/ => 200 secure cert:secure >x-forwarded-proto
 - gateway:7443 GET https://ended.tls.test/ => 200 v2 cert:shop >x-forwarded-proto
@@ -106,7 +108,7 @@ spec:
       cipherSuites: [ECDHE-ECDSA-AES256-GCM-SHA384, AES128-SHA]
   - port: {number: {port:7443}, protocol: HTTPS}
     bind: 127.0.0.1
-    hosts: [both.tls.test]
+    hosts: [both.tls.test, rsa.test]
     tls: {mode: SIMPLE, credentialNames: [tls-shop, tls-rsa]}
   - port: {number: {port:7443}, protocol: HTTPS}
     bind: 127.0.0.1
