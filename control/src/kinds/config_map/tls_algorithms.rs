@@ -53,6 +53,10 @@ pub(super) fn validate(settings: &MeshConfig, check: &mut Check) {
     if let Some(tls) = &settings.tls_defaults {
         CIPHER_SUITES.validate(check, &format!("data.{MESH}.tlsDefaults.cipherSuites"), &tls.cipher_suites);
         CURVES.validate(check, &format!("data.{MESH}.tlsDefaults.ecdhCurves"), &tls.ecdh_curves);
+        if !tls.cipher_suites.is_empty() || !tls.ecdh_curves.is_empty() {
+            let message = "these algorithms hold for gateways' servers: as clients, proxies offer all that they have";
+            check.warn(format_args!("data.{MESH}.tlsDefaults"), message, "");
+        }
     }
     if let Some(tls) = &settings.mesh_mtls {
         CIPHER_SUITES.validate(check, &format!("data.{MESH}.meshMTLS.cipherSuites"), &tls.cipher_suites);
