@@ -2,8 +2,8 @@
 //!
 //! - A context refers to certificates by name. `default` is the proxy's own certificate and `ROOTCA` the roots of the
 //!   mesh. The proxy always has both.
-//! - Towards clients, a context may name any other certificate, which then comes by ADS. So do the authorities that issue
-//!   the certificates of such clients. These certificates prove no identity in the mesh.
+//! - Towards clients, a context may name any other certificate, which then comes by ADS or from a file. So do the authorities
+//!   that issue the certificates of such clients. These certificates prove no identity in the mesh.
 
 use std::{
     mem,
