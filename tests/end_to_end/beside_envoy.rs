@@ -100,7 +100,7 @@ async fn failures_of(files: &[File]) -> Vec<String> {
 
     let cases = files.iter().flat_map(|file| &file.cases);
     let (backends, peers) = (&backends, &peers);
-    let run = |case| async move { (case, run(case, backends, peers).await) };
+    let run = |case| async move { (case, Box::pin(run(case, backends, peers)).await) };
     let results: Vec<_> = stream::iter(cases.map(run)).buffered(PARALLEL).collect().await;
     results.iter().filter_map(|(case, problem)| Some(format!("{case}\n{}", problem.as_ref()?))).collect()
 }

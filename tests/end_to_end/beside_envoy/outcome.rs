@@ -80,7 +80,7 @@ impl Expected {
                 }),
                 (None, Some(("asked", "none"))) => expected.asked = Some(Vec::new()),
                 (None, Some(("asked", backends))) => {
-                    expected.asked.insert(backends.split(',').map(str::to_owned).collect()).sort()
+                    expected.asked.insert(backends.split(',').map(str::to_owned).collect()).sort();
                 }
                 (None, Some(("text", part))) => part.clone_into(&mut expected.text),
                 (None, Some((name, value))) => expected.response.push((name.to_owned(), Some(value.to_owned()))),
