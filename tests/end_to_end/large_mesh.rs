@@ -47,7 +47,6 @@ async fn a_sidecar_keeps_the_hosts_that_were_called_last() {
     assert_eq!(sidecar.call("s3.default.svc.cluster.local").await, "200 v1");
     sidecar.holds(&[1, 3]).await;
     assert_eq!(sidecar.call("s2.default:80").await, "200 v1", "a dropped host is loaded again");
-    assert!(sidecar.call("nobody.default.svc.cluster.local").await.starts_with("502 no service"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -91,4 +90,15 @@ async fn without_servers_only_the_first_call_of_a_mesh_host_fails() {
     sidecar.answers("s2.default", "200 v1").await;
     mesh.apply_text("route.yaml", &route(1, 0)).await;
     sidecar.answers("s1", "200 v2").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn made_up_names_do_not_displace_hosts() {
+    let mesh = mesh_of(SERVICES).await;
+    let sidecar = Sidecar::start(&mesh, &["loaded-hosts-max=40", "host-load-timeout=1m"]).await;
+    assert_eq!(sidecar.call("s1").await, "200 v1");
+    for number in 0..50 {
+        assert!(sidecar.call(&format!("x{number}.default.svc.cluster.local")).await.starts_with("502 no service"));
+    }
+    sidecar.holds(&[1]).await;
 }

@@ -39,6 +39,8 @@ const CLIENT_VERSION_LENGTH_MAX: usize = 100;
 const REQUESTS_MAX: u64 = 200;
 /// What a member needs for a name that a sidecar has asked for on demand and that leads to no host. An estimate.
 const BYTES_PER_UNKNOWN_NAME: usize = 4096;
+/// Such names of a stream that do not count against the limit of its account. Our sidecar keeps no more.
+const UNKNOWN_NAMES_FREE: usize = 32;
 
 /// The responses of one stream.
 pub(super) fn responses<F: Flavor>(
@@ -57,7 +59,6 @@ pub(super) fn responses<F: Flavor>(
         leader_lost: Box::pin(config.directory.clone().leader_lost()),
         config,
         state: None,
-        unknown_names: 0,
         unsupported: VecDeque::new(),
         unsupported_count: 0,
     };
@@ -84,8 +85,6 @@ struct Connection<F: Flavor> {
     leader_lost: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// Set by the first request, which has the node.
     state: Option<(Proxy, Session)>,
-    /// The names that led to no host when the proxy last asked for some.
-    unknown_names: usize,
     /// Responses to requests for unsupported types.
     unsupported: VecDeque<F::Response>,
     unsupported_count: u64,
@@ -168,7 +167,8 @@ impl<F: Flavor> Connection<F> {
         }
         if let Some((_, session)) = &mut self.state {
             session.request(resource_type, request);
-            self.open.keep(session.missing_bytes() + self.unknown_names * BYTES_PER_UNKNOWN_NAME)?;
+            let unknown_names = session.config().unknown_names().saturating_sub(UNKNOWN_NAMES_FREE);
+            self.open.keep(session.missing_bytes() + unknown_names * BYTES_PER_UNKNOWN_NAME)?;
         }
         Ok(())
     }
@@ -187,7 +187,6 @@ impl<F: Flavor> Connection<F> {
             return Err(Status::resource_exhausted(text));
         }
         self.recompile();
-        self.unknown_names = self.state.as_ref().map_or(0, |(_, session)| session.config().unknown_names());
         Ok(())
     }
 

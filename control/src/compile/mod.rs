@@ -32,6 +32,7 @@ mod telemetry;
 mod tls;
 pub(crate) mod tokens;
 mod view;
+mod weak_map;
 pub(crate) mod wire;
 
 use std::{
@@ -58,9 +59,10 @@ use crate::{
     mesh::{Changes, Mesh, Read, Reads, Snapshot, recording},
 };
 use gateway::Gateways;
-use on_demand::Used;
-use tables::{Part, TablePool, Tables};
+use on_demand::{Bundle, Used};
+use tables::{Part, RouteKey, Tables};
 use view::{Pool, View};
+use weak_map::WeakMap;
 
 pub(crate) use authorization::Authorization;
 pub(crate) use endpoint::{TLS_MODE_LABEL, own_name};
@@ -82,12 +84,14 @@ pub(crate) struct ProxyConfig {
     /// What its own resources were compiled from.
     own: Origin,
     extent: Extent,
+    /// The labels of the proxy, with those that its group adds.
+    labels: Arc<BTreeMap<String, String>>,
 }
 
 /// How much of the mesh a proxy has. The value keeps what was compiled for other proxies, too.
 #[derive(Clone, Debug)]
 enum Extent {
-    Whole(Arc<Tables>),
+    Whole(Arc<Tables>, Arc<View>),
     OnDemand(Arc<Used>),
 }
 
@@ -96,7 +100,13 @@ impl ProxyConfig {
     pub(crate) fn with_shared_secrets(&self, shared: Arc<Named>) -> Self {
         let mut resources = self.resources.clone();
         resources.entry(ResourceType::Secret).or_default().shared = shared;
-        Self { revision: self.revision, resources, own: self.own.clone(), extent: self.extent.clone() }
+        Self {
+            revision: self.revision,
+            resources,
+            own: self.own.clone(),
+            extent: self.extent.clone(),
+            labels: self.labels.clone(),
+        }
     }
 
     /// The number of names that the proxy has asked for on demand and that lead to no host.
@@ -137,6 +147,7 @@ impl Origin {
 #[derive(Debug)]
 pub(crate) struct Compiled {
     mesh: Mesh,
+    host_count: usize,
     /// This revision and those before it, in order.
     recent: Vec<Revision>,
     trust_domain: TrustDomain,
@@ -145,7 +156,8 @@ pub(crate) struct Compiled {
     pool: Arc<Pool>,
     /// Clusters and endpoints, by caller.
     views: Mutex<BTreeMap<Caller, Arc<View>>>,
-    table_pool: Arc<TablePool>,
+    table_pool: Arc<WeakMap<(Part, RouteKey), Tables>>,
+    bundle_pool: Arc<WeakMap<(Part, RouteKey, Caller), Bundle>>,
     /// The labels of clients that some rule asks for. Routes depend on them.
     source_labels: Vec<String>,
 }
@@ -188,16 +200,24 @@ impl Compiled {
         let of_rules = mesh.virtual_services.source_labels().cloned();
         let compiled = Self {
             source_labels: of_rules.chain(selector_labels(&mesh.snapshot)).collect(),
+            host_count: mesh.catalog.len(),
             recent: recent(earlier, mesh.snapshot.revision),
             mesh,
             trust_domain: trust_domain.clone(),
             peer_authentications,
             pool: earlier.map(|earlier| earlier.pool.clone()).unwrap_or_default(),
             table_pool: earlier.map(|earlier| earlier.table_pool.clone()).unwrap_or_default(),
+            bundle_pool: earlier.map(|earlier| earlier.bundle_pool.clone()).unwrap_or_default(),
             views: Mutex::default(),
         };
         if let Some(earlier) = earlier {
-            let in_use: Vec<_> = earlier.views.lock().iter().map(|(name, view)| (name.clone(), view.clone())).collect();
+            let in_use: Vec<_> = earlier
+                .views
+                .lock()
+                .iter()
+                .filter(|(_, view)| view.is_used())
+                .map(|(name, view)| (name.clone(), view.clone()))
+                .collect();
             for (caller, view) in in_use {
                 compiled.view(&caller, Some(&view));
             }
@@ -217,26 +237,19 @@ impl Compiled {
     /// Compiles the configuration of `proxy`. Resources that did not change are taken from `last`, its last configuration.
     pub(crate) fn for_proxy(&self, proxy: &Proxy, last: Option<&ProxyConfig>) -> ProxyConfig {
         let proxy = &*complete_proxy(&self.snapshot, proxy);
-        let unchanged = last.filter(|last| last.own.is_current(&self.changes));
-        let (own, origin) = match unchanged {
+        let same_proxy = last.filter(|last| *last.labels == proxy.labels);
+        let labels = same_proxy.map_or_else(|| Arc::new(proxy.labels.clone()), |last| last.labels.clone());
+        let (own, origin) = match same_proxy.filter(|last| last.own.is_current(&self.changes)) {
             Some(last) => {
                 (last.resources.iter().map(|(kind, all)| (*kind, all.own.clone())).collect(), last.own.clone())
             }
             None => self.compile(|| self.own(proxy, last)),
         };
-        let demand = proxy.demand.as_ref().filter(|demand| self.catalog.len() > demand.preloaded_max);
-        let extent = match (demand, last.map(|last| &last.extent)) {
-            (None, Some(Extent::Whole(last))) => Extent::Whole(self.tables(proxy, Part::Whole, Some(last))),
-            (None, _) => Extent::Whole(self.tables(proxy, Part::Whole, None)),
-            (Some(demand), Some(Extent::OnDemand(last))) if unchanged.is_some() && self.still_uses(demand, last) => {
-                Extent::OnDemand(last.clone())
-            }
-            (Some(demand), Some(Extent::OnDemand(last))) => {
-                Extent::OnDemand(self.used(proxy, demand, &origin, last).into())
-            }
-            (Some(demand), _) => Extent::OnDemand(self.used(proxy, demand, &origin, &Used::default()).into()),
+        let extent = self.extent(proxy, &origin, same_proxy.map(|last| &last.extent));
+        let [clusters, endpoints, routes] = match &extent {
+            Extent::Whole(tables, view) => [&view.clusters, &view.endpoints, &tables.named],
+            Extent::OnDemand(used) => used.resources.each_ref(),
         };
-        let [clusters, endpoints, routes] = self.shared(proxy, &extent);
         let shared = |resource_type: ResourceType| match resource_type {
             ResourceType::Cluster => clusters.clone(),
             ResourceType::Endpoints => endpoints.clone(),
@@ -245,17 +258,20 @@ impl Compiled {
             other => last.map_or_else(Arc::default, |last| last.resources(other).shared.clone()),
         };
         let resources = own.into_iter().map(|(kind, own)| (kind, Resources { shared: shared(kind), own })).collect();
-        ProxyConfig { revision: self.revision(), resources, own: origin, extent }
+        ProxyConfig { revision: self.revision(), resources, own: origin, extent, labels }
     }
 
     /// The clusters, endpoints and route tables that a proxy shares with others.
-    fn shared(&self, proxy: &Proxy, extent: &Extent) -> [Arc<Named>; 3] {
-        match extent {
-            Extent::Whole(tables) => {
-                let view = self.view(&self.caller(proxy), None);
-                [&view.clusters, &view.endpoints, &tables.named].map(Arc::clone)
+    /// `own`: what its listeners were compiled from.
+    fn extent(&self, proxy: &Proxy, own: &Origin, last: Option<&Extent>) -> Extent {
+        let whole = |last| Extent::Whole(self.tables(proxy, &Part::Whole, last), self.view(&self.caller(proxy), None));
+        match (proxy.demand.as_ref().filter(|demand| self.host_count > demand.preloaded_max), last) {
+            (None, Some(Extent::Whole(last, _))) => whole(Some(last)),
+            (None, _) => whole(None),
+            (Some(demand), Some(Extent::OnDemand(last))) => {
+                Extent::OnDemand(self.used(proxy, demand, own, last).into())
             }
-            Extent::OnDemand(used) => [&used.clusters, &used.endpoints, &used.routes].map(Arc::clone),
+            (Some(demand), _) => Extent::OnDemand(self.used(proxy, demand, own, &Used::default()).into()),
         }
     }
 
@@ -328,8 +344,8 @@ impl Compiled {
         let view = Arc::new(View::new(caller, self.inputs(), &self.pool, earlier));
         let mut views = self.views.lock();
         if earlier.is_none() {
-            // Proxies choose their labels, so a new view replaces those with labels that are no longer in use.
-            views.retain(|caller, view| caller.labels.is_empty() || view.is_used());
+            // Proxies choose their labels, so a new view replaces those that are no longer in use.
+            views.retain(|_, view| view.is_used());
         }
         views.insert(caller.clone(), view.clone());
         view

@@ -8,10 +8,7 @@
 //! - A proxy gets the clusters of the hosts that its listeners and route tables were compiled from. So does a gateway.
 //! - The work for a revision depends on the hosts of the proxy, not on those of the mesh.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use proto::envoy::config::route::v3::RouteConfiguration;
 
@@ -24,7 +21,7 @@ use super::{
     view::{self, CompiledHost},
     wire,
 };
-use crate::mesh::Mesh;
+use crate::mesh::{MESH, Mesh};
 
 /// The metadata of a route table that lists the domains for which a sidecar has to ask.
 const METADATA: &str = "meshstore.on_demand";
@@ -70,77 +67,93 @@ pub(super) fn base_table(mesh: &Mesh, proxy: &Proxy) -> RouteConfiguration {
     RouteConfiguration { metadata: Some(metadata), ..http_proxy_routes(mesh, proxy, &wildcards) }
 }
 
-/// The table `http_proxy/NAME`. It is empty if the mesh has no such host.
+/// The table `http_proxy/NAME`. It is empty if the mesh has no such host, or only a wildcard for it.
 pub(super) fn host_table(mesh: &Mesh, proxy: &Proxy, name: &str) -> RouteConfiguration {
-    let candidates = Selection::Only(mesh.host_names.candidates(name, &proxy.namespace));
-    let mut table = http_proxy_routes(mesh, proxy, &candidates);
-    table.name = format!("{HTTP_PROXY_ROUTES}/{name}");
+    let (candidates, name) =
+        (mesh.host_names.candidates(name, &proxy.namespace), format!("{HTTP_PROXY_ROUTES}/{name}"));
+    let exists = |host: &String| {
+        mesh.catalog.first(host).is_some() || !mesh.virtual_services.naming(host, MESH, &proxy.namespace).is_empty()
+    };
+    if !candidates.iter().any(|host| !host.starts_with('*') && exists(host)) {
+        return RouteConfiguration { name, ..RouteConfiguration::default() };
+    }
+    let mut table = RouteConfiguration { name, ..http_proxy_routes(mesh, proxy, &Selection::Only(candidates)) };
     table.virtual_hosts.retain(|host| host.domains != ["*"]);
     table
 }
 
-/// The part of the mesh that one proxy uses. Its pieces are shared with other proxies.
-#[derive(Clone, Debug, Default)]
+/// The part of the mesh that one proxy uses.
+#[derive(Debug, Default)]
 pub(super) struct Used {
-    pub(super) routes: Arc<Named>,
-    pub(super) clusters: Arc<Named>,
-    pub(super) endpoints: Arc<Named>,
-    tables: BTreeMap<Part, Arc<Tables>>,
-    /// By full name.
-    hosts: BTreeMap<Arc<str>, UsedHost>,
+    /// Clusters, endpoints and route tables.
+    pub(super) resources: [Arc<Named>; 3],
+    /// Ordered by their parts.
+    bundles: Vec<Arc<Bundle>>,
 }
 
-#[derive(Clone, Debug)]
-struct UsedHost {
-    /// `None` if the proxy sees no such host.
-    compiled: Option<Arc<CompiledHost>>,
+/// A part of the routes with the hosts that it leads to. Equal proxies share it.
+#[derive(Debug)]
+pub(super) struct Bundle {
+    part: Part,
+    tables: Arc<Tables>,
+    /// Clusters, endpoints and route tables.
+    resources: [Arc<Named>; 3],
+    /// Keeps them for other bundles.
+    _hosts: Vec<Arc<CompiledHost>>,
     origin: Origin,
 }
 
 impl Used {
     /// The number of names that the proxy has asked for and that lead to no host.
     pub(super) fn unknown_names(&self) -> usize {
-        let exists = |name: &str| self.hosts.get(name).is_some_and(|host| host.compiled.is_some());
-        let is_known = |tables: &Tables| tables.origin.reads.hosts().any(|name| !name.starts_with('*') && exists(name));
-        self.tables.iter().filter(|(part, tables)| **part != Part::Base && !is_known(tables)).count()
+        self.bundles.iter().filter(|bundle| matches!(bundle.part, Part::Host(_)) && bundle.tables.is_empty).count()
     }
 }
 
 impl Compiled {
     /// What `proxy` uses. `own`: what its listeners were compiled from. What did not change is taken from `last`.
     pub(super) fn used(&self, proxy: &Proxy, demand: &Demand, own: &Origin, last: &Used) -> Used {
-        let parts = std::iter::once(Part::Base).chain(demand.hosts.iter().cloned().map(Part::Host));
-        let tables: BTreeMap<_, _> =
-            parts.map(|part| (part.clone(), self.tables(proxy, part.clone(), last.tables.get(&part)))).collect();
-        let origins = tables.values().map(|tables| &tables.origin).chain([own]);
-        let names: BTreeSet<_> = origins.flat_map(|origin| origin.reads.hosts()).collect();
-        let hosts: BTreeMap<_, _> = names.into_iter().map(|name| self.used_host(proxy, name, last)).collect();
-        let compiled = || hosts.values().filter_map(|host| host.compiled.as_ref());
-        Used {
-            routes: named(tables.values().flat_map(|tables| tables.named.values().cloned()), Some(&last.routes)),
-            clusters: named(compiled().flat_map(|host| host.clusters.iter().cloned()), Some(&last.clusters)),
-            endpoints: named(compiled().flat_map(|host| host.endpoints.iter().cloned()), Some(&last.endpoints)),
-            tables,
-            hosts,
-        }
-    }
-
-    /// Whether [`Self::used`] would give `last` again for unchanged listeners. It allocates nothing: most changes do not concern
-    /// most proxies.
-    pub(super) fn still_uses(&self, demand: &Demand, last: &Used) -> bool {
-        let asked = last.tables.keys().filter_map(|part| if let Part::Host(name) = part { Some(name) } else { None });
-        let origins = last.tables.values().map(|tables| &tables.origin);
-        let mut origins = origins.chain(last.hosts.values().map(|host| &host.origin));
-        asked.eq(&demand.hosts) && origins.all(|origin| origin.is_current(&self.changes))
-    }
-
-    fn used_host(&self, proxy: &Proxy, name: &str, last: &Used) -> (Arc<str>, UsedHost) {
-        match last.hosts.get_key_value(name) {
-            Some((name, host)) if host.origin.is_current(&self.changes) => (name.clone(), host.clone()),
-            _ => {
-                let (compiled, reads) = view::host(&self.caller(proxy), name, self.inputs(), &self.pool);
-                (name.into(), UsedHost { compiled, origin: Origin::new(reads, &self.changes) })
+        let called = demand.hosts.iter().cloned().map(Part::Host);
+        let targets = own.reads.hosts().map(|name| Part::Target(name.into()));
+        let mut earlier = last.bundles.iter().peekable();
+        let bundles = [Part::Base].into_iter().chain(called).chain(targets).map(|part| {
+            while earlier.next_if(|bundle| bundle.part < part).is_some() {}
+            self.bundle(proxy, &part, earlier.next_if(|bundle| bundle.part == part))
+        });
+        let bundles: Vec<_> = bundles.collect();
+        let resources = std::array::from_fn(|at| {
+            let identity = |bundle: &Arc<Bundle>| Arc::as_ptr(&bundle.resources[at]);
+            if bundles.iter().map(identity).eq(last.bundles.iter().map(identity)) {
+                return last.resources[at].clone();
             }
+            named(bundles.iter().flat_map(|bundle| bundle.resources[at].values().cloned()), Some(&last.resources[at]))
+        });
+        Used { resources, bundles }
+    }
+
+    fn bundle(&self, proxy: &Proxy, part: &Part, last: Option<&Arc<Bundle>>) -> Arc<Bundle> {
+        let is_current =
+            |bundle: &Bundle| bundle.origin.is_current(&self.changes) && bundle.tables.origin.is_current(&self.changes);
+        if let Some(last) = last.filter(|last| is_current(last)) {
+            return last.clone();
         }
+        self.bundle_pool.get_or_make((part.clone(), self.route_key(proxy), self.caller(proxy)), is_current, || {
+            let (tables, caller) = (self.tables(proxy, part, last.map(|last| &last.tables)), self.caller(proxy));
+            let host = |name| view::host(&caller, name, self.inputs(), &self.pool).0;
+            let (hosts, origin) = self.compile(|| tables.origin.reads.hosts().filter_map(host).collect::<Vec<_>>());
+            let earlier = last.map(|last| &last.resources);
+            let resources = [
+                named(
+                    hosts.iter().flat_map(|host| host.clusters.iter().cloned()),
+                    earlier.map(|[clusters, ..]| clusters),
+                ),
+                named(
+                    hosts.iter().flat_map(|host| host.endpoints.iter().cloned()),
+                    earlier.map(|[_, endpoints, _]| endpoints),
+                ),
+                tables.named.clone(),
+            ];
+            Bundle { part: part.clone(), tables, resources, _hosts: hosts, origin }
+        })
     }
 }

@@ -38,6 +38,8 @@ pub(super) struct View {
     common: Arc<BTreeSet<Read>>,
     /// The state that the view belongs to.
     changes: Arc<Changes>,
+    /// Shared with the views of the same callers at other revisions.
+    series: Arc<()>,
 }
 
 /// The inputs of a view.
@@ -159,25 +161,26 @@ impl View {
             endpoints: named(endpoints, earlier.map(|earlier| &earlier.endpoints)),
             hosts,
             common: Arc::new(common),
+            series: earlier.map(|earlier| earlier.series.clone()).unwrap_or_default(),
             changes: inputs.mesh.changes.clone(),
         }
     }
 
-    /// Whether a proxy has its clusters.
-    pub(super) fn is_used(&self) -> bool {
-        Arc::strong_count(&self.clusters) > 1
+    /// Whether a proxy has this view, or one that it follows.
+    pub(super) fn is_used(self: &Arc<Self>) -> bool {
+        Arc::strong_count(self) > 1 || Arc::strong_count(&self.series) > 1
     }
 
     /// The names of the hosts that may differ now. `None` if all may.
-    fn changed_hosts(&self, history: &Changes) -> Option<Vec<String>> {
+    fn changed_hosts(&self, history: &Changes) -> Option<BTreeSet<String>> {
         let changed = history.since(&self.changes)?;
         let is_common = !changed.patterns.is_empty() || changed.parts.iter().any(|part| self.common.contains(part));
-        let name = |part| if let Read::Host(name) = part { Some(name) } else { None };
+        let name = |part| if let Read::Host(name) | Read::Workloads(name) = part { Some(name) } else { None };
         (!is_common).then(|| changed.parts.into_iter().filter_map(name).collect())
     }
 
     /// The view after some hosts have changed.
-    fn next(&self, caller: &Caller, changed: &[String], inputs: Inputs<'_>, pool: &Pool) -> Self {
+    fn next(&self, caller: &Caller, changed: &BTreeSet<String>, inputs: Inputs<'_>, pool: &Pool) -> Self {
         let (mut hosts, mut common) = (self.hosts.clone(), self.common.clone());
         let (mut clusters, mut endpoints) = (Vec::new(), Vec::new());
         for name in changed {
@@ -205,6 +208,7 @@ impl View {
             endpoints: replaced(&self.endpoints, endpoints),
             hosts,
             common,
+            series: self.series.clone(),
             changes: inputs.mesh.changes.clone(),
         }
     }
@@ -212,7 +216,7 @@ impl View {
 
 /// Adds what a host was compiled from, beside itself.
 fn add_common(common: &mut BTreeSet<Read>, host: &str, reads: &Reads) {
-    let is_own = |read: &&Read| matches!(read, Read::Host(name) if name == host);
+    let is_own = |read: &&Read| matches!(read, Read::Host(name) | Read::Workloads(name) if name == host);
     for read in reads.iter().filter(|read| !is_own(read)) {
         if !common.contains(read) {
             common.insert(read.clone());

@@ -160,6 +160,7 @@ impl Host {
 
     /// Its endpoints. Those that are resources of their own have a name.
     pub(crate) fn endpoints(&self) -> Vec<(Option<&Id>, &WorkloadEntry)> {
+        note(|| Read::Workloads(self.name.clone()));
         let listed = self.stored.spec::<ServiceEntry>().map(|entry| &entry.endpoints[..]).unwrap_or_default();
         let listed = listed.iter().map(|endpoint| (None, endpoint));
         let workloads = self.workloads.iter();
@@ -331,10 +332,14 @@ impl Catalog {
             left.len() == right.len() && left.iter().zip(right).all(|(left, right)| Arc::ptr_eq(left, right))
         };
         for host in self.hosts.differences(&before.hosts, is_same) {
+            changes.change(Read::Workloads(host.key.clone()));
+            let (before, after) = (host.before.unwrap_or_default(), host.after.unwrap_or_default());
+            let declaration = |host: &Arc<Host>| Arc::as_ptr(&host.stored);
+            if before.iter().map(declaration).eq(after.iter().map(declaration)) {
+                continue;
+            }
             changes.change(Read::Hosts);
             changes.change_hosts(&host.key);
-            // Other workloads of a service do not change what it selects.
-            let (before, after) = (host.before.unwrap_or_default(), host.after.unwrap_or_default());
             let only_in = |one: &'_ [Arc<Host>], other: &'_ [Arc<Host>]| {
                 let is_in = |host: &Arc<Host>| other.iter().any(|known| Arc::ptr_eq(&known.stored, &host.stored));
                 one.iter().filter(|host| !is_in(host)).filter_map(|host| Selecting::of(host)).collect::<Vec<_>>()

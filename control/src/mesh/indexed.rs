@@ -6,7 +6,6 @@ use super::{Catalog, Changes, Read, Snapshot, attachments, host_names::HostNames
 use crate::{
     compile::Proxy,
     kinds::{
-        Kind,
         destination_rule::{Caller, DestinationRules},
         virtual_service::VirtualServices,
     },
@@ -48,12 +47,9 @@ impl Mesh {
         if changed.is_empty() {
             return mesh;
         }
-        // A group changes the labels of proxies, on which everything may depend.
-        if changed.iter().any(|change| change.key.kind == Kind::WorkloadGroup) {
-            history.change_all();
-        }
         for change in &changed {
             history.change(Read::Kind(change.key.kind));
+            history.change(Read::KindIn(change.key.kind, change.key.namespace.clone()));
             history.change(Read::Resource(change.key.clone()));
         }
         attachments::note_changes(&mesh.snapshot, &changed, history);

@@ -24,16 +24,20 @@ const NAMES_MAX: usize = 200_000;
 pub(crate) enum Read {
     /// All resources of a kind.
     Kind(Kind),
+    /// Those of one namespace.
+    KindIn(Kind, String),
     /// One resource.
     Resource(Id),
     /// The destination rules that name a secret with a client certificate.
     ClientCertificates,
     /// The routes, listener sets and policies that name a resource as their parent.
     Attached(Id),
-    /// All hosts, with their workloads.
+    /// All hosts.
     Hosts,
-    /// A host by its full name, with its workloads, destination rules and virtual services.
+    /// A host by its full name, with its destination rules and virtual services.
     Host(String),
+    /// The workloads of a host. They change far more often than the rest, and no route depends on them.
+    Workloads(String),
     /// Which domains have hosts.
     Domains,
     /// Which wildcards are hosts.

@@ -1,11 +1,14 @@
 //! The stored configuration at one revision.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use types::Revision;
 
 use super::{
-    Host,
+    Host, ROOT_NAMESPACE,
     attachments::Attachments,
     ordered_map::{Difference, OrderedMap},
     reads::{Read, note},
@@ -133,15 +136,22 @@ impl Snapshot {
     }
 
     /// All resources of one kind in one namespace, ordered by name.
-    pub(crate) fn all_in<'a, T: Typed + 'static>(
-        &'a self,
-        namespace: &'a str,
-    ) -> impl Iterator<Item = &'a Arc<Stored>> {
-        note(|| Read::Kind(T::KIND));
+    pub(crate) fn all_in<'a, T: Typed + 'static>(&'a self, namespace: &str) -> impl Iterator<Item = &'a Arc<Stored>> {
+        note(|| Read::KindIn(T::KIND, namespace.to_owned()));
         let first = Id { kind: T::KIND, namespace: namespace.to_owned(), name: String::new() };
         let of_kind = self.kinds.get(&T::KIND);
         let from_first = of_kind.into_iter().flat_map(move |of_kind| of_kind.from(&first));
         from_first.map(|(_, stored)| stored).take_while(move |stored| stored.id().namespace == namespace)
+    }
+
+    /// The resources of one kind that can hold for workloads of `namespace`: its own, and those of the root namespace. Ordered by
+    /// namespace and name.
+    pub(crate) fn policies<'a, T: Typed + 'static>(
+        &'a self,
+        namespace: &str,
+    ) -> impl Iterator<Item = (&'a Arc<Stored>, &'a T)> {
+        let namespaces = BTreeSet::from([namespace, ROOT_NAMESPACE]).into_iter();
+        namespaces.flat_map(|namespace| self.all_in::<T>(namespace)).filter_map(|stored| Some((stored, stored.spec()?)))
     }
 
     /// The resources that differ from `before`.

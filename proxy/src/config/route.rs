@@ -5,10 +5,16 @@
 //!   there is none, its requests get status 503. All other virtual hosts change.
 //! - The first route that matches wins, as in Envoy.
 
-use std::{collections::BTreeSet, mem, sync::Arc};
+use std::{
+    collections::{BTreeSet, HashMap},
+    hash::{BuildHasher, RandomState},
+    mem,
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use http::StatusCode;
+use prost::Message;
 use proto::envoy::config::{
     core::v3::Metadata,
     route::v3::{
@@ -39,6 +45,8 @@ pub(crate) struct RouteTable {
     pub(crate) name: Arc<str>,
     hosts: HostIndex,
     virtual_hosts: Vec<Arc<VirtualHost>>,
+    /// The same by a hash of what they were read from. The next version of the table reads only those that differ.
+    by_content: HashMap<u64, Arc<VirtualHost>>,
     ignore_port: bool,
     /// The names whose routes are in tables of their own. `None` if this table is complete.
     pub(crate) on_demand: Option<MeshDomains>,
@@ -95,6 +103,9 @@ pub(crate) enum PathMatch {
 impl RouteTable {
     /// Reads a table. `earlier` is the last accepted one with the same name.
     pub(crate) fn compile(mut wire: RouteConfiguration, earlier: Option<&Self>) -> Result<Self, Invalid> {
+        let virtual_hosts = mem::take(&mut wire.virtual_hosts);
+        let hasher = earlier.map_or_else(RandomState::new, |earlier| earlier.by_content.hasher().clone());
+        let settings = hasher.hash_one(wire.encode_to_vec());
         let outer = Inherited {
             request: Mutations::compile(
                 mem::take(&mut wire.request_headers_to_add),
@@ -113,13 +124,15 @@ impl RouteTable {
             name: mem::take(&mut wire.name).into(),
             hosts: HostIndex::default(),
             virtual_hosts: Vec::new(),
+            by_content: HashMap::with_hasher(hasher.clone()),
             ignore_port: mem::take(&mut wire.ignore_port_in_host_matching),
             on_demand: MeshDomains::compile(wire.metadata.as_ref())?,
             clusters: BTreeSet::new(),
             refused: Vec::new(),
         };
-        for host in mem::take(&mut wire.virtual_hosts) {
-            table.add(host, &outer, earlier);
+        for host in virtual_hosts {
+            let content = hasher.hash_one((settings, host.encode_to_vec()));
+            table.add(host, content, &outer, earlier);
         }
         // A route may name a cluster that does not exist yet: requests then get an error.
         (wire.validate_clusters, wire.metadata) = (None, None);
@@ -128,20 +141,22 @@ impl RouteTable {
     }
 
     /// Adds a virtual host, or what serves in its place if it is refused.
-    fn add(&mut self, mut wire: WireHost, outer: &Inherited, earlier: Option<&Self>) {
+    fn add(&mut self, mut wire: WireHost, content: u64, outer: &Inherited, earlier: Option<&Self>) {
         let name = wire.name.clone();
         let mut free = Ok(());
         for domain in mem::take(&mut wire.domains) {
             free = free.and(self.hosts.add(&domain, self.virtual_hosts.len()));
         }
-        let host = match free.and_then(|()| VirtualHost::compile(wire, outer)) {
-            Ok(host) => Arc::new(host),
-            Err(reason) => {
-                let last = earlier.and_then(|table| table.virtual_hosts.iter().find(|host| *host.name == *name));
-                self.refused.push(reason.within(format!("virtual host {name:?}")));
-                last.cloned().unwrap_or_else(|| Arc::new(VirtualHost::unavailable(name)))
-            }
-        };
+        let unchanged = earlier.and_then(|table| table.by_content.get(&content)).cloned();
+        let host =
+            match free.and_then(|()| unchanged.map_or_else(|| VirtualHost::compile(wire, outer).map(Arc::new), Ok)) {
+                Ok(host) => self.by_content.entry(content).or_insert(host).clone(),
+                Err(reason) => {
+                    let last = earlier.and_then(|table| table.virtual_hosts.iter().find(|host| *host.name == *name));
+                    self.refused.push(reason.within(format!("virtual host {name:?}")));
+                    last.cloned().unwrap_or_else(|| Arc::new(VirtualHost::unavailable(name)))
+                }
+            };
         self.clusters.extend(host.routes.iter().flat_map(|(_, route)| route.action.clusters()).cloned());
         self.virtual_hosts.push(host);
     }
@@ -162,6 +177,10 @@ impl RouteTable {
     pub(crate) fn has_requests(&self, authority: &str) -> bool {
         let is_request = |(matcher, _): &(RouteMatch, _)| !matches!(matcher.path, PathMatch::Connect);
         self.virtual_host(authority).is_some_and(|host| host.routes.iter().any(is_request))
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.virtual_hosts.is_empty()
     }
 
     pub(crate) fn has_virtual_host(&self, authority: &str) -> bool {
@@ -438,6 +457,18 @@ mod tests {
 
     fn view<'a>(method: &'a http::Method, authority: &'a str, headers: &'a http::HeaderMap) -> RequestView<'a> {
         RequestView { method, scheme: "http", authority, path: "/", query: None, headers, claims: None }
+    }
+
+    #[test]
+    fn only_changed_virtual_hosts_are_read_again() {
+        let first = RouteTable::compile(table(&["a", "b"]), None).expect("valid");
+        let kept = |wire| {
+            let next = RouteTable::compile(wire, Some(&first)).expect("valid");
+            [0, 1].map(|at| Arc::ptr_eq(&first.virtual_hosts[at], &next.virtual_hosts[at]))
+        };
+        assert_eq!(kept(table(&["a", "c"])), [true, false]);
+        let inheriting = RouteConfiguration { request_headers_to_remove: vec!["x".to_owned()], ..table(&["a", "b"]) };
+        assert_eq!(kept(inheriting), [false, false]);
     }
 
     #[test]

@@ -29,6 +29,8 @@ use crate::{
 
 /// The route table of the workload's outgoing requests.
 const BASE_TABLE: &str = "http_proxy";
+/// Names that are kept although the mesh has no such host. A program may make up any number of them.
+const UNKNOWN_NAMES_MAX: usize = 32;
 
 /// The host whose routes a table has, if it is loaded on demand.
 pub(super) fn host_of_table(table: &str) -> Option<&str> {
@@ -165,15 +167,21 @@ impl SubscribedHosts {
         self.hosts.retain(|host, _| keep(&table_of(host)));
     }
 
-    /// Drops the least recently used hosts.
-    pub(super) fn truncate(&mut self, hosts_max: usize) {
-        let excess = self.hosts.len().saturating_sub(hosts_max);
-        if excess == 0 {
+    /// Drops the least recently used hosts of too many. `snapshot` tells which names the mesh does not know.
+    pub(super) fn limit(&mut self, hosts_max: usize, snapshot: &Snapshot) {
+        let table = |host: &str| snapshot.loaded.as_ref()?.hosts.get(host);
+        self.truncate(UNKNOWN_NAMES_MAX, |host| table(host).is_some_and(|(table, _)| table.is_empty()));
+        self.truncate(hosts_max, |_| true);
+    }
+
+    fn truncate(&mut self, max: usize, counts: impl Fn(&str) -> bool) {
+        if self.hosts.len() <= max {
             return;
         }
-        let mut by_use: Vec<_> = self.hosts.iter().map(|(host, used)| (used.load(Relaxed), host.clone())).collect();
+        let counted = self.hosts.iter().filter(|(host, _)| counts(host));
+        let mut by_use: Vec<_> = counted.map(|(host, used)| (used.load(Relaxed), host.clone())).collect();
         by_use.sort_unstable();
-        for (_, host) in &by_use[..excess] {
+        for (_, host) in by_use.iter().rev().skip(max) {
             self.hosts.remove(host);
         }
     }

@@ -119,7 +119,6 @@ impl Session {
         for host in client.shared.awaited_hosts.take() {
             self.awaits_hosts |= client.builder.hosts.add(&host);
         }
-        client.builder.hosts.truncate(client.shared.limits.loaded_hosts_max);
         self.subscribe(client, true)
     }
 
@@ -155,6 +154,9 @@ impl Session {
     /// Subscribes to the names that accepted resources refer to, and unsubscribes from all others. `remove`: also drop
     /// the resources of those others.
     fn subscribe(&mut self, client: &mut Client, remove: bool) -> Result<(), SessionEnd> {
+        if remove {
+            client.builder.hosts.limit(client.shared.limits.loaded_hosts_max, &client.shared.snapshot.load());
+        }
         RESOURCE_TYPES.iter().try_for_each(|resource_type| self.subscribe_to(resource_type, client, remove))
     }
 

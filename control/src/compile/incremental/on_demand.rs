@@ -101,7 +101,7 @@ fn a_sidecar_is_not_compiled_from_the_whole_mesh() {
                 compiled.used(&proxy, proxy.demand.as_ref().expect("set"), &own, &Used::default())
             });
             let is_wide = |read: &&Read| match read {
-                Read::Kind(kind) => NUMEROUS.contains(&kind.name()),
+                Read::Kind(kind) | Read::KindIn(kind, _) => NUMEROUS.contains(&kind.name()),
                 other => **other == Read::Hosts,
             };
             assert_eq!(reads.iter().find(is_wide), None);

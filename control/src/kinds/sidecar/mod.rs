@@ -119,7 +119,7 @@ impl Sidecar {
         namespace: &str,
         labels: &BTreeMap<String, String>,
     ) -> Option<(&'a Id, &'a Self)> {
-        let ranked = snapshot.all::<Self>().filter_map(|(stored, sidecar)| {
+        let ranked = snapshot.policies::<Self>(namespace).filter_map(|(stored, sidecar)| {
             let owner = &stored.id().namespace;
             let rank = match sidecar.labels() {
                 Some(selector) if owner == namespace && selects(selector, labels) => 0,
