@@ -30,6 +30,8 @@ use crate::{
 const PARALLEL: usize = 16;
 /// The labels of the sidecars' workloads, beside `client=ours` or `client=envoy`.
 const LABELS: &str = "--labels=app=client,version=v1";
+/// Our proxies load hosts on demand however few files run, and must still do what Envoy does with the whole mesh.
+const ON_DEMAND: &str = "--limit=preloaded-hosts-max=0";
 
 /// The two proxies of one kind: a sidecar for requests from its workload, and a gateway.
 struct Peer {
@@ -80,11 +82,11 @@ async fn failures_of(files: &[File]) -> Vec<String> {
             "sidecar",
             peer.name,
             program.as_deref(),
-            &[outbound, format!("{LABELS},client={}", peer.name)],
+            &[outbound, format!("{LABELS},client={}", peer.name), ON_DEMAND.to_owned()],
         )
         .await;
         let labels = format!("--labels=proxy={0},gateway.networking.k8s.io/gateway-name={0}", peer.name);
-        start_proxy(&mut mesh, "gateway", peer.name, program.as_deref(), &[labels]).await;
+        start_proxy(&mut mesh, "gateway", peer.name, program.as_deref(), &[labels, ON_DEMAND.to_owned()]).await;
         for via in [Via::Sidecar, Via::Gateway(80)] {
             let case = Case::get("ready.test/", via);
             let answers =
