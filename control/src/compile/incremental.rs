@@ -93,6 +93,8 @@ const RESOURCES: &[(&str, &str, &[&str])] = &[
             "hosts: [a], http: [{route: [{destination: {host: a, subset: v1}, weight: 50}, {destination: {host: b}, weight: 50}]}]",
             "hosts: [a, b], http: [{match: [{sourceLabels: {app: b}}], route: [{destination: {host: b}}]}, {route: [{destination: {host: a}}]}]",
             "hosts: ['*.example.com'], http: [{route: [{destination: {host: a}}]}]",
+            "hosts: [a], gateways: [mesh, edge], http: [{delegate: {name: part, namespace: other}}]",
+            "hosts: [a], http: [{route: [{destination: {host: a}}], mirror: {host: web.example.com}}]",
             "hosts: [b], tcp: [{route: [{destination: {host: a, port: {number: 80}}}]}]",
         ],
     ),
@@ -103,6 +105,21 @@ const RESOURCES: &[(&str, &str, &[&str])] = &[
             "hosts: [a.default.svc.cluster.local], http: [{route: [{destination: {host: a}}]}], exportTo: [.]",
             "hosts: [only.example.org], http: [{route: [{destination: {host: web.example.com}}]}]",
             "hosts: ['*'], gateways: [default/edge], http: [{route: [{destination: {host: a}}]}]",
+        ],
+    ),
+    (
+        "networking.istio.io/v1/VirtualService",
+        "other/part",
+        &[
+            "http: [{match: [{sourceLabels: {version: v1}}], route: [{destination: {host: a}}]}]",
+            "http: [{route: [{destination: {host: a}}]}], exportTo: [.]",
+        ],
+    ),
+    (
+        "gateway.networking.k8s.io/v1beta1/ReferenceGrant",
+        "default/routes",
+        &[
+            "from: [{group: gateway.networking.k8s.io, kind: HTTPRoute, namespace: other}], to: [{group: '', kind: Service}]",
         ],
     ),
     (
@@ -168,7 +185,15 @@ const RESOURCES: &[(&str, &str, &[&str])] = &[
         &["targetRefs: [{name: a}], validation: {hostname: a.test, wellKnownCACertificates: System}"],
     ),
     ("security.istio.io/v1/PeerAuthentication", "default/own", &["mtls: {mode: STRICT}", "mtls: {mode: DISABLE}"]),
-    ("security.istio.io/v1/AuthorizationPolicy", "default/own", &["rules: [{}]", "selector: {matchLabels: {app: a}}"]),
+    (
+        "security.istio.io/v1/AuthorizationPolicy",
+        "default/own",
+        &[
+            "rules: [{}]",
+            "selector: {matchLabels: {app: a}}",
+            "action: DENY, targetRefs: [{kind: Service, name: a}], rules: [{to: [{operation: {methods: [GET]}}]}]",
+        ],
+    ),
 ];
 
 /// The resource of a row, with one of its specs.
@@ -196,6 +221,7 @@ fn proxies() -> Vec<Proxy> {
         sidecar("b"),
         Proxy { namespace: "other".to_owned(), inbound: vec![inbound], ..sidecar("a") },
         gateway(),
+        Proxy { labels: labels(&[("gateway.networking.k8s.io/gateway-name", "edge")]), ..gateway() },
     ]
 }
 
@@ -229,15 +255,17 @@ proptest! {
     /// Several changes may arrive at once. A slow proxy skips some states.
     #[test]
     fn changes_give_the_same_as_a_full_compilation(
+        first in prop::collection::vec(prop::option::of(0..SPECS_MAX), RESOURCES.len()),
         steps in prop::collection::vec(
             (prop::collection::vec((0..RESOURCES.len(), prop::option::weighted(0.75, 0..SPECS_MAX)), 1..6), any::<(u32, Option<u32>)>()),
-            1..16,
+            1..10,
         ),
     ) {
         let whole = proxies();
         let calling = |bits| whole.iter().flat_map(move |proxy| [proxy.clone(), on_demand::calling(proxy, bits)]);
         let mut proxies: Vec<_> = calling(0).collect();
-        let mut compiled = Compiled::new(with(&crate::testing::mesh(""), ""), &trust_domain(), None);
+        let first: Vec<_> = RESOURCES.iter().zip(first).filter_map(|(row, spec)| Some(resource(row, spec?))).collect();
+        let mut compiled = Compiled::new(crate::testing::mesh(&first.join("---\n")), &trust_domain(), None);
         let mut last: Vec<_> = proxies.iter().map(|proxy| compiled.for_proxy(proxy, None)).collect();
         for (changes, (follows, called)) in steps {
             if let Some(called) = called {

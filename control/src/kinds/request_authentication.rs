@@ -3,7 +3,10 @@
 //! - The rules of all policies that hold for a workload are united. A request without a token passes.
 //! - `compile/tokens.rs` turns them into Envoy's filter.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use jsonwebtoken::{DecodingKey, jwk::JwkSet};
 
@@ -13,7 +16,7 @@ use super::{
     policy_scope::{Scope, TargetRef},
 };
 use crate::{
-    mesh::Snapshot,
+    mesh::{Snapshot, Stored},
     model::field::message,
     validate::{Check, MeshIndex, References},
 };
@@ -100,10 +103,8 @@ impl ConfigKind for RequestAuthentication {
 
     const HAS_REFERENCES: bool = false;
 
-    fn check_references(mesh: &MeshIndex<'_>, references: &mut References) {
-        for (stored, policy) in mesh.snapshot.all::<Self>() {
-            policy.scope().check_references(stored.id(), mesh.snapshot, references);
-        }
+    fn check_own_references(&self, stored: &Arc<Stored>, mesh: &MeshIndex<'_>, references: &mut References) {
+        self.scope().check_references(stored.id(), mesh.snapshot, references);
     }
 
     fn validate(&self, check: &mut Check) {
@@ -208,7 +209,7 @@ pub(crate) fn applying<'a>(
     labels: &'a BTreeMap<String, String>,
 ) -> impl Iterator<Item = &'a JwtRule> {
     let policies = snapshot
-        .all::<RequestAuthentication>()
+        .policies::<RequestAuthentication>(namespace)
         .filter(move |(stored, policy)| policy.scope().holds_for(stored, snapshot, namespace, labels));
     policies.flat_map(|(_, policy)| &policy.jwt_rules)
 }

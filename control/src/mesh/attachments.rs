@@ -2,8 +2,11 @@
 
 use std::sync::Arc;
 
-use super::{ChangedResource, Changes, OrderedMap, Read, Snapshot, Stored};
-use crate::{kinds::gateway_api::parents, model::Id};
+use super::{ChangedResource, Changes, MESH, OrderedMap, Read, Snapshot, Stored, gateway_id};
+use crate::{
+    kinds::{gateway_api, virtual_service::VirtualService},
+    model::Id,
+};
 
 /// Resources by their parent and their own name. The parent need not exist.
 #[derive(Clone, Debug, Default)]
@@ -30,6 +33,11 @@ impl Attachments {
         found.sort_by_key(|stored| (stored.created, &stored.id().namespace, &stored.id().name));
         found
     }
+}
+
+fn parents(stored: &Stored) -> Vec<Id> {
+    let Some(service) = stored.spec::<VirtualService>() else { return gateway_api::parents(stored) };
+    service.gateways.iter().filter(|name| *name != MESH).map(|name| gateway_id(name, &stored.id().namespace)).collect()
 }
 
 fn keys(stored: &Stored) -> impl Iterator<Item = Key> {

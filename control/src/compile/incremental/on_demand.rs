@@ -86,15 +86,24 @@ fn routes<'a>(table: &'a RouteConfiguration, authority: &str) -> Option<&'a [Rou
 }
 
 /// The kinds of which a mesh has about as many resources as it has services.
-const NUMEROUS: &[&str] = &["Service", "ServiceEntry", "WorkloadEntry", "VirtualService", "DestinationRule"];
+const NUMEROUS: &[&str] = &[
+    "Service",
+    "ServiceEntry",
+    "WorkloadEntry",
+    "VirtualService",
+    "DestinationRule",
+    "HealthCheck",
+    "HTTPRoute",
+    "GRPCRoute",
+];
 
-/// One list of all hosts or routes in the code for sidecars would make each change cost as much as the whole mesh.
+/// One list of all hosts or routes in the compiler would make each change cost as much as the whole mesh.
 #[test]
-fn a_sidecar_is_not_compiled_from_the_whole_mesh() {
+fn a_proxy_is_not_compiled_from_the_whole_mesh() {
     for spec in 0..SPECS_MAX {
         let all: Vec<_> = RESOURCES.iter().map(|row| resource(row, spec)).collect();
         let compiled = Compiled::new(crate::testing::mesh(&all.join("---\n")), &trust_domain(), None);
-        for proxy in proxies().iter().filter(|proxy| proxy.role == Role::Sidecar) {
+        for proxy in &proxies() {
             let proxy = calling(proxy, u32::MAX);
             let (_, reads) = recording(|| {
                 let (_, own) = compiled.compile(|| compiled.own(&proxy, None));

@@ -164,11 +164,12 @@ impl ConfigKind for AuthorizationPolicy {
         warnings::check(self, check);
     }
 
+    fn check_own_references(&self, stored: &Arc<Stored>, mesh: &MeshIndex<'_>, references: &mut References) {
+        self.scope().check_references(stored.id(), mesh.snapshot, references);
+        warnings::check_references(stored, self, mesh, references);
+    }
+
     fn check_references(mesh: &MeshIndex<'_>, references: &mut References) {
-        for (stored, policy) in mesh.snapshot.all::<Self>() {
-            policy.scope().check_references(stored.id(), mesh.snapshot, references);
-        }
-        warnings::check_references(mesh, references);
         provider::check_references(mesh, references);
     }
 }
@@ -204,7 +205,7 @@ pub(crate) fn applying(snapshot: &Snapshot, namespace: &str, labels: &BTreeMap<S
     let holds = |(stored, policy): &(&Arc<Stored>, &AuthorizationPolicy)| {
         policy.scope().holds_for(stored, snapshot, namespace, labels)
     };
-    let found = snapshot.all::<AuthorizationPolicy>().filter(holds);
+    let found = snapshot.policies::<AuthorizationPolicy>(namespace).filter(holds);
     found.map(|(stored, _)| Applying { stored: stored.clone(), is_dry_run: is_dry_run(stored) }).collect()
 }
 

@@ -48,20 +48,22 @@ pub(super) fn check(policy: &AuthorizationPolicy, check: &mut Check) {
 }
 
 /// Finds `DENY` rules that refuse every connection to a port without HTTP, since they ask only for properties of requests.
-pub(super) fn check_references(mesh: &MeshIndex<'_>, references: &mut References) {
-    for (stored, policy) in mesh.snapshot.all::<AuthorizationPolicy>() {
-        let rules = policy.rules.iter().enumerate().filter(|_| policy.action == Action::Deny);
-        for (index, rule) in rules {
-            let hosts = mesh.catalog.all().filter(|host| holds_for(stored, policy, host, mesh.snapshot));
-            let mut ports = hosts.flat_map(|host| host.ports.iter().map(move |port| (host, port)));
-            let closed =
-                ports.find(|(_, port)| !port.protocol.is_http() && refuses_all(rule, stored.id(), port.number));
-            if let Some((host, port)) = closed {
-                let message =
-                    format!("this refuses every connection to port {} of {}: it is not HTTP", port.number, host.name);
-                let suggestion = "name the HTTP ports in operation.ports";
-                references.warn(stored.id(), format_args!("spec.rules[{index}]"), message, suggestion);
-            }
+pub(super) fn check_references(
+    stored: &Stored,
+    policy: &AuthorizationPolicy,
+    mesh: &MeshIndex<'_>,
+    references: &mut References,
+) {
+    let rules = policy.rules.iter().enumerate().filter(|_| policy.action == Action::Deny);
+    for (index, rule) in rules {
+        let hosts = mesh.catalog.all().filter(|host| holds_for(stored, policy, host, mesh.snapshot));
+        let mut ports = hosts.flat_map(|host| host.ports.iter().map(move |port| (host, port)));
+        let closed = ports.find(|(_, port)| !port.protocol.is_http() && refuses_all(rule, stored.id(), port.number));
+        if let Some((host, port)) = closed {
+            let message =
+                format!("this refuses every connection to port {} of {}: it is not HTTP", port.number, host.name);
+            let suggestion = "name the HTTP ports in operation.ports";
+            references.warn(stored.id(), format_args!("spec.rules[{index}]"), message, suggestion);
         }
     }
 }

@@ -14,16 +14,19 @@ pub(crate) struct Bound<'a> {
 /// The virtual services that are bound to `gateway` (`NAMESPACE/NAME` or `mesh`) and visible in the namespace `viewer`.
 /// The oldest first.
 pub(crate) fn bound_to<'a>(snapshot: &'a Snapshot, gateway: &str, viewer: &str) -> Vec<Bound<'a>> {
-    snapshot
-        .oldest_first::<VirtualService>()
-        .into_iter()
-        .filter(|(stored, spec)| {
-            snapshot
-                .export_by_settings(stored, &spec.export_to)
-                .is_none_or(|to| visible(&to, &stored.id().namespace, viewer))
-        })
-        .filter_map(|(stored, _)| bind(stored, gateway, viewer))
-        .collect()
+    let candidates: Vec<&Stored> = if gateway == MESH {
+        snapshot.all::<VirtualService>().map(|(stored, _)| &**stored).collect()
+    } else {
+        snapshot.attached(&gateway_id(gateway, viewer))
+    };
+    let mut bound: Vec<_> = candidates.into_iter().filter_map(|stored| bind(stored, gateway, viewer)).collect();
+    bound.retain(|Bound { stored, spec, .. }| {
+        snapshot
+            .export_by_settings(stored, &spec.export_to)
+            .is_none_or(|to| visible(&to, &stored.id().namespace, viewer))
+    });
+    bound.sort_by(|left, right| left.stored.age().cmp(&right.stored.age()));
+    bound
 }
 
 /// The virtual service, if it is bound to `gateway` and visible in the namespace `viewer`.
