@@ -70,7 +70,9 @@ impl<'a> Subject<'a> {
             | Spec::Secret(_)
             | Spec::ConfigMap(_)
             | Spec::RegistrationEntry(_)
-            | Spec::TelemetryBackend(_) => None,
+            | Spec::TelemetryBackend(_)
+            | Spec::EndpointSlice(_)
+            | Spec::Endpoints(_) => None,
         }
     }
 

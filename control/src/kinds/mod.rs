@@ -26,6 +26,7 @@
 pub(crate) mod authorization_policy;
 pub(crate) mod config_map;
 pub(crate) mod destination_rule;
+pub(crate) mod endpoints;
 pub(crate) mod gateway;
 pub(crate) mod gateway_api;
 pub(crate) mod health_check;
@@ -126,6 +127,8 @@ pub(crate) trait Typed: Sized {
 // that comes first wins.
 table::kinds! {
     service::Service
+    endpoints::EndpointSlice
+    endpoints::Endpoints
     service_entry::ServiceEntry
     workload_entry::WorkloadEntry
     workload_group::WorkloadGroup

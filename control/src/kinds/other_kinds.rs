@@ -19,8 +19,6 @@ pub(super) const OTHER_KINDS: &[Unsupported] = &[
         &["Event", "LimitRange", "Node", "PersistentVolume", "PersistentVolumeClaim", "ResourceQuota"],
         NOT_NEEDED,
     ),
-    Unsupported::ignored("", &["Endpoints"], OWN_ENDPOINTS),
-    Unsupported::ignored("discovery.k8s.io", &["EndpointSlice"], OWN_ENDPOINTS),
     Unsupported::ignored("networking.k8s.io", &["Ingress", "IngressClass"], "gateways follow Gateway resources only"),
     Unsupported::ignored(
         "networking.k8s.io",
@@ -51,8 +49,6 @@ pub(super) const OTHER_KINDS: &[Unsupported] = &[
 ];
 
 const NO_PROGRAMS: &str = "the mesh does not deploy programs: start them with `meshstore run`";
-const OWN_ENDPOINTS: &str =
-    "sidecars register their workloads: for other addresses, let the Service select a WorkloadEntry";
 
 /// The ends of the API groups that configure a mesh.
 const MESH_GROUPS: [&str; 4] = ["istio.io", "gateway.networking.k8s.io", "gateway.networking.x-k8s.io", "meshstore.io"];

@@ -9,14 +9,14 @@ use std::{
 
 use super::{
     Subnet,
-    host::{selects, visible},
+    host::{full_name, selects, visible},
     ordered_map::OrderedMap,
     reads::{Changes, Read, note},
     snapshot::{ChangedResource, Snapshot, Stored},
 };
 use crate::{
     kinds::{
-        Kind,
+        Kind, endpoints,
         service::Service,
         service_entry::{ServiceEntry, join_ports},
         workload_entry::{WorkloadEntry, with_all_labels},
@@ -229,6 +229,21 @@ impl Catalog {
         }
         self.select_workloads(snapshot, &added);
         self.update_workloads(changed, &added);
+        self.list_workloads(snapshot, changed);
+    }
+
+    /// Gives Services without a selector the addresses of their endpoint slices.
+    fn list_workloads(&mut self, snapshot: &Snapshot, changed: &[ChangedResource]) {
+        let states = changed.iter().flat_map(|change| change.before.iter().chain(&change.after));
+        for id in states.filter_map(|stored| endpoints::service_of(stored)).collect::<HashSet<_>>() {
+            let Some(workloads) = endpoints::listed_workloads(snapshot, &id) else { continue };
+            let name = full_name(&id.name, &id.namespace);
+            let mut declared = self.hosts.get(&name).cloned().unwrap_or_default();
+            if let Some(host) = declared.iter_mut().find(|host| *host.stored.id() == id) {
+                Arc::make_mut(host).workloads = workloads;
+                self.hosts.insert(name, declared);
+            }
+        }
     }
 
     fn remove(&mut self, gone: &Host) {
