@@ -108,9 +108,8 @@ impl ConfigKind for Secret {
         }
         let (certificate, authorities) = (self.certificate(), self.authorities());
         if certificate.is_none() && authorities.is_none() {
-            let message =
-                "a Secret needs a certificate and its key: tls.crt and tls.key, or the authorities of clients: ca.crt";
-            check.issue("data", message, "secrets for other purposes are not supported yet");
+            let suggestion = "proxies read tls.crt with tls.key, and ca.crt";
+            check.warn("data", "the mesh does not use this Secret", suggestion);
         }
         for (cert, key) in CERTIFICATES {
             let (cert, key) = (self.get(cert).map(|_| cert), self.get(key).map(|_| key));
@@ -203,7 +202,7 @@ mod tests {
             (json!({ "tls.crt": chain, "ca.crt": chain }), vec!["stringData.tls.crt"]),
             (json!({ "ca.crt": chain, "ca.crl": "x" }), vec!["stringData.ca.crl"]),
             (json!({ "ca.crt": "x" }), vec!["data"]),
-            (json!({ "password": "x" }), vec!["data"]),
+            (json!({ "password": "x" }), vec![]),
         ] {
             assert_eq!(refused(&data), fields, "{data}");
         }

@@ -3,7 +3,7 @@
 use super::{Destination, VirtualService, bound::gateway_name};
 use crate::{
     kinds::{destination_rule::DestinationRule, gateway::Gateway},
-    mesh::{DOMAIN, Host, MESH, Stored, full_name, gateway_id},
+    mesh::{DOMAIN, Host, MESH, Resolution, Stored, full_name, gateway_id},
     model::{Code, Id, closest},
     validate::{MeshIndex, References, did_you_mean},
 };
@@ -117,6 +117,12 @@ impl Checker<'_> {
         };
         self.references.uses(self.id, host.stored.id());
         let host = mesh.catalog.resolve(&name, &self.id.namespace).unwrap_or(host);
+        let is_at_gateway = self.service.gateways.iter().any(|gateway| gateway != MESH);
+        if is_at_gateway && host.resolution == Resolution::Requested && !field.starts_with("spec.http") {
+            let message =
+                format!("a gateway cannot send connections to {}: only a request names its address", host.name);
+            self.references.warn(self.id, format_args!("{field}.host"), message, "use a host with the resolution DNS");
+        }
         self.destination_port(field, destination, host);
         if !destination.subset.is_empty() {
             self.subset(field, destination, host);
