@@ -54,9 +54,9 @@ async fn requests_have_the_same_outcome() {
     assert!(!files.is_empty(), "no file has the name {only:?}");
 
     let count: usize = files.iter().map(|file| file.cases.len()).sum();
-    let (alone, together): (Vec<_>, Vec<_>) = files.into_iter().partition(|file| file.is_alone);
+    let (mut alone, mut together): (Vec<_>, Vec<_>) = files.into_iter().partition(|file| file.is_alone);
     let mut failures = Vec::new();
-    for files in alone.chunks(1).chain([&together[..]]).filter(|files| !files.is_empty()) {
+    for files in alone.chunks_mut(1).chain([&mut together[..]]).filter(|files| !files.is_empty()) {
         failures.extend(failures_of(files).await);
     }
     let summary = format!("{} of {count} cases failed", failures.len());
@@ -65,9 +65,12 @@ async fn requests_have_the_same_outcome() {
 }
 
 /// Runs the cases of some files in one mesh, and describes those that fail.
-async fn failures_of(files: &[File]) -> Vec<String> {
+async fn failures_of(files: &mut [File]) -> Vec<String> {
     let mut mesh = Mesh::start(&[]).await;
     let backends = Backends::start().await;
+    for case in files.iter_mut().flat_map(|file| file.cases.iter_mut().chain(&mut file.ready)) {
+        case.fill_in_ports(&backends);
+    }
     let ports: Vec<_> = files.iter().flat_map(File::gateway_ports).chain([80]).collect();
     let peers = ["ours", "envoy"].map(|name| Peer {
         name,

@@ -15,6 +15,7 @@
 //! goes through the sidecar of a client. `NAME:VALUE` is a header, and `body:N` sends N bytes. Quotes hold a value with spaces.
 //! `text:TEXT` sends this body, and `http:2` speaks HTTP/2. A URL with `https://` speaks TLS: `sni:NAME` asks for another name than
 //! the host, and `cert:alice` shows a certificate. `tls:1.2`, `cipher:AES_128` and `curve:X25519` offer only what has this in its name.
+//! `connect:HOST:PORT` sends the request through a tunnel. There and in the URL, `{v1}` is a backend's port.
 //!
 //! After `=>`: the status or `closed`, and then, as far as they matter, the backend that answers, `asked:v1,v2` for all backends that got
 //! the request, repeated or copied; `NAME:VALUE` for a header of the response, `>NAME:VALUE` for one that the backend saw,
@@ -46,7 +47,7 @@ use serde::Deserialize;
 use super::{Peer, backends::Backends, outcome::Expected};
 
 /// The words of a request that look like headers, and say how it is sent.
-const OPTIONS: [&str; 8] = ["body", "cert", "cipher", "curve", "http", "sni", "text", "tls"];
+const OPTIONS: [&str; 9] = ["body", "cert", "cipher", "connect", "curve", "http", "sni", "text", "tls"];
 
 /// One file of cases.
 pub(super) struct File {
@@ -151,6 +152,12 @@ impl Case {
             expected: Expected::parse(expected).unwrap_or_else(|problem| panic!("{text}: {problem}")),
             difference,
             text,
+        }
+    }
+
+    pub(super) fn fill_in_ports(&mut self, backends: &Backends) {
+        for text in self.options.get_mut("connect").into_iter().chain([&mut self.host]) {
+            *text = render(text, backends, &[]);
         }
     }
 

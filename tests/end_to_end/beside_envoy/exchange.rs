@@ -42,6 +42,9 @@ async fn send(case: &Case, to: &SocketAddr, id: &str) -> Result<Answer, String> 
     let (response, mut all) = if case.is_https {
         let (stream, agreed) = tls_client::connect(case, stream).await.ok_or(CLOSED)?;
         (ask(case, stream, id).await, agreed)
+    } else if let Some(authority) = case.option("connect") {
+        let tunnel = tunnel(stream, authority).await.map_err(|_| CLOSED)?;
+        (ask(case, TokioIo::new(tunnel), id).await, BTreeMap::new())
     } else {
         (ask(case, stream, id).await, BTreeMap::new())
     };
@@ -50,6 +53,13 @@ async fn send(case: &Case, to: &SocketAddr, id: &str) -> Result<Answer, String> 
     all.extend(body.trailers().into_iter().chain([&head.headers]).flat_map(headers));
     let body = String::from_utf8_lossy(&body.to_bytes()).into_owned();
     Ok(Answer { status: head.status.as_u16(), headers: all, body })
+}
+
+async fn tunnel(stream: TcpStream, authority: &str) -> hyper::Result<hyper::upgrade::Upgraded> {
+    let (mut client, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    tokio::spawn(connection.with_upgrades());
+    let request = Request::connect(authority).header("host", authority).body(String::new()).unwrap();
+    hyper::upgrade::on(client.send_request(request).await?).await
 }
 
 async fn ask(
