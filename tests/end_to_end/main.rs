@@ -38,6 +38,7 @@ mod large_mesh;
 mod memory;
 mod observe;
 mod run;
+mod samples;
 mod snapshot;
 mod telemetry;
 mod traces;

@@ -1,0 +1,10 @@
+# A short name for a host outside the mesh: programs call mail:587.
+apiVersion: v1
+kind: Service
+metadata:
+  name: mail
+spec:
+  type: ExternalName
+  externalName: smtp.example.com
+  ports:
+  - {name: tcp-submission, port: 587}

@@ -1,0 +1,29 @@
+# httpbin needs a token. Every user may read, and the group `editors` may also write. The first resource alone would
+# only refuse wrong tokens, not missing ones.
+apiVersion: security.istio.io/v1
+kind: RequestAuthentication
+metadata:
+  name: httpbin
+spec:
+  selector:
+    matchLabels: {app: httpbin}
+  jwtRules:
+  - issuer: https://login.example.com
+    jwksUri: https://login.example.com/keys
+    audiences: [httpbin]
+---
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata:
+  name: httpbin
+spec:
+  selector:
+    matchLabels: {app: httpbin}
+  rules:
+  - from:
+    - source: {requestPrincipals: ["https://login.example.com/*"]}
+    to:
+    - operation: {methods: [GET, HEAD]}
+  - when:
+    - key: request.auth.claims[groups]
+      values: [editors]

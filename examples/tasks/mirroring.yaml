@@ -1,0 +1,12 @@
+# v1 answers, and v2 gets a copy of each request. Its answers are discarded.
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata:
+  name: httpbin
+spec:
+  hosts: [httpbin]
+  http:
+  - route:
+    - destination: {host: httpbin, subset: v1}
+    mirror: {host: httpbin, subset: v2}
+    mirrorPercentage: {value: 100}
