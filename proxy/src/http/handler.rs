@@ -294,7 +294,9 @@ async fn requested_host(
 ) -> Result<Arc<Cluster>, Failure> {
     let Some(family) = cluster.config.requested() else { return Ok(cluster) };
     let own = connection.downstream.info.local_address;
-    if let Some(destination) = &connection.downstream.destination {
+    // TLS needs the host's name, and has another port than the client's plain connection.
+    let starts_tls = cluster.config.http.sends_host || cluster.config.http.checks_host;
+    if let Some(destination) = connection.downstream.destination.as_ref().filter(|_| !starts_tls) {
         return capture::cluster(&connection.shared, destination, own).await.map_err(Failure::Host);
     }
     let authority = request.headers().get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();

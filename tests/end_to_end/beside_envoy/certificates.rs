@@ -1,6 +1,7 @@
 //! The certificates of the cases, made anew in each run. The authority `ca` issues all but `stranger`, and has revoked `revoked`.
 //!
-//! The certificate `NAME` is for `NAME.test`, and `bob` and `secure` also for `spiffe://partner.test/NAME`. Only `rsa` has an RSA key.
+//! The certificate `NAME` is for `NAME.test` and `NAME.tls.localhost`, and `bob` and `secure` also for `spiffe://partner.test/NAME`.
+//! Only `rsa` has an RSA key.
 
 use std::{
     collections::BTreeMap,
@@ -41,7 +42,7 @@ static TEXTS: LazyLock<BTreeMap<String, String>> = LazyLock::new(|| {
 });
 
 fn wanted(name: &str) -> CertificateParams {
-    let mut wanted = CertificateParams::new([format!("{name}.test")]).unwrap();
+    let mut wanted = CertificateParams::new([format!("{name}.test"), format!("{name}.tls.localhost")]).unwrap();
     if matches!(name, "bob" | "secure") {
         wanted.subject_alt_names.push(SanType::URI(format!("spiffe://partner.test/{name}").try_into().unwrap()));
     }

@@ -12,6 +12,8 @@ requests:
 - GET dynamic.localhost:{v3}/ => 502
 - GET inner/ connect:a.dynamic.localhost:{v3} => 200 v3
 - gateway GET a.dynamic.localhost:{v3}/ => 200 v3
+- GET secure.tls.localhost:{secure}/sidecar-starts-tls => 200 secure
+- GET other.tls.localhost:{secure}/not-its-certificate => 503
 - GET a.wild.test/ => 200 v1 >host:a.wild.test
 - GET a.wild.test:8080/ => 200 v1
 - GET routed.wild.test:8080/ => 200 v2
@@ -204,3 +206,18 @@ spec:
   type: ExternalName
   externalName: localhost
   ports: [{name: http, port: 80, targetPort: {v2}}]
+---
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: {name: tls}
+spec:
+  hosts: ["*.tls.localhost"]
+  resolution: DYNAMIC_DNS
+  ports: [{number: {secure}, name: http, protocol: HTTP}]
+---
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: {name: tls}
+spec:
+  host: "*.tls.localhost"
+  trafficPolicy: {tls: {mode: SIMPLE, caCertificates: "{file:ca.crt}"}}
