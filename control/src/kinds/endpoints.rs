@@ -128,8 +128,8 @@ impl ConfigKind for EndpointSlice {
         }
     }
 
-    fn check_references(mesh: &MeshIndex<'_>, references: &mut References) {
-        mesh.snapshot.all::<Self>().for_each(|(stored, _)| check_service(stored, mesh.snapshot, references));
+    fn check_own_references(&self, stored: &Arc<Stored>, mesh: &MeshIndex<'_>, references: &mut References) {
+        check_service(stored, mesh.snapshot, references);
     }
 }
 
@@ -151,8 +151,8 @@ impl ConfigKind for Endpoints {
         }
     }
 
-    fn check_references(mesh: &MeshIndex<'_>, references: &mut References) {
-        mesh.snapshot.all::<Self>().for_each(|(stored, _)| check_service(stored, mesh.snapshot, references));
+    fn check_own_references(&self, stored: &Arc<Stored>, mesh: &MeshIndex<'_>, references: &mut References) {
+        check_service(stored, mesh.snapshot, references);
     }
 }
 

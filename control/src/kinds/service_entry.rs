@@ -109,9 +109,11 @@ impl ConfigKind for ServiceEntry {
     fn check_own_references(&self, stored: &Arc<Stored>, mesh: &MeshIndex<'_>, references: &mut References) {
         let id = stored.id();
         for (index, host) in self.hosts.iter().enumerate() {
-            let Some(winner) = mesh.catalog.find(host, &id.namespace) else { continue };
-            if winner.namespace() == id.namespace
-                && !winner.stored.spec::<Self>().is_some_and(|other| other.differs_in_ports_only(self))
+            // The catalog has the entries with the mesh's default for `exportTo`.
+            let near = || mesh.catalog.named(host).iter().filter(|declared| declared.namespace() == id.namespace);
+            let (Some(winner), Some(own)) = (near().next(), near().find(|own| own.stored.id() == id)) else { continue };
+            let entries = winner.stored.spec::<Self>().zip(own.stored.spec::<Self>());
+            if winner.is_visible(&id.namespace) && !entries.is_some_and(|(other, own)| other.differs_in_ports_only(own))
             {
                 let message = format!("{} already declares {host:?}", winner.stored.id());
                 references.issue(
@@ -168,7 +170,9 @@ fn check_ports(check: &mut Check, entry: &ServiceEntry) {
         let field = format!("spec.ports[{index}]");
         check.port(format_args!("{field}.number"), port.number);
         let is_requested = |host: &String| entry.resolution_of(host) == mesh::Resolution::Requested;
-        if ![0, port.number].contains(&port.target_port) && entry.hosts.iter().any(is_requested) {
+        // A proxy that starts TLS uses port 443 for a host without a port.
+        let is_implied = [0, port.number].contains(&port.target_port) || (port.number, port.target_port) == (80, 443);
+        if !is_implied && entry.hosts.iter().any(is_requested) {
             let message = "this has no effect here: the proxy connects to the host and port that the client names";
             check.warn(format_args!("{field}.targetPort"), message, "use exact hosts with the resolution DNS");
         }

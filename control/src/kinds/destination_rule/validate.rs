@@ -59,7 +59,7 @@ pub(super) fn check_percent(check: &mut Check, field: &str, percent: Option<f64>
 fn check_policy(check: &mut Check, field: &str, policy: Option<&TrafficPolicy>) {
     let Some(policy) = policy else { return };
     check_balancer(check, field, policy.load_balancer.as_deref());
-    check_pool(check, field, policy.connection_pool.as_deref());
+    check_pool(check, &format!("{field}.connectionPool"), policy.connection_pool.as_deref());
     check_outliers(check, field, policy.outlier_detection.as_ref());
     check_tls(check, field, policy.tls.as_deref());
     if let Some(tunnel) = &policy.tunnel {
@@ -80,7 +80,7 @@ fn check_policy(check: &mut Check, field: &str, policy: Option<&TrafficPolicy>) 
             Some(port) => check.port(format_args!("{field}.port.number"), port.number),
             None => check.issue(&field, "portLevelSettings need a port", ""),
         }
-        check_pool(check, &field, port.connection_pool.as_deref());
+        check_pool(check, &format!("{field}.connectionPool"), port.connection_pool.as_deref());
         check_balancer(check, &field, port.load_balancer.as_deref());
         check_outliers(check, &field, port.outlier_detection.as_ref());
         check_tls(check, &field, port.tls.as_deref());
@@ -96,7 +96,6 @@ fn check_balancer(check: &mut Check, field: &str, balancer: Option<&LoadBalancer
 /// Checks the `connectionPool` at `field`.
 pub(crate) fn check_pool(check: &mut Check, field: &str, pool: Option<&ConnectionPool>) {
     let Some(ConnectionPool { tcp, http }) = pool else { return };
-    let field = format!("{field}.connectionPool");
     if let Some(tcp) = tcp {
         check.span(format_args!("{field}.tcp.connectTimeout"), tcp.connect_timeout);
         check.span(format_args!("{field}.tcp.maxConnectionDuration"), tcp.max_connection_duration);
