@@ -48,6 +48,7 @@ pub(crate) mod workload_group;
 
 #[cfg(test)]
 mod documentation;
+mod label_selector;
 mod names;
 mod other_kinds;
 mod table;

@@ -5,12 +5,15 @@
 
 use std::sync::Arc;
 
-use super::{ChangedResource, Snapshot, Stored};
-use crate::kinds::{Kind, Spec, service::EXPORT_TO};
+use super::{ChangedResource, ROOT_NAMESPACE, Snapshot, Stored};
+use crate::kinds::{Kind, Spec, namespace, service::EXPORT_TO};
 
 impl Snapshot {
     /// The `exportTo` that the settings give to a resource with the list `own`. `None` if its own counts.
     pub(crate) fn export_by_settings(&self, stored: &Stored, own: &[String]) -> Option<Vec<String>> {
+        if !self.is_discovered(&stored.id().namespace) {
+            return Some(vec!["~".to_owned()]);
+        }
         let default = match stored.id().kind {
             Kind::VirtualService => &self.settings.default_virtual_service_export_to,
             Kind::DestinationRule => &self.settings.default_destination_rule_export_to,
@@ -19,9 +22,17 @@ impl Snapshot {
         (own.is_empty() && !default.is_empty()).then(|| default.clone())
     }
 
+    fn is_discovered(&self, name: &str) -> bool {
+        let selectors = &self.settings.discovery_selectors;
+        selectors.is_empty()
+            || name == ROOT_NAMESPACE
+            || selectors.iter().any(|selector| selector.selects(&namespace::labels(self, name)))
+    }
+
     /// Whether resources that did not change since `before` may be seen by others now.
     pub(super) fn has_other_visibility(&self, before: &Self) -> bool {
         !Arc::ptr_eq(&self.settings, &before.settings) && self.settings != before.settings
+            || !self.settings.discovery_selectors.is_empty() && !self.shares(before, [Kind::Namespace])
     }
 
     /// Gives the changed resources the `exportTo` of the settings.
@@ -44,6 +55,33 @@ impl Snapshot {
                 Spec::DestinationRule(rule) => rule.export_to = export_to,
                 _ => drop(resource.annotations.insert(EXPORT_TO.to_owned(), export_to.join(","))),
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{
+        mesh::Mesh,
+        testing::{istio, mesh, with},
+    };
+
+    #[test]
+    fn hosts_that_did_not_change_follow_the_settings_and_their_namespace() {
+        let settings = |text| {
+            format!(
+                "{{apiVersion: v1, kind: ConfigMap, metadata: {{name: istio, namespace: istio-system}}, data: {{mesh: '{text}'}}}}"
+            )
+        };
+        let labelled = "{apiVersion: v1, kind: Namespace, metadata: {name: a, labels: {mesh: inside}}}";
+        let mut now = Mesh::new(mesh(&istio("ServiceEntry", "a/x", "hosts: [x.com]")), None);
+        for (change, expected) in [
+            (settings("defaultServiceExportTo: [.]"), [true, false]),
+            (settings("discoverySelectors: [{matchLabels: {mesh: inside}}]"), [false, false]),
+            (labelled.to_owned(), [true, true]),
+        ] {
+            now = Mesh::new(with(&now.snapshot, &change), Some(&now));
+            assert_eq!(["a", "b"].map(|viewer| now.catalog.find("x.com", viewer).is_some()), expected, "{change}");
         }
     }
 }

@@ -2,8 +2,6 @@
 //!
 //! `DestinationRule`, `VirtualService` and `Sidecar` have precedence over them. Where they count is in the code of those kinds.
 
-use std::collections::BTreeMap;
-
 use serde_json::Value;
 
 use super::{MESH, MeshConfig};
@@ -42,28 +40,8 @@ choice! {
     TlsVersion { Auto = "TLS_AUTO", V1_2 = "TLSV1_2", V1_3 = "TLSV1_3", }
 }
 
-message! {
-    /// Labels of namespaces. All of it has to fit.
-    LabelSelector {
-        match_labels: BTreeMap<String, String>,
-        match_expressions: Vec<LabelExpression>,
-    }
-}
-
-message! {
-    LabelExpression {
-        key: String,
-        operator: LabelOperator,
-        values: Vec<String>,
-    }
-}
-
-choice! {
-    LabelOperator { Unset = "", In = "In", NotIn = "NotIn", Exists = "Exists", DoesNotExist = "DoesNotExist", }
-}
-
 /// Settings that are read, but that no part of the mesh uses yet.
-const WITHOUT_EFFECT: &[&str] = &["discoverySelectors", "protocolDetectionTimeout"];
+const WITHOUT_EFFECT: &[&str] = &["protocolDetectionTimeout"];
 
 pub(super) fn validate(settings: &MeshConfig, check: &mut Check) {
     let field = |name: &str| format!("data.{MESH}.{name}");
@@ -93,6 +71,9 @@ pub(super) fn validate(settings: &MeshConfig, check: &mut Check) {
             "only a Sidecar has this field",
             "use one in istio-system",
         );
+    }
+    for (index, selector) in settings.discovery_selectors.iter().enumerate() {
+        selector.validate(check, &field(&format!("discoverySelectors[{index}]")));
     }
     for (name, export_to) in [
         ("defaultServiceExportTo", &settings.default_service_export_to),

@@ -4,7 +4,7 @@ use types::TrustDomain;
 
 use super::{
     MESH,
-    defaults::{self, H2UpgradePolicy, InboundTrafficPolicy, LabelSelector, TlsConfig},
+    defaults::{self, H2UpgradePolicy, InboundTrafficPolicy, TlsConfig},
     provider::{self, ExtensionProvider},
     proxy_headers::{ForwardClientCert, ProxyHeaders},
     telemetry::{self, DefaultProviders, LogEncoding, ProxyTracing},
@@ -14,6 +14,7 @@ use crate::{
     kinds::{
         Unsupported,
         destination_rule::{LocalityLbSetting, TcpKeepalive},
+        label_selector::LabelSelector,
         sidecar::OutboundTrafficPolicy,
         virtual_service::{HttpRetry, validate_retries},
     },
@@ -72,7 +73,7 @@ message! {
         tls_defaults: Option<TlsConfig>,
         /// How long a sidecar waits for a caller's first bytes, to find out whether they are HTTP. By default it does not wait.
         protocol_detection_timeout: Option<GoDuration>,
-        /// The namespaces that the mesh consists of. Empty means all.
+        /// The namespaces whose hosts, virtual services and destination rules proxies see. Empty means all.
         discovery_selectors: Vec<LabelSelector>,
         /// How often clients look up hosts by DNS. By default every 60 seconds.
         dns_refresh_rate: Option<GoDuration>,
