@@ -20,15 +20,6 @@ spec:
   - {name: tls, port: 8443}
 ---
 apiVersion: networking.istio.io/v1
-kind: WorkloadEntry
-metadata:
-  name: egress
-  namespace: istio-system
-spec:
-  address: 192.0.2.80 # the gateway's host
-  labels: {istio: egressgateway}
----
-apiVersion: networking.istio.io/v1
 kind: Gateway
 metadata:
   name: egress
