@@ -3,6 +3,7 @@
 //! The list of fields is generated. `UPDATE_DOCS=1 cargo test -p meshstore-control documentation` rewrites it.
 
 pub(super) mod fields;
+mod published;
 
 use std::path::PathBuf;
 
@@ -54,7 +55,7 @@ fn the_list_of_fields_is_that_of_the_kinds() {
 }
 
 fn generate() -> String {
-    let metadata = fields::describe(&[("metadata", fields::type_of::<Metadata>())], &[], model::UNSUPPORTED);
+    let metadata = fields::describe(&[("metadata", fields::type_of::<Metadata>())], model::UNSUPPORTED);
     let mut sections = vec![format!("\n## Fields\n\n### All kinds\n{metadata}")];
     sections.extend(Kind::ALL.iter().map(|kind| section(*kind)));
     sections.push(settings());
@@ -79,14 +80,14 @@ fn section(kind: Kind) -> String {
         Type::Struct(_, fields) if kind.has_fields_at_top() => fields,
         spec => vec![("spec", spec)],
     };
-    let fields = fields::describe(&fields, kind.not_supported(), kind.unsupported());
+    let fields = fields::describe(&fields, kind.unsupported());
     let name = if kind == Kind::KubernetesGateway { "Gateway of the Gateway API" } else { name };
     format!("### {name}\n\n`apiVersion: {api_version}`{older}\n{fields}")
 }
 
 /// The settings of the mesh, which are a text of a `ConfigMap`.
 fn settings() -> String {
-    let fields = fields::describe(&[("mesh", fields::type_of::<MeshConfig>())], &[], MeshConfig::UNSUPPORTED);
+    let fields = fields::describe(&[("mesh", fields::type_of::<MeshConfig>())], MeshConfig::UNSUPPORTED);
     let place = "This is YAML in a text of the ConfigMap `istio` of the namespace `istio-system`: in `data.mesh`.";
     format!("### MeshConfig\n\n{place}\n{fields}")
 }

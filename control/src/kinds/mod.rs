@@ -68,16 +68,9 @@ pub(crate) use names::{KindFilter, Names};
 pub(crate) use other_kinds::other_kind;
 pub(crate) use unsupported::Unsupported;
 
-/// The fields of a struct, or the values of an enum, that are published but refused as not supported yet.
-/// The first part is the name of the Rust type.
-pub(crate) type NotSupported = (&'static str, &'static [&'static str]);
-
 /// Everything that the rest of the crate has to know about a kind. The struct of the kind's `spec` implements it.
 pub(crate) trait ConfigKind: Typed + Default + Serialize + DeserializeOwned {
     const NAMES: Names;
-
-    /// Fields and values that are refused as not supported yet.
-    const NOT_SUPPORTED: &'static [NotSupported] = &[];
 
     /// Published fields and values that are refused or have no effect, with the reasons.
     const UNSUPPORTED: &'static [Unsupported] = &[];
@@ -128,9 +121,9 @@ pub(crate) trait Typed: Sized {
 // that comes first wins.
 table::kinds! {
     service::Service
+    service_entry::ServiceEntry
     endpoints::EndpointSlice
     endpoints::Endpoints
-    service_entry::ServiceEntry
     workload_entry::WorkloadEntry
     workload_group::WorkloadGroup
     virtual_service::VirtualService

@@ -11,7 +11,7 @@ use std::{
 use jsonwebtoken::{DecodingKey, jwk::JwkSet};
 
 use super::{
-    ConfigKind, Names, NotSupported,
+    ConfigKind, Names, Unsupported,
     peer_authentication::MatchLabels,
     policy_scope::{Scope, TargetRef},
 };
@@ -99,7 +99,11 @@ impl ConfigKind for RequestAuthentication {
         short: &["ra"],
     };
 
-    const NOT_SUPPORTED: &'static [NotSupported] = &[("JwtRule", &["timeout"])];
+    const UNSUPPORTED: &'static [Unsupported] = &[Unsupported::ignored(
+        "JwtRule",
+        &["timeout"],
+        "the servers fetch the keys, with one time limit for all issuers",
+    )];
 
     const HAS_REFERENCES: bool = false;
 

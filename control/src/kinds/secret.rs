@@ -12,7 +12,7 @@ use tokio_rustls::rustls::{
     server::WebPkiClientVerifier,
 };
 
-use super::{ConfigKind, Names, NotSupported};
+use super::{ConfigKind, Names, Unsupported};
 use crate::{
     model::field::{choice, message},
     validate::Check,
@@ -75,7 +75,8 @@ const HIDDEN: &str = "(not shown)";
 impl ConfigKind for Secret {
     const NAMES: Names = Names { kind: "Secret", group: "", versions: &["v1"], plural: "secrets", short: &[] };
 
-    const NOT_SUPPORTED: &'static [NotSupported] = &[("Secret", &["immutable"])];
+    const UNSUPPORTED: &'static [Unsupported] =
+        &[Unsupported::ignored("Secret", &["immutable"], "administrators may change every resource")];
 
     const FIELDS_AT_TOP: bool = true;
 

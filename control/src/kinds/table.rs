@@ -90,11 +90,6 @@ macro_rules! kinds {
             fn unsupported(self) -> &'static [Unsupported] {
                 match self { $(Self::$kind => $kind::UNSUPPORTED,)* }
             }
-
-            /// See [`ConfigKind::NOT_SUPPORTED`].
-            fn not_supported(self) -> &'static [NotSupported] {
-                match self { $(Self::$kind => $kind::NOT_SUPPORTED,)* }
-            }
         }
 
         impl Spec {

@@ -18,7 +18,7 @@ use super::{
     node::{Entry, Node, Value},
     problem::closest,
 };
-use crate::kinds::{NotSupported, Unsupported};
+use crate::kinds::Unsupported;
 
 /// A mistake in a document.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -36,8 +36,6 @@ pub(crate) struct Finding {
 pub(super) struct Schema {
     /// Whether field names may also be written in `snake_case`.
     pub(super) allows_snake_case: bool,
-    /// Fields and values that are refused as not supported yet.
-    pub(super) not_supported: &'static [NotSupported],
     /// Fields and values that are refused or have no effect.
     pub(super) unsupported: [&'static [Unsupported]; 2],
     /// Fields that a server fills in. They are dropped, so that the output of `kubectl get` can be applied.
@@ -53,10 +51,6 @@ const DURATION: &str = "DurationText";
 const WRONG_TYPES_MAX: usize = 50;
 
 impl Schema {
-    fn is_not_supported(&self, of: &str, name: &str) -> bool {
-        self.not_supported.iter().any(|(owner, names)| *owner == of && names.contains(&name))
-    }
-
     fn unsupported(&self, of: &str, name: &str) -> Option<&'static Unsupported> {
         self.unsupported.into_iter().flatten().find(|row| row.of == of && row.names.contains(&name))
     }
@@ -266,8 +260,6 @@ impl Decoder<'_> {
         let is_warning = unsupported.is_some_and(|row| row.is_ignored);
         let (message, suggestion) = if let Some(row) = unsupported {
             (row.message(&format!("field {key:?}")), if is_warning { String::new() } else { "remove it".to_owned() })
-        } else if self.state.schema.is_not_supported(name, &key) {
-            (format!("field {key:?} is not supported yet"), "remove it".to_owned())
         } else {
             let meant = closest(&key, fields.iter().copied());
             let suggestion = meant.map(|meant| format!("did you mean {meant:?}?")).unwrap_or_default();
@@ -406,8 +398,6 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
         let choice = if let [only] = named[..] { format!("use {only}") } else { format!("use {one_of}") };
         let (message, suggestion) = if let Some(row) = unsupported {
             (row.message(text), choice)
-        } else if self.state.schema.is_not_supported(name, text) {
-            (format!("{text} is not supported yet"), choice)
         } else {
             let meant = closest(text, named);
             (format!("unknown value {text:?}"), meant.map_or(choice, |meant| format!("did you mean {meant}?")))

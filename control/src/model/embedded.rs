@@ -20,8 +20,7 @@ pub(crate) fn decode_text<T: DeserializeOwned + Default>(
         Ok(documents) => documents,
         Err(error) => return refused(format!("line {} of the text {}", error.line, error.message)),
     };
-    let schema =
-        Schema { allows_snake_case: true, not_supported: &[], unsupported: [unsupported, &[]], ignored: [&[], &[]] };
+    let schema = Schema { allows_snake_case: true, unsupported: [unsupported, &[]], ignored: [&[], &[]] };
     match &documents[..] {
         [] => (Some(T::default()), findings),
         [document] if document.value == Value::Null => (Some(T::default()), findings),

@@ -134,7 +134,6 @@ pub(crate) fn decode_document<S: ConfigKind>(
 ) -> Option<Content> {
     let schema = Schema {
         allows_snake_case: S::KIND.allows_snake_case(),
-        not_supported: S::NOT_SUPPORTED,
         unsupported: [S::UNSUPPORTED, UNSUPPORTED],
         ignored: [S::FILLED_IN, WRITTEN_BY_SERVERS],
     };

@@ -134,7 +134,7 @@ fn when(when: &When, field: &str, check: &mut Check) {
             check.issue(field, format!("{header:?} is not the name of a header"), "");
         }
     } else if key.starts_with("experimental.") {
-        check.issue(field, format!("{key:?} is not supported yet"), "");
+        check.issue(field, format!("{key:?} is not supported: proxies have none of Envoy's filters for databases"), "");
     } else if !KEYS.contains(&key) {
         let meant = did_you_mean(key, KEYS);
         let known = format!("use request.headers[NAME], request.auth.claims[NAME], {}", KEYS.join(", "));

@@ -11,7 +11,7 @@ mod validate;
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
-    ConfigKind, Names, NotSupported, Unsupported,
+    ConfigKind, Names, Unsupported,
     names::{NETWORKING, NETWORKING_VERSIONS},
     peer_authentication::MatchLabels,
     virtual_service::PortSelector,
@@ -209,9 +209,8 @@ impl ConfigKind for DestinationRule {
         short: &["dr"],
     };
 
-    const NOT_SUPPORTED: &'static [NotSupported] = &[("TrafficPolicy", &["proxyProtocol"])];
-
     const UNSUPPORTED: &'static [Unsupported] = &[
+        Unsupported::refused("TrafficPolicy", &["proxyProtocol"], "proxies send no PROXY protocol header"),
         Unsupported::refused(
             "LoadBalancer",
             &["zoneAwareLbSetting"],

@@ -7,7 +7,7 @@ use serde::{
     forward_to_deserialize_any,
 };
 
-use crate::kinds::{NotSupported, Unsupported};
+use crate::kinds::Unsupported;
 
 /// The longest line of an outline, in characters.
 const WIDTH: usize = 110;
@@ -31,20 +31,18 @@ pub(in crate::kinds) fn type_of<T: DeserializeOwned>() -> Type {
 }
 
 /// An outline of the fields in the form of YAML, and a table of the unsupported ones.
-pub(super) fn describe(fields: &[(&str, Type)], not_supported: &[NotSupported], unsupported: &[Unsupported]) -> String {
+pub(super) fn describe(fields: &[(&str, Type)], unsupported: &[Unsupported]) -> String {
     let (mut outline, mut places) = (Outline::default(), BTreeMap::new());
     for (name, of) in fields {
         outline.field(name, name, of, 0);
         of.places(name, &mut places);
     }
     let mut text = format!("\n```text\n{}```\n", outline.text);
-    let not_yet = not_supported.iter().map(|(of, names)| Unsupported::refused(of, names, "not supported yet"));
-    let unsupported: Vec<_> = unsupported.iter().copied().chain(not_yet).collect();
     if !unsupported.is_empty() {
         text.push_str("\n| in | field or value | outcome | reason |\n|---|---|---|---|\n");
     }
     for one in unsupported {
-        text.push_str(&row(&places.get(one.of).map_or("the document".to_owned(), |path| format!("`{path}`")), &one));
+        text.push_str(&row(&places.get(one.of).map_or("the document".to_owned(), |path| format!("`{path}`")), one));
     }
     text
 }

@@ -12,7 +12,7 @@ mod validate;
 use std::collections::BTreeMap;
 
 use super::{
-    ConfigKind, Names, NotSupported,
+    ConfigKind, Names, Unsupported,
     peer_authentication::MatchLabels,
     policy_scope::{Scope, TargetRef},
 };
@@ -187,8 +187,10 @@ impl ConfigKind for Telemetry {
         short: &["telemetry"],
     };
 
-    const NOT_SUPPORTED: &'static [NotSupported] =
-        &[("Metrics", &["reportingInterval"]), ("MetricMatch", &["customMetric"])];
+    const UNSUPPORTED: &'static [Unsupported] = &[
+        Unsupported::ignored("Metrics", &["reportingInterval"], "proxies report their metrics at a fixed interval"),
+        Unsupported::refused("MetricMatch", &["customMetric"], "proxies have only the standard metrics"),
+    ];
 
     fn validate(&self, check: &mut Check) {
         validate::validate(self, check);

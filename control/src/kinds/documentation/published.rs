@@ -1,0 +1,42 @@
+//! Every published kind, field and value is read, or has a reason why not.
+
+use super::fields::Type;
+use crate::kinds::{Kind, other_kind};
+
+const PUBLISHED: &str = include_str!("../../../testdata/published-fields.txt");
+
+#[test]
+fn every_published_name_is_read_or_has_a_reason() {
+    let mut unknown = Vec::new();
+    for section in PUBLISHED.split("\n\n").skip(1) {
+        let mut lines = section.lines();
+        let (api_version, name) = lines.next().and_then(|line| line.split_once(' ')).expect("APIVERSION KIND");
+        let Ok(kind) = Kind::of_document(api_version, name) else {
+            unknown.extend(other_kind(api_version, name).is_none().then(|| name.to_owned()));
+            continue;
+        };
+        let spec = kind.fields();
+        for (path, names) in lines.map(|line| line.split_once(": ").expect("PATH: NAMES")) {
+            for path in names.split(' ').map(|name| format!("{path}.{name}")) {
+                let steps: Vec<_> = path.split('.').skip(1).collect();
+                unknown.extend((!is_known(kind, &spec, &steps)).then(|| format!("{name} {path}")));
+            }
+        }
+    }
+    assert!(unknown.is_empty(), "neither read nor in UNSUPPORTED:\n{}", unknown.join("\n"));
+}
+
+/// Whether the path leads to a field or value of the type, or through an unsupported one.
+fn is_known(kind: Kind, of: &Type, path: &[&str]) -> bool {
+    let Some((step, rest)) = path.split_first() else { return true };
+    let has_reason = |name: &str| kind.unsupported().iter().any(|row| row.of == name && row.names.contains(step));
+    match of {
+        // An enum that is read as text, and checked by the kind.
+        Type::Plain(word) => *word == "TEXT" && rest.is_empty(),
+        Type::List(inner) | Type::Map(_, inner) => is_known(kind, inner, path),
+        Type::Enum(name, values) => values.contains(step) || has_reason(name),
+        Type::Struct(name, fields) => {
+            fields.iter().any(|(field, inner)| field == step && is_known(kind, inner, rest)) || has_reason(name)
+        }
+    }
+}
