@@ -12,7 +12,8 @@ requests:
 - GET dynamic.localhost:{v3}/ => 502
 - GET inner/ connect:a.dynamic.localhost:{v3} => 200 v3
 - gateway GET a.dynamic.localhost:{v3}/ => 200 v3
-- GET secure.tls.localhost:{secure}/sidecar-starts-tls => 200 secure
+- request: GET secure.tls.localhost:{secure}/sidecar-starts-tls => 200 secure
+  difference: Envoy also checks the fixed name of the cluster, so it needs a wildcard certificate or subjectAltNames.
 - GET other.tls.localhost:{secure}/not-its-certificate => 503
 - GET a.wild.test/ => 200 v1 >host:a.wild.test
 - GET a.wild.test:8080/ => 200 v1
