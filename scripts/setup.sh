@@ -18,6 +18,7 @@ readonly etcd_wheel_version=3.5.1
 readonly etcd_clients=(aetcd==1.0.0 etcd3gw==2.7.0)
 # Its generated code takes no newer protobuf.
 readonly etcd3_client=(etcd3==0.12.0 protobuf==3.20.3 grpcio==1.85.1 tenacity==9.2.1 six==1.17.0)
+readonly stream_programs=(grpcio==1.85.1 websockets==15.0.1)
 readonly spiffe_client=(spiffe==0.4.0)
 
 case $level in
@@ -53,6 +54,9 @@ missing_packages() {
   has curl || echo curl
   has etcdctl || echo etcd-client
   has chromium || echo chromium
+  has go || echo golang-go
+  has javac || echo default-jdk-headless
+  compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || has initdb || echo postgresql
   has openssl || echo openssl
   has prometheus || echo prometheus
   has strace || [ ! -d /proc/self ] || echo strace
@@ -86,8 +90,8 @@ packages() {
     return
   fi
   say "Missing, by their Debian names: ${missing[*]}"
-  say "  Fedora:  dnf install clang clang-devel gcc-c++ make nodejs npm chromium curl etcd openssl golang-github-prometheus protobuf-compiler python3 strace iproute iproute-tc nftables util-linux e2fsprogs"
-  say "  Arch:    pacman -S clang gcc make nodejs npm chromium curl etcd openssl prometheus protobuf python strace iproute2 nftables util-linux e2fsprogs"
+  say "  Fedora:  dnf install clang clang-devel gcc-c++ make nodejs npm chromium curl etcd golang java-latest-openjdk-devel postgresql-server openssl golang-github-prometheus protobuf-compiler python3 strace iproute iproute-tc nftables util-linux e2fsprogs"
+  say "  Arch:    pacman -S clang gcc make nodejs npm chromium curl etcd go jdk-openjdk postgresql openssl prometheus protobuf python strace iproute2 nftables util-linux e2fsprogs"
   say "  macOS:   xcode-select --install && brew install node etcd openssl prometheus protobuf python3 && brew install --cask chromium"
   return 1
 }
@@ -189,6 +193,7 @@ if [ "$level" != build ]; then
   etcd
   python_with etcd-clients "${etcd_clients[@]}"
   python_with etcd3 "${etcd3_client[@]}"
+  python_with streams "${stream_programs[@]}"
   python_with spiffe "${spiffe_client[@]}"
   node_packages tests/end_to_end/dashboard
 fi

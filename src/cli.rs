@@ -16,6 +16,7 @@ mod expiry;
 mod failure;
 mod file_flags;
 mod help;
+mod host;
 mod identity;
 mod limits;
 mod logging;
@@ -64,6 +65,8 @@ enum Command {
     Demo(demo::Args),
     Server(Box<server::Args>),
     Run(Box<run::Args>),
+    Invite(host::InviteArgs),
+    Join(host::JoinArgs),
     #[command(subcommand)]
     Proxy(Box<proxy::Proxy>),
     #[command(subcommand)]
@@ -165,6 +168,8 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
         Command::Demo(arguments) => demo::run(arguments).await.map_err(failed),
         Command::Server(arguments) => Box::pin(arguments.run()).await,
         Command::Run(arguments) => Box::pin(arguments.run()).await,
+        Command::Invite(arguments) => arguments.run().await,
+        Command::Join(arguments) => Box::pin(arguments.run()).await,
         Command::Internal(part) => part.run().map_err(run::part_failed),
         Command::Proxy(proxy) => Box::pin(proxy.run()).await,
         Command::Cluster(cluster) => cluster.run(cli.flags).await,

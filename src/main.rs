@@ -5,9 +5,13 @@ mod bootstrap;
 mod browser;
 mod cli;
 mod demo;
+mod fd_passing;
+mod host_capture;
 mod member;
 mod open_files;
 mod run;
+mod systemd;
+mod upgrade;
 
 use std::process::ExitCode;
 

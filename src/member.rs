@@ -167,14 +167,14 @@ pub(crate) async fn run(settings: Settings, stop: CancellationToken) -> anyhow::
     } else {
         info!("mesh port is closed: to run a mesh, stop this server and run 'meshstore cluster bootstrap'");
     }
-    notify_systemd(NotifyState::Ready);
+    crate::systemd::notify(NotifyState::Ready);
     let outcome = tokio::select! {
         () = stop.cancelled() => Ok(()),
         failure = member.fatal() => Err(failure.into()),
         ended = listeners.join_next() => listener_failed(ended),
     };
     // New connections are refused and streams end. Other requests are finished, as long as the store runs.
-    notify_systemd(NotifyState::Stopping);
+    crate::systemd::notify(NotifyState::Stopping);
     stop.cancel();
     member.end_streams();
     let peers = peer_listeners.len();
@@ -185,13 +185,6 @@ pub(crate) async fn run(settings: Settings, stop: CancellationToken) -> anyhow::
     let stopped = member.shutdown().await;
     peer_listeners.iter().for_each(AbortHandle::abort);
     outcome.and(stopped.map_err(Into::into))
-}
-
-/// Reports the state to systemd, if it started the process in a unit of `Type=notify`.
-fn notify_systemd(state: NotifyState<'_>) {
-    if let Err(error) = sd_notify::notify(&[state]) {
-        warn!(%error, "cannot notify systemd");
-    }
 }
 
 /// Opens the peer ports, if the member has a certificate for them.

@@ -64,6 +64,8 @@ types::limits! {
         pub jwt_svid_ttl: Duration = Duration::from_mins(5),
         /// Lifetime of administrators' certificates.
         pub admin_ttl: Duration = Duration::from_hours(365 * 24),
+        /// Lifetime of hosts' certificates. A host that runs no program for this long has to join again.
+        pub host_ttl: Duration = Duration::from_hours(30 * 24),
         /// For how long an authority issues certificates, before another one replaces it.
         pub authority_ttl: Duration = Duration::from_hours(365 * 24),
         /// Default lifetime of join tokens.
@@ -322,7 +324,13 @@ impl Issuer {
 
     /// The lifetime of a certificate for `id`. `asked`: the requested one.
     fn ttl_for(&self, id: &SpiffeId, asked: Option<Duration>) -> Duration {
-        let longest = if id.is_administrator() { self.limits.admin_ttl } else { self.limits.svid_ttl };
+        let longest = if id.is_administrator() {
+            self.limits.admin_ttl
+        } else if id.host().is_some() {
+            self.limits.host_ttl
+        } else {
+            self.limits.svid_ttl
+        };
         asked.map_or(longest, |asked| asked.clamp(self.limits.svid_ttl_min.min(longest), longest))
     }
 

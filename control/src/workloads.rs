@@ -15,6 +15,7 @@
 mod address;
 mod follow;
 mod labels;
+mod own_service;
 mod owner;
 mod registrations;
 
@@ -331,6 +332,7 @@ impl Registration {
             return Ok(ttl);
         }
         self.allow(&resource, found.as_ref()).await?;
+        own_service::create(self.client(), &resource).await?;
         let granted = self.client().lease_grant(self.shared.config.limits.workload_ttl, None).await;
         let granted = granted.map_err(|error| status(&error))?;
         if let Err(error) = self.put(&resource, found, granted.id).await {

@@ -17,7 +17,7 @@
 //! A change: `servers` keeps a connection to one of the mesh servers, `xds` receives resources on it, `config` reads them,
 //! `resolve` looks up DNS names, and `xds` builds the next snapshot.
 //!
-//! `capture` takes over the connections of a program that has a network of its own.
+//! `capture` takes over the connections of an unchanged program. `handover` keeps the sockets for a successor.
 //!
 //! `workload_api` gives certificates to programs of this host that make their own TLS connections.
 //!
@@ -28,6 +28,7 @@ mod config;
 mod envoy;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod handover;
 mod health;
 mod http;
 mod http1;
@@ -50,8 +51,10 @@ mod workload_api;
 mod xds;
 
 pub use capture::{Capture, SocketRequest};
+pub use handover::{Handover, NamedFiles};
 pub use health::HealthCheck;
-pub use identity::IdentityError;
+pub use identity::{IdentityError, host_credentials};
+pub use listener::listen;
 pub use run::{ProxyError, run};
 pub use servers::{ServerAddress, ServersUnreachable};
 pub use settings::{AccessLogTarget, Config, InboundPort, JoinToken, Limits, Program, Role, TcpOutbound};

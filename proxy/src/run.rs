@@ -81,7 +81,7 @@ pub(crate) fn cannot(action: &'static str) -> impl FnOnce(io::Error) -> ProxyErr
     move |source| ProxyError::Io { action, source }
 }
 
-/// Runs a proxy until `stop`, then drains connections for the time that [`Limits`](crate::Limits) allow.
+/// Runs a proxy until `stop` or until it is replaced, then drains connections for the time that [`Limits`](crate::Limits) allow.
 ///
 /// # Errors
 /// [`ProxyError`], only during start and at the first registration. Later failures are logged and counted, and the proxy
@@ -90,7 +90,7 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyErr
     if let Some(program) = config.envoy.clone() {
         return envoy::run(config, &program, stop).await;
     }
-    let dir = StateDir::open(&config.state_dir).map_err(cannot("open the state directory"))?;
+    let dir = StateDir::open(&config.state_dir, &config.handover).map_err(cannot("open the state directory"))?;
     let identity = Identity::load(&config, dir.clone())?;
     let credentials = identity.credentials();
     let own_id = config.spiffe_id(&credentials.trust_domain()).to_string();
@@ -122,7 +122,7 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyErr
     // `leave` ends the registration, which brings traffic here. `end` ends what leaving and the last connections need.
     let (tasks, leave, end) = (TaskTracker::new(), stop.child_token(), CancellationToken::new());
     let _ended = end.clone().drop_guard();
-    let (admin, admin_address) = bind_admin(config.admin).await?.unzip();
+    let (admin, admin_address) = bind_admin(&config)?.unzip();
     if let Some(admin) = admin {
         let state = AdminState { shared: shared.clone(), resources: client.resources.clone(), ready: ready.clone() };
         tasks.spawn(admin.run(state, end.clone()));
@@ -167,20 +167,22 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyErr
         // After `stop`, the registration ends by itself. Its result is for `leave_mesh`.
         biased;
         () = stop.cancelled() => None,
+        () = config.handover.replaced.cancelled() => None,
         refusal = refusal(&mut registration) => Some(ProxyError::Registration(Box::new(refusal))),
         error = lost_identity(&mut renewal) => Some(error.into()),
     };
-    ready.set(false);
-    if let Some(error) = &refused {
-        tracing::error!(%error, "stopping");
-        // Nobody accepts that the workload leaves. Its entry expires.
-        registration.inspect(JoinHandle::abort);
+    let is_replaced = config.handover.replaced.is_cancelled();
+    if is_replaced || refused.is_some() {
+        // A successor keeps the workload's entry. After a refusal, nobody accepts that the workload leaves, and it expires.
+        registration.take().inspect(JoinHandle::abort);
         leave.cancel();
-    } else if let Some(registration) = registration {
-        leave_mesh(registration, &servers, config.limits.leave_timeout).await;
     }
-    tracing::info!("draining");
-    tokio::time::sleep(delay(&config)).await;
+    if is_replaced {
+        end.cancel();
+    } else {
+        ready.set(false);
+        announce_end(refused.as_ref(), registration, &servers, &config).await;
+    }
     accept.cancel();
     // The client owns the listeners. After its end, no connection is accepted.
     if serving.await.is_err() {
@@ -194,6 +196,23 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyErr
     refused.map_or(Ok(()), Err)
 }
 
+/// Leaves the mesh, and goes on serving until the callers know.
+async fn announce_end(
+    refused: Option<&ProxyError>,
+    registration: Option<JoinHandle<Result<i64, Status>>>,
+    servers: &Servers,
+    config: &Config,
+) {
+    if let Some(error) = refused {
+        tracing::error!(%error, "stopping");
+    }
+    if let Some(registration) = registration {
+        leave_mesh(registration, servers, config.limits.leave_timeout).await;
+    }
+    tracing::info!("draining");
+    tokio::time::sleep(delay(config)).await;
+}
+
 /// How long the proxy still accepts connections.
 fn delay(config: &Config) -> Duration {
     let delay = config.limits.drain_delay;
@@ -201,10 +220,10 @@ fn delay(config: &Config) -> Duration {
 }
 
 /// The admin server and its address.
-async fn bind_admin(address: Option<SocketAddr>) -> Result<Option<(Admin, SocketAddr)>, ProxyError> {
-    let Some(address) = address else { return Ok(None) };
+fn bind_admin(config: &Config) -> Result<Option<(Admin, SocketAddr)>, ProxyError> {
+    let Some(address) = config.admin else { return Ok(None) };
     let failed = |source| ProxyError::Admin { address, source };
-    let admin = Admin::bind(address).await.map_err(failed)?;
+    let admin = Admin::bind(address, &config.handover).map_err(failed)?;
     let bound = admin.address().map_err(failed)?;
     Ok(Some((admin, bound)))
 }

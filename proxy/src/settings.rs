@@ -9,10 +9,11 @@ use std::{
     time::Duration,
 };
 
+use tls::Credentials;
 use tokio_util::sync::CancellationToken;
 use types::{Namespace, ServiceAccount, SpiffeId, TrustDomain};
 
-use crate::{capture::Capture, health::HealthCheck, servers::ServerAddress};
+use crate::{capture::Capture, handover::Handover, health::HealthCheck, servers::ServerAddress};
 
 /// The kind of proxy. It decides which configuration the server sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +29,8 @@ pub enum Role {
 pub struct InboundPort {
     /// Port name, as a Service's `targetPort` refers to it.
     pub name: String,
-    /// Protocol, named as in Kubernetes' `appProtocol`: `http`, `http2`, `grpc`, `tcp`.
+    /// Protocol, named as in Kubernetes' `appProtocol`: `http`, `http2`, `grpc`, `tcp`. With `auto`, the port
+    /// has the protocol that its Service declares, or else that of each connection.
     pub protocol: String,
     /// The address on which the proxy listens.
     pub bind: SocketAddr,
@@ -38,7 +40,7 @@ pub struct InboundPort {
 
 impl InboundPort {
     /// The protocols that a port may have.
-    pub const PROTOCOLS: [&'static str; 5] = ["http", "http2", "grpc", "grpc-web", "tcp"];
+    pub const PROTOCOLS: [&'static str; 6] = ["auto", "http", "http2", "grpc", "grpc-web", "tcp"];
 }
 
 /// A listener that forwards TCP connections to one service.
@@ -100,8 +102,6 @@ pub enum AccessLogTarget {
 /// A program that the proxy's caller runs. Both tell each other what happens, by tokens that are cancelled then.
 #[derive(Clone, Debug, Default)]
 pub struct Program {
-    /// The proxy serves: the program can start.
-    pub may_start: CancellationToken,
     /// The program gets no more requests: it should end. Its own connections still work.
     pub should_end: CancellationToken,
     /// The program has ended. The caller tells it.
@@ -120,6 +120,8 @@ pub struct Config {
     pub trust_bundle: Vec<u8>,
     /// Required unless the state directory holds a valid certificate. Default none.
     pub token: Option<JoinToken>,
+    /// In place of a token: the credentials of a host that may run this workload. Default none.
+    pub host: Option<Credentials>,
     /// Workload name. Default `proxy`.
     pub name: String,
     /// Namespace. Default `default`.
@@ -141,10 +143,14 @@ pub struct Config {
     pub http_outbound: Option<u16>,
     /// Listeners for the workload's outgoing TCP. Default none.
     pub tcp_outbound: Vec<TcpOutbound>,
-    /// The network of a workload that has one of its own. Default none: it is in the network of the proxy.
+    /// The sockets to which the kernel redirects the workload's connections. Default none.
     pub capture: Option<Arc<Capture>>,
     /// The workload, if the caller runs it together with the proxy. Default none.
     pub program: Option<Program>,
+    /// The proxy cancels it as soon as it serves.
+    pub ready: CancellationToken,
+    /// The files of a predecessor, and those for a successor. Default none.
+    pub handover: Handover,
     /// For a gateway: how many proxies, such as a load balancer, are in front of it and tell the client's address in
     /// `x-forwarded-for`. `None`: as many as the settings of the mesh say. Default none.
     pub trusted_proxies: Option<u32>,
@@ -173,6 +179,7 @@ impl Default for Config {
             servers: vec![SocketAddr::from((Ipv4Addr::LOCALHOST, 15012)).into()],
             trust_bundle: Vec::new(),
             token: None,
+            host: None,
             name: "proxy".to_owned(),
             namespace: Namespace::parse("default").expect("a valid namespace"),
             service_account: ServiceAccount::parse("default").expect("a valid service account"),
@@ -184,6 +191,8 @@ impl Default for Config {
             tcp_outbound: Vec::new(),
             capture: None,
             program: None,
+            ready: CancellationToken::new(),
+            handover: Handover::default(),
             trusted_proxies: None,
             state_dir: PathBuf::from("meshstore-proxy"),
             admin: Some(SocketAddr::from((Ipv4Addr::LOCALHOST, 15000))),
@@ -213,9 +222,9 @@ impl Config {
         self.is_called() || outbound
     }
 
-    /// The listener of the program's outgoing requests. It is open until the program has ended.
-    pub(crate) fn program_listener(&self) -> Option<SocketAddr> {
-        self.program.as_ref().and(self.http_outbound).map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
+    /// The listener of the workload's outgoing requests.
+    pub(crate) fn outbound_listener(&self) -> Option<SocketAddr> {
+        self.http_outbound.map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
     }
 
     /// The address at which other proxies reach this one: the given one, or that of an inbound listener, or this host's
@@ -269,8 +278,7 @@ types::limits! {
         pub tls_timeout: Duration = Duration::from_secs(5),
         /// Time for the first byte of a connection, where it decides the filter chain.
         pub detect_timeout: Duration = Duration::from_secs(10),
-        /// Time for the first bytes of a program's connection to a server outside of the mesh, which tell HTTP from other
-        /// protocols.
+        /// If a program says nothing on a new connection for this time, the proxy finds out whether the server speaks first.
         pub captured_detect_timeout: Duration = Duration::from_millis(100),
         /// A program's connection to a service that no program serves yet waits for this time.
         pub captured_endpoint_timeout: Duration = Duration::from_secs(2),

@@ -12,6 +12,8 @@ use std::{
     sync::Arc,
 };
 
+use crate::handover::Handover;
+
 const LOCK_FILE: &str = "lock";
 const INSTANCE_FILE: &str = "instance";
 
@@ -24,15 +26,16 @@ pub(crate) struct StateDir {
 }
 
 impl StateDir {
-    /// Creates the directory if necessary, sets its mode, and locks it.
+    /// Creates the directory if necessary, sets its mode, and locks it. A proxy shares the lock with its successor.
     ///
     /// # Errors
     /// [`io::ErrorKind::ResourceBusy`] if another proxy uses it; otherwise the system's error.
-    pub(crate) fn open(path: &Path) -> io::Result<Self> {
+    pub(crate) fn open(path: &Path, handover: &Handover) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(path)?;
         fs::set_permissions(path, fs::Permissions::from_mode(0o700))?;
         let mut options = OpenOptions::new();
-        let lock = options.create(true).truncate(false).write(true).mode(0o600).open(path.join(LOCK_FILE))?;
+        options.create(true).truncate(false).write(true).mode(0o600);
+        let lock = handover.open(LOCK_FILE, || options.open(path.join(LOCK_FILE)))?;
         match lock.try_lock() {
             Ok(()) => Ok(Self { path: path.to_owned(), _lock: Arc::new(lock) }),
             Err(TryLockError::Error(error)) => Err(error),
@@ -80,6 +83,9 @@ impl StateDir {
 
     /// Replaces a file. This blocks, so never call it on a worker.
     pub(crate) fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
+        // During a handover, two processes write.
+        let dir = File::open(&self.path)?;
+        dir.lock()?;
         let temporary = format!(".{name}.new");
         self.remove(&temporary)?;
         let temporary = self.path.join(temporary);
@@ -87,7 +93,7 @@ impl StateDir {
         file.write_all(bytes)?;
         file.sync_all()?;
         fs::rename(&temporary, self.path.join(name))?;
-        File::open(&self.path)?.sync_all()
+        dir.sync_all()
     }
 }
 
@@ -99,7 +105,7 @@ mod tests {
     fn a_file_is_replaced_and_only_its_owner_reads_it() {
         let root = tempfile::tempdir().expect("a directory");
         let path = root.path().join("state");
-        let dir = StateDir::open(&path).expect("made");
+        let dir = StateDir::open(&path, &Handover::default()).expect("made");
         assert_eq!(dir.read("config").expect("readable"), None);
         for bytes in [b"one", b"two"] {
             dir.write("config", bytes).expect("written");
@@ -112,11 +118,14 @@ mod tests {
     #[test]
     fn one_proxy_at_a_time_uses_a_directory() {
         let root = tempfile::tempdir().expect("a directory");
-        let first = StateDir::open(root.path()).expect("opened");
+        let first = StateDir::open(root.path(), &Handover::default()).expect("opened");
         let instance = first.instance().expect("written");
-        let error = StateDir::open(root.path()).expect_err("it is in use");
+        let error = StateDir::open(root.path(), &Handover::default()).expect_err("it is in use");
         assert!(error.to_string().ends_with("or its own --state-dir"), "{error}");
         drop(first);
-        assert_eq!(StateDir::open(root.path()).expect("free").instance().expect("readable"), instance);
+        assert_eq!(
+            StateDir::open(root.path(), &Handover::default()).expect("free").instance().expect("readable"),
+            instance
+        );
     }
 }

@@ -11,6 +11,7 @@ mod members;
 mod render;
 
 pub(crate) use invite::JoinLine;
+pub(crate) use join::Secret;
 
 use client::{Client, MemberInfo, Probed};
 

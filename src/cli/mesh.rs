@@ -71,8 +71,9 @@ impl Administration {
     }
 
     /// The mesh ports of the servers.
-    pub(crate) fn endpoints(&self) -> &str {
-        &self.mesh_endpoint
+    pub(crate) fn servers(&self) -> Result<Vec<proxy::ServerAddress>, Failure> {
+        let servers: Result<_, _> = self.mesh_endpoint.split(',').map(str::parse).collect();
+        servers.map_err(|error| Failure::bad_args(format!("--mesh-endpoint: {error}")))
     }
 
     /// Whether there are all credentials of an administrator.
@@ -280,6 +281,14 @@ impl Mesh {
             Self::Check(arguments) => arguments.run().await,
         }
     }
+}
+
+/// Applies a resource that a command has made. `name`: how errors call it.
+pub(crate) async fn apply_one(client: &Client, name: &str, resource: &serde_json::Value) -> Result<(), Failure> {
+    let sources = vec![client::mesh::Source { name: name.to_owned(), text: resource.to_string() }];
+    let applied = client.mesh_apply(ApplyRequest { sources, ..ApplyRequest::default() }).await.map_err(failed)?;
+    let Some(problem) = applied.problems.into_iter().next() else { return Ok(()) };
+    Err(Failure::new(Exit::Error, format!("cannot create {name}: {}", problem.message)).hint(problem.suggestion))
 }
 
 /// Adds the hints of the mesh port to an error.

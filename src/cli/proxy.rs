@@ -3,12 +3,13 @@
 use super::{
     duration,
     failure::{Exit, Failure, chain},
+    host::{self, HostDir, JoinedHost},
     limits::change_limits,
     logging::Logging,
     signals,
     token::label,
 };
-use crate::allocator;
+use crate::{allocator, host_capture::Rules, upgrade::Upgrades};
 use proxy::{AccessLogTarget, Config, HealthCheck, InboundPort, JoinToken, Role, ServerAddress, TcpOutbound};
 use std::{
     collections::BTreeMap,
@@ -17,16 +18,22 @@ use std::{
     path::{Path, PathBuf},
     time::Duration,
 };
+use tokio_util::sync::CancellationToken;
 use types::{Namespace, ServiceAccount};
 
 /// Runs a proxy of the mesh: sidecar or gateway
+///
+/// On SIGUSR2, a proxy hands its sockets to a new process of the installed binary. No request fails.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Proxy {
     /// Runs the sidecar of one workload
-    #[command(after_help = "Example: for an app on port 9080 that calls other services with http_proxy=127.0.0.1:15001
+    #[command(
+        after_help = "Examples: for an unchanged service on a host that has joined; for an app that calls others with http_proxy=127.0.0.1:15001
+  meshstore proxy sidecar --service-account reviews --labels app=reviews --capture 9080 --capture-user reviews
   meshstore proxy sidecar --trust-bundle ca.crt --token-file token --name reviews-v1 \\
       --service-account reviews --labels app=reviews,version=v1 \\
-      --inbound http=127.0.0.1:19080:9080 --http-outbound 15001")]
+      --inbound http=127.0.0.1:19080:9080 --http-outbound 15001"
+    )]
     Sidecar(SidecarArgs),
     /// Runs a gateway, which serves the Gateway resources that select its labels
     #[command(after_help = "Example:
@@ -39,7 +46,14 @@ pub(crate) enum Proxy {
 pub(crate) struct SidecarArgs {
     #[command(flatten)]
     proxy: ProxyArgs,
-    /// Inbound port of the workload, repeatable; PROTOCOL is http (default), http2, grpc, grpc-web or tcp
+    /// Ports of a running service whose connections the kernel leads through the sidecar, which listens 10000 ports higher;
+    /// needs root or `CAP_NET_ADMIN`
+    #[arg(long, value_name = "PORT", num_args = 1.., value_delimiter = ',', conflicts_with = "envoy")]
+    capture: Vec<u16>,
+    /// User of that service, whose own connections and DNS questions the kernel leads through the sidecar
+    #[arg(long, value_name = "USER", conflicts_with = "envoy")]
+    capture_user: Option<String>,
+    /// Inbound port of the workload, repeatable; PROTOCOL is http (default), http2, grpc, grpc-web, tcp or auto
     #[arg(long, value_name = "NAME=BIND:PORT:APP_PORT[:PROTOCOL]", value_parser = inbound)]
     inbound: Vec<InboundPort>,
     /// How the sidecar checks the app, which gets requests only while it answers: none, tcp, tcp:PORT, `http:/PATH`,
@@ -69,12 +83,14 @@ pub(crate) struct ProxyArgs {
     /// Mesh ports of one or more members; one is enough, since it knows the others [default: 127.0.0.1:15012]
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     server: Vec<ServerAddress>,
-    /// PEM file of the mesh's root certificates, ca.crt of 'meshstore cluster bootstrap'
+    /// PEM file of the mesh's root certificates, ca.crt of 'meshstore cluster bootstrap'; not needed after 'meshstore join'
     #[arg(long, value_name = "FILE")]
-    trust_bundle: PathBuf,
+    trust_bundle: Option<PathBuf>,
     /// File with the join token; only needed for the first start
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", requires = "trust_bundle")]
     token_file: Option<PathBuf>,
+    #[command(flatten)]
+    host: HostDir,
     /// Name of the workload, unique in its service account [default: ACCOUNT-HOST, of service account and host name]
     #[arg(long)]
     name: Option<String>,
@@ -121,19 +137,79 @@ pub(crate) struct ProxyArgs {
 
 impl Proxy {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let config = match self {
-            Self::Gateway(GatewayArgs { proxy, trusted_proxies }) => {
-                Config { role: Role::Gateway, trusted_proxies, ..proxy.resolve()? }
-            }
-            Self::Sidecar(SidecarArgs { proxy, inbound, health, http_outbound, tcp_outbound }) => {
-                let config = proxy.resolve()?;
-                let health = health.unwrap_or_else(|| config.health.clone());
-                Config { inbound, health, http_outbound, tcp_outbound, ..config }
-            }
-        };
         allocator::disable_huge_pages();
-        signals::until_stopped(|stop| async { Box::pin(proxy::run(config, stop)).await.map_err(failed) }).await
+        let upgrades = Upgrades::open()?;
+        let (Self::Gateway(GatewayArgs { proxy, .. }) | Self::Sidecar(SidecarArgs { proxy, .. })) = &self;
+        proxy.logging.start()?;
+        let host = if proxy.trust_bundle.is_none() { proxy.host.joined().await? } else { None };
+        let admission = Config { handover: upgrades.handover.clone(), ..proxy.admission(host.as_ref())? };
+        let (config, rules) = match self {
+            Self::Gateway(GatewayArgs { proxy, trusted_proxies }) => {
+                (Config { role: Role::Gateway, trusted_proxies, ..proxy.resolve(admission)? }, None)
+            }
+            Self::Sidecar(sidecar) => sidecar.resolve(admission)?,
+        };
+        let served = signals::until_stopped(|stop| Box::pin(serve(config, rules, upgrades, stop)));
+        host::renewing(host, served).await
     }
+}
+
+/// Runs the proxy. As soon as it serves, the rules redirect connections to it, and it can be replaced.
+async fn serve(
+    config: Config,
+    rules: Option<Rules>,
+    upgrades: Upgrades,
+    stop: CancellationToken,
+) -> Result<(), Failure> {
+    let (ready, is_envoy) = (config.ready.clone(), config.envoy.is_some());
+    let when_ready = stop.run_until_cancelled(async {
+        if is_envoy {
+            upgrades.refuse("an Envoy cannot hand over its sockets").await;
+            return Ok(());
+        }
+        ready.cancelled().await;
+        if let Some(rules) = rules {
+            upgrades.handover.open("capture rules", || rules.install())?;
+        }
+        upgrades.run().await;
+        std::io::Result::Ok(())
+    });
+    tokio::select! {
+        ended = proxy::run(config, stop.clone()) => ended.map_err(failed),
+        Some(Err(error)) = when_ready => Err(Failure::new(Exit::Error, format!("cannot capture connections: {error}"))),
+    }
+}
+
+impl SidecarArgs {
+    fn resolve(self, admission: Config) -> Result<(Config, Option<Rules>), Failure> {
+        let Self { proxy, capture, capture_user, inbound, health, http_outbound, tcp_outbound } = self;
+        let config = proxy.resolve(admission)?;
+        let health = health.unwrap_or_else(|| config.health.clone());
+        let mut config = Config { inbound, health, http_outbound, tcp_outbound, ..config };
+        if capture.is_empty() && capture_user.is_none() {
+            return Ok((config, None));
+        }
+        ask_for_service(&mut config.labels);
+        let rules = Rules::prepare(&mut config, &capture, capture_user.as_deref())?;
+        Ok((config, Some(rules)))
+    }
+}
+
+/// Lets the server create the workload's Service, if there is none.
+pub(super) fn ask_for_service(labels: &mut BTreeMap<String, String>) {
+    labels.insert("meshstore.io/create-service".to_owned(), "true".to_owned());
+}
+
+/// The settings by which a proxy enters the mesh with these files.
+pub(super) fn by_token(roots: &Path, token: Option<&Path>) -> Result<Config, Failure> {
+    let trust_bundle = fs::read(roots).map_err(|error| unreadable("--trust-bundle", roots, &error))?;
+    if let Err(error) = tls::TrustBundle::from_pem(&trust_bundle) {
+        let (file, cure) = (roots.display(), "use credentials/ca.crt of 'meshstore cluster bootstrap'");
+        return Err(Failure::bad_args(format!("--trust-bundle: {file} has no root certificate of a mesh"))
+            .hint(format!("{cure} ({error})")));
+    }
+    let token = token.map(|path| JoinToken::from_file(path).map_err(|error| unreadable("--token-file", path, &error)));
+    Ok(Config { trust_bundle, token: token.transpose()?, ..Config::default() })
 }
 
 /// The failure of a proxy, with the flag that helps.
@@ -145,21 +221,19 @@ fn failed(error: proxy::ProxyError) -> Failure {
 }
 
 impl ProxyArgs {
-    /// Starts logging, reads the files, and resolves flags and defaults.
-    fn resolve(self) -> Result<Config, Failure> {
-        self.logging.start()?;
-        let trust_bundle = fs::read(&self.trust_bundle);
-        let trust_bundle = trust_bundle.map_err(|error| unreadable("--trust-bundle", &self.trust_bundle, &error))?;
-        if let Err(error) = tls::TrustBundle::from_pem(&trust_bundle) {
-            let (file, cure) = (self.trust_bundle.display(), "use credentials/ca.crt of 'meshstore cluster bootstrap'");
-            return Err(Failure::bad_args(format!("--trust-bundle: {file} has no root certificate of a mesh"))
-                .hint(format!("{cure} ({error})")));
+    /// The settings by which the proxy enters the mesh.
+    fn admission(&self, host: Option<&JoinedHost>) -> Result<Config, Failure> {
+        match (&self.trust_bundle, host) {
+            (Some(roots), _) => by_token(roots, self.token_file.as_deref()),
+            (None, Some(host)) => Ok(host.admission()),
+            (None, None) => Err(Failure::bad_args("this host has joined no mesh").hint(
+                "give --trust-bundle and --token-file, or run 'meshstore invite' beside the server and its output here",
+            )),
         }
-        let token = self
-            .token_file
-            .as_deref()
-            .map(|path| JoinToken::from_file(path).map_err(|error| unreadable("--token-file", path, &error)));
-        let default = Config::default();
+    }
+
+    /// Lays the flags over these settings.
+    fn resolve(self, default: Config) -> Result<Config, Failure> {
         let mut limits = default.limits;
         change_limits(&self.limits, &mut [&mut limits])?;
         limits.body_timeout = self.body_timeout.unwrap_or(limits.body_timeout);
@@ -167,8 +241,6 @@ impl ProxyArgs {
         let name = self.name.unwrap_or_else(|| default_name(&service_account, &host_name()));
         Ok(Config {
             servers: if self.server.is_empty() { default.servers } else { self.server },
-            trust_bundle,
-            token: token.transpose()?,
             namespace: self.namespace.unwrap_or(default.namespace),
             labels: BTreeMap::from_iter(self.labels),
             address: self.address,
@@ -181,7 +253,7 @@ impl ProxyArgs {
             access_log: self.access_log.map(access_log),
             envoy: self.envoy,
             limits,
-            ..Config::default()
+            ..default
         })
     }
 }

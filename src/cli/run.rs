@@ -9,10 +9,11 @@ use self::{
 };
 use super::{
     failure::{Exit, Failure, chain},
+    host::{self, HostDir, JoinedHost},
     limits::change_limits,
     logging::Logging,
     mesh::Administration,
-    proxy::unreadable,
+    proxy::{ask_for_service, by_token},
     token::label,
 };
 use crate::{
@@ -24,7 +25,6 @@ use rand::RngExt;
 use std::{
     collections::BTreeMap,
     ffi::OsString,
-    fs,
     io::{self, Write},
     net::{IpAddr, Ipv4Addr, SocketAddr},
     os::unix::process::ExitStatusExt,
@@ -50,12 +50,11 @@ const START_INTERVAL: Duration = Duration::from_millis(50);
 /// except DNS.
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("log_level", |level| level.default_value("warn")))]
-#[command(
-    after_help = "Examples: a program that serves on port 9080; one that only calls others; one on a host without credentials
+#[command(after_help = "Examples: a program that serves on port 9080; one that only calls others
   meshstore run --service reviews --version v1 --port 9080 -- python3 -m http.server 9080
   meshstore run --service shop -- curl http://reviews:9080/
-  meshstore run --service shop --server 10.0.0.1:15012 --trust-bundle ca.crt --token-file shop.token -- ./shop"
-)]
+
+On another host than that of the server, run 'meshstore join' first.")]
 pub(crate) struct Args {
     /// Service of the program, by whose name others call it; created if there is none
     #[arg(long, value_name = "NAME")]
@@ -66,9 +65,9 @@ pub(crate) struct Args {
     /// Port on which the program serves, repeatable; without one, it only calls others
     #[arg(long = "port", value_name = "PORT")]
     ports: Vec<u16>,
-    /// Protocol of the ports [default: that of the service, or http]
-    #[arg(long, value_parser = InboundPort::PROTOCOLS)]
-    protocol: Option<String>,
+    /// Protocol of the ports; auto takes that of the Service, or else recognizes that of each connection
+    #[arg(long, default_value = "auto", value_parser = InboundPort::PROTOCOLS)]
+    protocol: String,
     /// Namespace of the service
     #[arg(short, long, default_value = "default", value_parser = Namespace::parse)]
     namespace: Namespace,
@@ -85,7 +84,7 @@ pub(crate) struct Args {
     /// How the program's connections reach its proxy
     #[arg(long, value_enum, default_value_t = CaptureMode::Auto)]
     capture: CaptureMode,
-    /// Mesh ports of one or more members [default: those of --mesh-endpoint]
+    /// Mesh ports of one or more members [default: those of 'meshstore join', or of --mesh-endpoint]
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     server: Vec<ServerAddress>,
     /// File with a join token, where there are no administrator's credentials
@@ -103,6 +102,8 @@ pub(crate) struct Args {
     /// Changes a limit of the proxy, repeatable; docs/security.md lists them
     #[arg(long = "limit", value_name = "NAME=VALUE,…", value_delimiter = ',')]
     limits: Vec<String>,
+    #[command(flatten)]
+    host: HostDir,
     #[command(flatten)]
     administration: Administration,
     #[command(flatten)]
@@ -129,15 +130,16 @@ impl Args {
         allocator::disable_huge_pages();
         let mut limits = Limits::default();
         change_limits(&self.limits, &mut [&mut limits])?;
-        let labels = self.labels();
-        let (token, trust_bundle, ports) = self.admission(&labels).await?;
+        let needs_host = self.trust_bundle.is_none() && !self.administration.has_credentials();
+        let host = if needs_host { self.host.joined().await? } else { None };
+        let (admission, ports) = self.admission(host.as_ref()).await?;
         let network = self.network(limits.worker_count()).await?;
         // Without a network of its own, the program itself takes its port.
         let is_apart = network.is_some();
         let temporary = if is_apart || self.state_dir.is_some() { None } else { Some(tempfile::tempdir()?) };
         let in_memory = network.as_ref().map(Network::folder);
         let folder = self.state_dir.clone().or(in_memory).or(temporary.as_ref().map(|folder| folder.path().to_owned()));
-        let servers = self.servers()?;
+        let servers = if self.server.is_empty() { admission.servers.clone() } else { self.server.clone() };
         let bind =
             if servers.iter().all(ServerAddress::is_loopback) { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
         let outbound = if is_apart { None } else { Some(OwnPort::find(Ipv4Addr::LOCALHOST, None)?) };
@@ -147,12 +149,9 @@ impl Args {
         let inbound = ports.into_iter().zip(&own_ports).map(|(port, own)| inbound(port, own, bind)).collect();
         let config = Config {
             servers,
-            trust_bundle,
-            token,
             name: self.workload_name(),
             namespace: self.namespace.clone(),
             service_account: self.account()?,
-            labels,
             address: self.address,
             inbound,
             health: self.health.clone().unwrap_or(HealthCheck::Tcp { port: None }),
@@ -161,10 +160,10 @@ impl Args {
             state_dir: folder.unwrap_or_default(),
             admin: Some(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))),
             limits,
-            ..Config::default()
+            ..admission
         };
         let variables = if is_apart { Vec::new() } else { proxy_variables(http_outbound) };
-        let status = run::run(config, &self.command, network, &variables).await;
+        let status = Box::pin(host::renewing(host, run::run(config, &self.command, network, &variables))).await;
         match status.map_err(|error| Failure::new(Exit::Error, chain(error.as_ref())))? {
             Some(status) if status.success() => Ok(()),
             // As in a shell.
@@ -189,48 +188,45 @@ impl Args {
     }
 
     fn servers(&self) -> Result<Vec<ServerAddress>, Failure> {
-        if !self.server.is_empty() {
-            return Ok(self.server.clone());
-        }
-        let endpoints = self.administration.endpoints().split(',').map(str::parse);
-        endpoints.collect::<Result<_, _>>().map_err(|error| Failure::bad_args(format!("--mesh-endpoint: {error}")))
+        if self.server.is_empty() { self.administration.servers() } else { Ok(self.server.clone()) }
     }
 
-    /// What lets the program into the mesh: a token and the mesh's roots. And its ports, as its Service names them.
-    async fn admission(
-        &self,
-        labels: &BTreeMap<String, String>,
-    ) -> Result<(Option<JoinToken>, Vec<u8>, Vec<Port>), Failure> {
-        let read = |flag, path: &PathBuf| fs::read(path).map_err(|error| unreadable(flag, path, &error));
-        let protocol = self.protocol.as_deref();
-        if let Some(trust_bundle) = &self.trust_bundle {
-            let token = self.token_file.as_deref();
-            let token =
-                token.map(|path| JoinToken::from_file(path).map_err(|error| unreadable("--token-file", path, &error)));
-            let ports = default_ports(&self.ports, protocol.unwrap_or("http"));
-            return Ok((token.transpose()?, read("--trust-bundle", trust_bundle)?, ports));
-        }
+    /// The settings that let the program into the mesh, and its ports as its Service names them.
+    async fn admission(&self, host: Option<&JoinedHost>) -> Result<(Config, Vec<Port>), Failure> {
+        let admission = match (&self.trust_bundle, host) {
+            (Some(roots), _) => Config { servers: self.servers()?, ..by_token(roots, self.token_file.as_deref())? },
+            (None, Some(host)) => host.admission(),
+            (None, None) => return self.by_administrator().await,
+        };
+        // Only the server can create the Service now.
+        let mut labels = self.labels();
+        ask_for_service(&mut labels);
+        Ok((Config { labels, ..admission }, default_ports(&self.ports, &self.protocol)))
+    }
+
+    /// Creates a token, and the Service if there is none.
+    async fn by_administrator(&self) -> Result<(Config, Vec<Port>), Failure> {
+        let (labels, servers) = (self.labels(), self.servers()?);
         self.until_started().await;
         if !self.administration.has_credentials() {
             let failure =
-                Failure::bad_args("there are no administrator's credentials here, which would let the program join");
+                Failure::bad_args("there are no administrator's credentials here, and this host has joined no mesh");
             return Err(failure.hint(
-                "run 'meshstore server' in this folder first, give their folder by --credentials, or give --server, \
-                 --trust-bundle and --token-file",
+                "run 'meshstore server' in this folder first, or 'meshstore invite' beside the server and its output here",
             ));
         }
-        let endpoints: Vec<_> = self.servers()?.iter().map(ToString::to_string).collect();
+        let endpoints: Vec<_> = servers.iter().map(ToString::to_string).collect();
         let administration = self.administration.clone().at(endpoints.join(","));
         let client = administration.client().await?;
         let ports = if self.ports.is_empty() {
             Vec::new()
         } else {
             let service = (self.namespace.as_str(), self.service.as_str());
-            service_ports(&client, service, labels, &self.ports, protocol).await?
+            service_ports(&client, service, &labels, &self.ports, &self.protocol).await?
         };
-        let created = client.create_join_token(&self.namespace, &self.account()?, labels, Some(TOKEN_TTL)).await;
+        let created = client.create_join_token(&self.namespace, &self.account()?, &labels, Some(TOKEN_TTL)).await;
         let token = JoinToken::new(&created.map_err(super::mesh::failed)?.token);
-        Ok((Some(token), read("--credentials", &administration.roots()?)?, ports))
+        Ok((Config { servers, labels, token: Some(token), ..by_token(&administration.roots()?, None)? }, ports))
     }
 
     /// Waits for a server that was started a moment ago.

@@ -18,26 +18,19 @@ use std::{
 use anyhow::{Context, bail};
 use rustix::{
     mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen, mount_bind},
-    net::{
-        AddressFamily, SocketFlags, SocketType, bind, listen, socket_with,
-        sockopt::{set_ipv6_v6only, set_socket_reuseaddr, set_socket_reuseport},
-    },
+    net::{AddressFamily, SocketFlags, SocketType, socket_with},
 };
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{
-    messages::{receive, send},
-    processes::{end_all, network_of},
-};
+use super::processes::{end_all, network_of};
+use crate::fd_passing::{receive, send};
 
 /// The port to which the program's connections are redirected.
 pub(super) const PORT: u16 = 15001;
 /// Sockets that the proxy gets at a time, for connections to the program.
 const SOCKETS: usize = 16;
-/// Connections that the system queues for a listener.
-const BACKLOG: i32 = 1_024;
 /// Where administrators' programs are. Users may not have these folders in their PATH.
-const PROGRAMS: &str = "/usr/local/sbin:/usr/sbin:/sbin:/usr/local/bin:/usr/bin:/bin";
+pub(crate) const PROGRAMS: &str = "/usr/local/sbin:/usr/sbin:/sbin:/usr/local/bin:/usr/bin:/bin";
 /// Programs connect from this address, if they connect to others than themselves.
 const SOURCE: &str = "169.254.99.1/32";
 const SOURCE_V6: &str = "fd6d:6573:6873::1/128";
@@ -98,10 +91,11 @@ fn prepare(args: &Args) -> anyhow::Result<Vec<OwnedFd>> {
     }
     feed("nft", &["-f", "-"], RULES)?;
     use_own_dns(&args.namespace).context("cannot give the program a resolv.conf of its own")?;
-    let v4 = SocketAddr::from((Ipv4Addr::LOCALHOST, PORT));
-    let v6 = args.ipv6.then(|| SocketAddr::from((Ipv6Addr::LOCALHOST, PORT)));
-    let addresses = std::iter::repeat_n(v4, args.listeners).chain(v6);
-    let mut files: Vec<OwnedFd> = addresses.map(listener).collect::<io::Result<_>>().context("cannot listen")?;
+    let mut listeners = proxy::listen((Ipv4Addr::LOCALHOST, PORT).into(), args.listeners).context("cannot listen")?;
+    if args.ipv6 {
+        listeners.extend(proxy::listen((Ipv6Addr::LOCALHOST, PORT).into(), 1).context("cannot listen")?);
+    }
+    let mut files: Vec<OwnedFd> = listeners.into_iter().map(Into::into).collect();
     let dns = SocketAddr::from((Ipv4Addr::LOCALHOST, 53));
     let (udp, tcp) = (UdpSocket::bind(dns)?, TcpListener::bind(dns)?);
     udp.set_nonblocking(true)?;
@@ -111,7 +105,7 @@ fn prepare(args: &Args) -> anyhow::Result<Vec<OwnedFd>> {
 }
 
 /// Runs a program with this input.
-fn feed(program: &str, arguments: &[&str], input: &str) -> anyhow::Result<()> {
+pub(crate) fn feed(program: &str, arguments: &[&str], input: &str) -> anyhow::Result<()> {
     let mut command = Command::new(program);
     command.args(arguments).env("PATH", PROGRAMS).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut child = match command.spawn() {
@@ -129,20 +123,6 @@ fn feed(program: &str, arguments: &[&str], input: &str) -> anyhow::Result<()> {
         bail!("{program} failed: {}", text.lines().next().unwrap_or_default());
     }
     Ok(())
-}
-
-/// A listener that shares its port with others.
-fn listener(address: SocketAddr) -> io::Result<OwnedFd> {
-    let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
-    let socket = socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None)?;
-    set_socket_reuseaddr(&socket, true)?;
-    set_socket_reuseport(&socket, true)?;
-    if address.is_ipv6() {
-        set_ipv6_v6only(&socket, true)?;
-    }
-    bind(&socket, &address)?;
-    listen(&socket, BACKLOG)?;
-    Ok(socket)
 }
 
 /// A folder in memory that has no path. The system removes it when the last process that uses it has ended.

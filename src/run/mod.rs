@@ -11,7 +11,6 @@
 //! - Where the system has no such networks, the program learns of its proxy by environment variables.
 
 mod keeper;
-mod messages;
 mod network;
 mod processes;
 mod program;
@@ -25,8 +24,11 @@ use rustix::process::Signal;
 use tokio::{process::Child, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::network::Network;
 use self::signals::Signals;
+pub(crate) use self::{
+    keeper::{PROGRAMS, feed},
+    network::Network,
+};
 
 /// The processes that `meshstore run` starts besides the program.
 #[derive(Debug, clap::Subcommand)]
@@ -59,11 +61,11 @@ pub(crate) async fn run(
 ) -> anyhow::Result<Option<ExitStatus>> {
     let program = Program::default();
     config.program = Some(program.clone());
-    let stop = CancellationToken::new();
+    let (ready, stop) = (config.ready.clone(), CancellationToken::new());
     let mut signals = Signals::open()?;
     let mut proxy = tokio::spawn(proxy::run(config, stop.clone()));
     let status = tokio::select! {
-        () = program.may_start.cancelled() => {
+        () = ready.cancelled() => {
             let child = program::start(command, network.as_ref(), variables);
             match child {
                 Ok(child) => follow(child, &mut signals, &mut proxy, network.as_mut(), (&program, &stop)).await.map(Some),

@@ -22,11 +22,8 @@ use tokio::{
 };
 use types::Namespace;
 
-use super::{
-    keeper,
-    messages::{FILES_MAX, receive, send},
-    processes,
-};
+use super::{keeper, processes};
+use crate::fd_passing::{FILES_MAX, receive, send};
 
 /// The longest that the system may take to make a network.
 const READY_DEADLINE: Duration = Duration::from_secs(10);
@@ -165,7 +162,7 @@ fn pass_on(keeper: &OwnedFd, ready: First, mut requests: mpsc::Receiver<SocketRe
 fn sort(mut files: Vec<OwnedFd>, sockets: mpsc::Sender<SocketRequest>) -> Option<(Capture, OwnedFd)> {
     let (folder, tcp, udp) = (files.pop()?, files.pop()?, files.pop()?);
     let connections: Vec<TcpListener> = files.into_iter().map(Into::into).collect();
-    let capture = Capture { connections, dns: (UdpSocket::from(udp), TcpListener::from(tcp)), sockets };
+    let capture = Capture { connections, dns: (UdpSocket::from(udp), TcpListener::from(tcp)), sockets: Some(sockets) };
     Some((capture, folder))
 }
 

@@ -4,6 +4,8 @@
 
 mod host;
 mod killed;
+mod languages;
+mod nothing_drops;
 mod protocols;
 mod stopped;
 
@@ -11,11 +13,11 @@ use host::{Host, USERS};
 
 use crate::harness::eventually;
 
-/// The commands of `docs/run.md`, in their order: server, `reviews`, `shop`.
+/// The first commands of `docs/run.md`, in their order: server, `reviews`, `shop`.
 fn guide() -> [String; 3] {
     let text = std::fs::read_to_string(std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/run.md")).unwrap();
     let blocks = text.split("```sh\n").skip(1).map(|block| block.split("```").next().unwrap().trim().to_owned());
-    blocks.collect::<Vec<_>>().try_into().unwrap()
+    blocks.take(3).collect::<Vec<_>>().try_into().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -56,8 +56,13 @@ impl Asked {
         let serial =
             serial.ok_or_else(|| Status::unauthenticated("the proxy's certificate is of another authority"))?;
         let Some(entry) = policy.allowing(&proxy, &identity, &selectors) else {
-            info!(%proxy, spiffe_id = %identity, ?selectors, "refused: no RegistrationEntry gives a program this identity");
-            let text = format!("no RegistrationEntry lets the proxy {proxy} give {identity} to this program");
+            info!(%proxy, spiffe_id = %identity, ?selectors, "refused: nothing gives a program this identity");
+            let text = match proxy.host() {
+                Some(host) => {
+                    format!("no HostGrant lets the host {host} run {identity}: see 'meshstore mesh get hostgrants'")
+                }
+                None => format!("no RegistrationEntry lets the proxy {proxy} give {identity} to this program"),
+            };
             return Err(Status::permission_denied(text));
         };
         Ok((identity, Program { proxy, serial, entry, selectors }))

@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{
     kinds::authorization_policy::{Action, Applying, Condition, OfCaller, OfRequest, Port, applying, rule_conditions},
-    mesh::{Catalog, Snapshot},
+    mesh::{Catalog, Protocol, Snapshot},
 };
 
 const HTTP: &str = "envoy.filters.http.rbac";
@@ -112,7 +112,7 @@ impl Authorization {
     }
 
     /// The filters for the connections of a TCP port.
-    pub(super) fn tcp(&self, ports: &[u16]) -> Vec<Filter> {
+    pub(super) fn tcp(&self, ports: &[u16], declared: Protocol) -> Vec<Filter> {
         let filter = |Rules { name, enforced, dry_run }| {
             let config = NetworkRbac {
                 rules: enforced,
@@ -125,7 +125,14 @@ impl Authorization {
         };
         let ask = |Asking { rules, provider }| {
             let Some(provider) = provider else { return vec![filter(Rules::refusing(rules))] };
-            let Some(asking) = provider.tcp(NETWORK) else { return Vec::new() };
+            let Some(asking) = provider.tcp(NETWORK) else {
+                // On an undeclared port, a caller could evade a provider for HTTP by posing as another protocol.
+                return if declared == Protocol::Unknown && !provider.is_on_trial() {
+                    vec![filter(Rules::refusing(rules))]
+                } else {
+                    Vec::new()
+                };
+            };
             let marking = NetworkRbac {
                 shadow_rules: Some(rules),
                 shadow_rules_stat_prefix: provider.marks.to_owned(),

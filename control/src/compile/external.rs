@@ -139,9 +139,14 @@ impl Marked<'_> {
     pub(super) fn tcp(&self, marked_by: &str) -> Option<NetworkExtAuthz> {
         Some(NetworkExtAuthz {
             filter_enabled_metadata: Some(self.condition(marked_by)),
-            shadow_mode: self.marks == MARKS_ON_TRIAL,
+            shadow_mode: self.is_on_trial(),
             ..self.provider.tcp.clone()?
         })
+    }
+
+    /// Whether its decisions are only recorded.
+    pub(super) fn is_on_trial(&self) -> bool {
+        self.marks == MARKS_ON_TRIAL
     }
 
     fn condition(&self, marked_by: &str) -> MetadataMatcher {

@@ -175,7 +175,7 @@ impl GatewayPort<'_> {
 
     fn tcp_filters(self, clusters: WeightedClusters, authorization: &Authorization) -> Vec<Filter> {
         let stats = listener::stat_prefix("gateway", self.address(), self.port, Protocol::Tcp);
-        authorization.tcp(&[self.port]).into_iter().chain([listener::tcp(&stats, clusters)]).collect()
+        authorization.tcp(&[self.port], Protocol::Tcp).into_iter().chain([listener::tcp(&stats, clusters)]).collect()
     }
 
     fn route_tables(self, servers: &PortServers<'_>, declared: &PortListeners<'_>) -> Vec<RouteConfiguration> {

@@ -11,7 +11,8 @@ use types::TrustDomain;
 use super::{
     authorization::Authorization,
     cluster,
-    listener::{self, Accepts, Routes, Side},
+    detection::{self, Accepts},
+    listener::{self, Routes, Side},
     names::inbound_cluster,
     proxy::{Inbound, Proxy},
     tls,
@@ -69,24 +70,22 @@ pub(super) fn listeners(
     let one = |inbound: &Inbound| {
         let protocol = protocol(catalog, proxy, inbound);
         let name = inbound_cluster(inbound.app_port);
-        let stats = listener::stat_prefix("inbound", inbound.bind, inbound.port, protocol);
         let ports = [inbound.app_port, inbound.port];
-        let filters = if protocol.is_http() {
-            let routes = Routes::Inline(Box::new(routes(&name, inbound.app_port)));
-            let mut declared = serving(catalog, proxy, inbound).map(|(_, port)| port.protocol).chain([protocol]);
-            let side = Side::Inbound { grpc_web: declared.any(|protocol| protocol == Protocol::GrpcWeb) };
-            vec![listener::http(&stats, routes, side, authorization.http(&ports), snapshot)]
-        } else {
-            authorization.tcp(&ports).into_iter().chain([listener::tcp(&stats, vec![(name, 1)])]).collect()
+        let serve = |served: Protocol| {
+            let stats = listener::stat_prefix("inbound", inbound.bind, inbound.port, served);
+            let filters = if served.is_http() {
+                let routes = Routes::Inline(Box::new(routes(&name, inbound.app_port)));
+                let mut declared = serving(catalog, proxy, inbound).map(|(_, port)| port.protocol).chain([protocol]);
+let side = Side::Inbound { grpc_web: declared.any(|protocol| protocol == Protocol::GrpcWeb) };
+vec![listener::http(&stats, routes, side, authorization.http(&ports), snapshot)]
+            } else {
+                let forward = listener::tcp(&stats, vec![(name.clone(), 1)]);
+                authorization.tcp(&ports, protocol).into_iter().chain([forward]).collect()
+            };
+            (tls::downstream(trust_domain, served, &snapshot.settings), filters)
         };
         let accepts = accepts(mode(&policies, &proxy.labels, &ports), protocol);
-        listener::inbound(
-            inbound.bind,
-            inbound.port,
-            accepts,
-            tls::downstream(trust_domain, protocol, &snapshot.settings),
-            &filters,
-        )
+        detection::inbound((inbound.bind, inbound.port), protocol, accepts, snapshot, serve)
     };
     proxy.inbound.iter().map(one).collect()
 }
@@ -128,11 +127,11 @@ fn routes(cluster: &str, port: u16) -> proto::envoy::config::route::v3::RouteCon
     table
 }
 
-/// The protocol of a port: as the proxy declares it, else as a Service declares it, else TCP.
+/// The protocol of a port: as the proxy declares it, else as a Service declares it.
 fn protocol(catalog: &Catalog, proxy: &Proxy, inbound: &Inbound) -> Protocol {
     let own = Protocol::parse(&inbound.protocol).or_else(|| Protocol::parse(&inbound.name));
     let declared = || serving(catalog, proxy, inbound).map(|(_, port)| port.protocol);
-    own.or_else(|| declared().find(|protocol| *protocol != Protocol::Unknown)).unwrap_or(Protocol::Tcp)
+    own.or_else(|| declared().find(|protocol| *protocol != Protocol::Unknown)).unwrap_or(Protocol::Unknown)
 }
 
 /// The services whose endpoints include this port of the workload, each with its port.
@@ -161,7 +160,7 @@ fn accepts(mode: MutualTlsMode, protocol: Protocol) -> Accepts {
         MutualTlsMode::Strict => Accepts::Tls,
         // Callers learn the mode a moment later or earlier than this proxy. Meanwhile their connections by TLS succeed, too.
         // On a TCP port, TLS may be the workload's own.
-        MutualTlsMode::Disable if protocol.is_http() => Accepts::Both,
+        MutualTlsMode::Disable if protocol.is_http() && protocol != Protocol::Unknown => Accepts::Both,
         MutualTlsMode::Disable => Accepts::Plain,
         MutualTlsMode::Permissive | MutualTlsMode::Unset => Accepts::Both,
     }

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use proto::{
     envoy::{
         config::{
-            core::v3::{TrafficDirection, TransportSocket},
+            core::v3::{Http2ProtocolOptions, TrafficDirection, TransportSocket},
             endpoint::v3::{ClusterLoadAssignment, Endpoint, LbEndpoint, LocalityLbEndpoints, lb_endpoint},
             listener::v3::{Filter, FilterChain, FilterChainMatch, Listener, ListenerFilter, filter, listener_filter},
             route::v3::{Route, RouteConfiguration, VirtualHost},
@@ -100,49 +100,13 @@ pub(super) fn chain(
     }
 }
 
-/// Which connections an inbound listener accepts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Accepts {
-    Tls,
-    Plain,
-    Both,
+pub(super) fn tls_inspector() -> ListenerFilter {
+    listener_filter("envoy.filters.listener.tls_inspector", any(&TlsInspector::default()))
 }
 
-/// An inbound listener. If it accepts both TLS and plain text, it detects which one a client uses.
-pub(super) fn inbound(bind: IpAddr, port: u16, accepts: Accepts, tls: TransportSocket, filters: &[Filter]) -> Listener {
-    let chain = |name: &str, transport_protocol: &str, transport_socket: Option<TransportSocket>| FilterChain {
-        name: name.to_owned(),
-        filter_chain_match: (!transport_protocol.is_empty())
-            .then(|| FilterChainMatch { transport_protocol: transport_protocol.to_owned(), ..Default::default() }),
-        filters: filters.to_vec(),
-        transport_socket,
-        ..Default::default()
-    };
-    let filter_chains = match accepts {
-        Accepts::Tls => vec![chain("tls", "", Some(tls))],
-        Accepts::Plain => vec![chain("plain", "", None)],
-        Accepts::Both => vec![chain("tls", "tls", Some(tls)), chain("plain", "raw_buffer", None)],
-    };
-    let inspects = accepts == Accepts::Both;
-    Listener {
-        name: names::listener(bind, port),
-        address: Some(ip_socket(bind, port)),
-        traffic_direction: TrafficDirection::Inbound.into(),
-        filter_chains,
-        listener_filters: inspects.then(tls_inspector).into_iter().collect(),
-        listener_filters_timeout: inspects.then_some(INSPECTION),
-        // In some protocols the server speaks first. After the timeout such a connection continues as plain text.
-        continue_on_listener_filters_timeout: inspects,
-        ..Default::default()
-    }
-}
-
-fn tls_inspector() -> ListenerFilter {
-    ListenerFilter {
-        name: "envoy.filters.listener.tls_inspector".to_owned(),
-        config_type: Some(listener_filter::ConfigType::TypedConfig(any(&TlsInspector::default()))),
-        ..Default::default()
-    }
+pub(super) fn listener_filter(name: &str, config: Any) -> ListenerFilter {
+    let config_type = Some(listener_filter::ConfigType::TypedConfig(config));
+    ListenerFilter { name: name.to_owned(), config_type, ..Default::default() }
 }
 
 /// The network filter that reads HTTP requests and routes them.
@@ -195,6 +159,9 @@ pub(super) fn connection_manager(
         merge_slashes: decodes || normalization == Normalization::MergeSlashes,
         path_with_escaped_slashes_action: escaped_slashes.into(),
         upgrade_configs: std::iter::once("websocket").chain(tunnels.then_some("CONNECT")).map(upgrade).collect(),
+        // WebSockets between proxies. At a gateway, browsers would use it too, and Envoy would forward them without a key.
+        http2_protocol_options: (!matches!(side, Side::Gateway { .. }))
+            .then(|| Http2ProtocolOptions { allow_connect: true, ..Default::default() }),
         // Routes have timeouts for requests. As in Istio, idle streams have none.
         stream_idle_timeout: Some(Duration::default()),
         ..proxy_headers::manager(side, &snapshot.settings)

@@ -13,6 +13,7 @@
 mod authorization;
 mod canonical;
 mod cluster;
+mod detection;
 mod endpoint;
 mod external;
 mod gateway;

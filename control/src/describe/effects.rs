@@ -70,6 +70,7 @@ impl<'a> Subject<'a> {
             | Spec::Secret(_)
             | Spec::ConfigMap(_)
             | Spec::RegistrationEntry(_)
+            | Spec::HostGrant(_)
             | Spec::TelemetryBackend(_)
             | Spec::EndpointSlice(_)
             | Spec::Endpoints(_) => None,

@@ -31,6 +31,7 @@ pub(crate) mod gateway;
 pub(crate) mod gateway_api;
 pub(crate) mod health_check;
 pub(crate) mod namespace;
+pub(crate) mod host_grant;
 pub(crate) mod objective;
 pub(crate) mod peer_authentication;
 pub(crate) mod policy_scope;
@@ -147,6 +148,7 @@ table::kinds! {
     sidecar::Sidecar
     config_map::ConfigMap
     registration_entry::RegistrationEntry
+    host_grant::HostGrant
     telemetry::Telemetry
     telemetry_backend::TelemetryBackend
     objective::Objective

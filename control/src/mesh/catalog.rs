@@ -34,7 +34,7 @@ pub(crate) enum Protocol {
     GrpcWeb,
     /// Any other protocol over TCP: TLS, databases.
     Tcp,
-    /// Not declared. The HTTP proxy routes requests to it as HTTP.
+    /// Not declared. Proxies recognize the protocol of each connection.
     Unknown,
 }
 
@@ -86,7 +86,10 @@ impl Port {
         let named = |name: &str| workload.ports.get(name).and_then(|port| u16::try_from(*port).ok());
         match &self.target {
             Target::Name(name) => named(name),
-            Target::Number(number) => named(&self.name).or(Some(*number)),
+            Target::Number(number) => {
+                let in_front = || named(workload.ports.keys().find(|name| workload.app_port(name) == Some(*number))?);
+                named(&self.name).or_else(in_front).or(Some(*number))
+            }
         }
     }
 }

@@ -10,10 +10,13 @@ use super::{Config, Responses};
 use crate::{
     callers::OpenStream,
     compile::Compiled,
-    kinds::registration_entry::{Registered, registered},
+    kinds::{
+        host_grant::granting,
+        registration_entry::{Registered, registered},
+    },
 };
 
-/// Decides which identity a proxy may hand out, by the `RegistrationEntry` resources that this member knows.
+/// Decides which identity a proxy may hand out, by the `RegistrationEntry` and `HostGrant` resources.
 #[derive(Clone, Debug)]
 pub struct Registrations(pub(crate) watch::Receiver<Option<Arc<Compiled>>>);
 
@@ -25,7 +28,7 @@ impl Registrations {
         let allows = |entry: &Registered| {
             entry.identity == *identity && entry.selectors.iter().all(|selector| selectors.contains(selector))
         };
-        entries.find(allows).map(|entry| entry.name)
+        entries.find(allows).map(|entry| entry.name).or_else(|| granting(&compiled.snapshot, proxy, identity))
     }
 }
 

@@ -1,19 +1,22 @@
-//! The addresses that hosts of the mesh have in a program's network.
+//! The addresses that hosts of the mesh have for a captured program.
+//!
+//! - An address follows from the host's name. So it stays valid when another proxy process takes over.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, VecDeque},
     net::{IpAddr, Ipv4Addr},
     sync::Arc,
 };
 
 use parking_lot::Mutex;
+use sha1::{Digest, Sha1};
 
 /// The first address. The range 240.0.0.0/4 is reserved, so no host has one of it.
 const FIRST: u32 = 0xf000_0001;
 /// The number of addresses in that range that are not special.
-const RANGE: usize = 0x0fff_fffe;
+const RANGE: u32 = 0x0fff_fffe;
 
-/// Gives each host an address. A host keeps it until there are too many hosts. Then the one that came first loses it.
+/// Gives each host an address. If there are too many hosts, the table forgets the oldest.
 pub(super) struct Addresses {
     hosts_max: usize,
     table: Mutex<Table>,
@@ -21,50 +24,49 @@ pub(super) struct Addresses {
 
 #[derive(Default)]
 struct Table {
-    places: HashMap<Arc<str>, usize>,
-    hosts: Vec<Arc<str>>,
-    /// The place that is given away next when all are taken.
-    next: usize,
+    hosts: HashMap<u32, Arc<str>>,
+    oldest_first: VecDeque<u32>,
 }
 
 impl Addresses {
     pub(super) fn new(hosts_max: usize) -> Self {
-        Self { hosts_max: hosts_max.clamp(1, RANGE), table: Mutex::default() }
+        Self { hosts_max: hosts_max.clamp(1, RANGE as usize / 2), table: Mutex::default() }
     }
 
     /// The address of a host.
     pub(super) fn of(&self, host: &str) -> Ipv4Addr {
-        let mut table = self.table.lock();
-        let place = match table.places.get(host) {
-            Some(place) => *place,
-            None => table.add(host.into(), self.hosts_max),
-        };
-        Ipv4Addr::from(FIRST + u32::try_from(place).unwrap_or_default())
+        let (mut place, mut table) = (first_place(host), self.table.lock());
+        while table.hosts.get(&place).is_some_and(|holder| **holder != *host) {
+            place = (place + 1) % RANGE;
+        }
+        if table.hosts.insert(place, host.into()).is_none() {
+            table.oldest_first.push_back(place);
+        }
+        if table.hosts.len() > self.hosts_max
+            && let Some(oldest) = table.oldest_first.pop_front()
+        {
+            table.hosts.remove(&oldest);
+        }
+        Ipv4Addr::from(FIRST + place)
     }
 
-    /// The host with this address.
-    pub(super) fn host(&self, address: IpAddr) -> Option<Arc<str>> {
+    /// The host with this address. If the table does not have it, the only one of `known` that would get it.
+    pub(super) fn host<'a>(&self, address: IpAddr, known: impl Iterator<Item = &'a str>) -> Option<Arc<str>> {
         let IpAddr::V4(address) = address else { return None };
-        let place = usize::try_from(u32::from(address).checked_sub(FIRST)?).ok()?;
-        self.table.lock().hosts.get(place).cloned()
+        let place = u32::from(address).checked_sub(FIRST)?;
+        if let Some(host) = self.table.lock().hosts.get(&place) {
+            return Some(host.clone());
+        }
+        let mut fitting = known.filter(|host| first_place(host) == place);
+        let host = fitting.next()?;
+        (fitting.all(|other| other == host) && self.of(host) == address).then(|| host.into())
     }
 }
 
-impl Table {
-    fn add(&mut self, host: Arc<str>, hosts_max: usize) -> usize {
-        let place = if self.hosts.len() < hosts_max {
-            self.hosts.push(host.clone());
-            self.hosts.len() - 1
-        } else {
-            let place = self.next;
-            self.next = (place + 1) % hosts_max;
-            let old = std::mem::replace(&mut self.hosts[place], host.clone());
-            self.places.remove(&old);
-            place
-        };
-        self.places.insert(host, place);
-        place
-    }
+/// The place in the range that a host gets, unless another host has it.
+fn first_place(host: &str) -> u32 {
+    let hash = Sha1::digest(host);
+    u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]) % RANGE
 }
 
 #[cfg(test)]
@@ -72,16 +74,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_keeps_its_address_until_there_are_too_many() {
-        let addresses = Addresses::new(2);
+    fn an_address_outlives_the_table() {
+        let addresses = Addresses::new(1);
         let (a, b) = (addresses.of("a"), addresses.of("b"));
-        assert_eq!((a, b), (Ipv4Addr::new(240, 0, 0, 1), Ipv4Addr::new(240, 0, 0, 2)));
-        assert_eq!(addresses.of("a"), a);
-        assert_eq!(addresses.of("c"), a);
-        let host = |address: Ipv4Addr| addresses.host(address.into());
-        assert_eq!((host(a).as_deref(), host(b).as_deref()), (Some("c"), Some("b")));
-        assert_eq!(addresses.of("a"), b);
-        assert_eq!(host(Ipv4Addr::new(10, 0, 0, 1)), None);
-        assert_eq!(host(Ipv4Addr::new(240, 0, 0, 3)), None);
+        let host = |address: Ipv4Addr, known: &[&str]| addresses.host(address.into(), known.iter().copied());
+        assert_eq!(host(b, &[]).as_deref(), Some("b"));
+        assert_eq!(host(a, &["b"]), None);
+        assert_eq!(host(a, &["a", "b", "a"]).as_deref(), Some("a"));
+        assert_eq!(host(Ipv4Addr::new(10, 0, 0, 1), &["a"]), None);
+    }
+
+    #[test]
+    fn hosts_with_the_same_hash_are_not_confused() {
+        let mut seen = HashMap::new();
+        let collides = |host: String| seen.insert(first_place(&host), host.clone()).map(|other| (other, host));
+        let (one, other) = (0..RANGE).map(|number| format!("host-{number}")).find_map(collides).expect("a collision");
+        let addresses = Addresses::new(2);
+        let address = addresses.of(&one);
+        assert_ne!(addresses.of(&other), address);
+        assert_eq!(Addresses::new(2).host(address.into(), [&*one, &*other].into_iter()), None);
     }
 }

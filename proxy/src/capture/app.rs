@@ -15,7 +15,7 @@ pub(crate) struct AppNetwork(Option<mpsc::Sender<SocketRequest>>);
 
 impl AppNetwork {
     pub(crate) fn new(capture: Option<&Arc<Capture>>) -> Self {
-        Self(capture.map(|capture| capture.sockets.clone()))
+        Self(capture.and_then(|capture| capture.sockets.clone()))
     }
 
     /// Connects to a port of the workload.

@@ -1,20 +1,21 @@
 //! Where a captured connection was going, and how it gets there.
 
-use std::{fmt, io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{fmt, net::SocketAddr, sync::Arc, time::Duration};
 
-use tokio::{
-    net::TcpStream,
-    time::{sleep, timeout},
+use http::{Request, header::HOST};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    config::{Action, ConnectionInfo, RequestView, Route, Routes},
+    resolve::HostFailure,
+    tcp,
+    upstream::Cluster,
+    worker::Shared,
+    xds::Snapshot,
 };
 
-use crate::{config::Routes, resolve::HostFailure, upstream::Cluster, worker::Shared, xds::Snapshot};
-
-/// The cluster of hosts that the mesh does not know. A route table names it unless the mesh forbids to call them.
-const PASSTHROUGH: &str = "PassthroughCluster";
-/// The end of all names of Services. They are never looked up outside of the mesh.
-const SERVICES: &str = ".svc.cluster.local";
-/// Bytes of a connection's start that show whether it is HTTP.
-const START_BYTES: usize = 32;
+/// Istio's names of the routes for hosts that the mesh does not know.
+const UNKNOWN_HOSTS: [&str; 2] = ["allow_any", "block_all"];
 /// How often a host without endpoints is looked at.
 const ENDPOINT_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -25,6 +26,15 @@ pub(crate) enum Destination {
     Host(Arc<str>, u16),
     /// Any other address.
     Address(SocketAddr),
+}
+
+impl Destination {
+    fn port(&self) -> u16 {
+        match self {
+            Self::Host(_, port) => *port,
+            Self::Address(address) => address.port(),
+        }
+    }
 }
 
 impl fmt::Display for Destination {
@@ -61,98 +71,60 @@ pub(crate) async fn await_endpoint(shared: &Shared, destination: &Destination) {
     let _served = timeout(shared.limits.captured_endpoint_timeout, served).await;
 }
 
-/// Whether a connection carries HTTP requests, which have routes. A port that is declared as TCP carries none. Otherwise the
-/// first bytes decide, without taking them. In some protocols the server speaks first, so they are not awaited for long.
-///
-/// # Errors
-/// The connection failed.
-pub(crate) async fn speaks_http(
+/// Whether the mesh knows that the destination takes no HTTP requests.
+pub(crate) fn is_declared_tcp(shared: &Shared, routes: &Routes, destination: &Destination) -> bool {
+    let authority = destination.to_string();
+    shared.snapshot.load().route_table(routes, &authority).is_some_and(|table| !table.has_requests(&authority))
+}
+
+/// The cluster of a connection that carries no HTTP. It has the route that `CONNECT` would have: to the name that it asks for
+/// by TLS, if the mesh knows that name, or else to its destination.
+pub(crate) async fn tcp_cluster(
     shared: &Shared,
     routes: &Routes,
     destination: &Destination,
-    stream: &TcpStream,
-) -> io::Result<bool> {
-    let limit = {
-        let snapshot = shared.snapshot.load();
-        let has_routes = || {
-            let authority = destination.to_string();
-            snapshot.route_table(routes, &authority).is_some_and(|table| table.has_requests(&authority))
-        };
-        match declared(&snapshot, destination) {
-            Some(_) if !has_routes() => return Ok(false),
-            Some(_) => shared.limits.detect_timeout,
-            None => shared.limits.captured_detect_timeout,
-        }
+    server_name: Option<&str>,
+    client: &ConnectionInfo,
+) -> Result<Arc<Cluster>, tcp::Failure> {
+    let by_name = match server_name {
+        Some(name) => connect_route(shared, routes, &format!("{name}:{}", destination.port()), client).await?,
+        None => None,
     };
-    let mut start = [0; START_BYTES];
-    match timeout(limit, stream.peek(&mut start)).await {
-        Ok(length) => Ok(starts_http(&start[..length?])),
-        Err(_) => Ok(false),
-    }
+    let route = match by_name.filter(|route| !UNKNOWN_HOSTS.contains(&&*route.name)) {
+        None => connect_route(shared, routes, &destination.to_string(), client).await?,
+        known => known,
+    };
+    let Some(Action::Forward(forward)) = route.as_ref().map(|route| &route.action) else {
+        return Err(tcp::Failure::NoRoute);
+    };
+    let cluster = tcp::cluster(shared, &forward.target().cluster)?;
+    Ok(original_cluster(shared, cluster, destination, client.local_address).await?)
 }
 
-/// Whether a connection to a server, not to an HTTP proxy, starts with a request. The start may be incomplete.
-fn starts_http(start: &[u8]) -> bool {
-    const PREFACE: &[u8] = b"PRI * HTTP/2.0";
-    let known = start.len().min(PREFACE.len());
-    if known > 0 && start[..known] == PREFACE[..known] {
-        return true;
-    }
-    let method = start.iter().take_while(|byte| byte.is_ascii_uppercase()).count();
-    match &start[method..] {
-        _ if method == 0 => false,
-        [] | [b' '] => true,
-        [b' ', target, ..] => matches!(target, b'/' | b'*'),
-        _ => false,
-    }
+/// The route of `CONNECT` to this host and port.
+async fn connect_route(shared: &Shared, routes: &Routes, authority: &str, client: &ConnectionInfo) -> Result<Option<Arc<Route>>, HostFailure> {
+    let snapshot = shared.load_host(authority).await?;
+    let Ok(request) = Request::connect(authority).header(HOST, authority).body(()) else { return Ok(None) };
+    let (head, ()) = request.into_parts();
+    Ok(snapshot.route_table(routes, authority).and_then(|table| table.route(&RequestView::new(&head, client))).cloned())
 }
 
-/// The cluster to which a captured connection goes, where no route decides it. `own` is the address where the proxy accepted
-/// the connection.
+/// The cluster itself, or if it has no endpoints of its own, one that leads where the program wanted to connect. `own` is the
+/// address where the proxy accepted the connection.
 ///
 /// # Errors
-/// The mesh does not know the destination, and forbids to call it or cannot find its address.
-pub(crate) async fn cluster(
+/// The destination's address cannot be found.
+pub(crate) async fn original_cluster(
     shared: &Shared,
+    cluster: Arc<Cluster>,
     destination: &Destination,
     own: SocketAddr,
 ) -> Result<Arc<Cluster>, HostFailure> {
+    let Some(family) = cluster.config.requested() else { return Ok(cluster) };
     let snapshot = shared.load_host(&destination.to_string()).await?;
-    if let Some(cluster) = declared(&snapshot, destination) {
-        return Ok(cluster.clone());
-    }
-    let authority = destination.to_string();
-    let is_service = matches!(destination, Destination::Host(host, _) if host.ends_with(SERVICES));
-    let is_allowed = snapshot.routes.values().any(|table| table.clusters.contains(PASSTHROUGH));
-    let outside = snapshot.clusters.get(PASSTHROUGH).filter(|_| is_allowed && !is_service);
-    match outside.and_then(|cluster| Some((cluster, cluster.config.requested()?))) {
-        Some((cluster, family)) => shared.requested_hosts.cluster(&cluster.config, family, &authority, own).await,
-        None => Err(HostFailure::Unknown(authority)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn requests_are_told_from_other_protocols() {
-        for (start, expected) in [
-            ("GET / HTTP/1.1\r\n", true),
-            ("OPTIONS * HTTP/1.1\r\n", true),
-            ("PRI * HTTP/2.0\r\n\r\nSM", true),
-            ("GE", true),
-            ("POST ", true),
-            ("PRI", true),
-            ("CONNECT example.com:443 HTTP/1.1\r\n", false),
-            ("GET http://example.com/ HTTP/1.1\r\n", false),
-            ("PING\r\n", false),
-            ("get key\r\n", false),
-            ("\x16\x03\x01", false),
-            ("\0\0\0\x08\x04\u{d2}\x16/", false),
-            ("", false),
-        ] {
-            assert_eq!(starts_http(start.as_bytes()), expected, "{start:?}");
-        }
+    let declared = declared(&snapshot, destination).cloned();
+    match declared.filter(|declared| declared.config.requested().is_none()) {
+        Some(declared) => Ok(declared),
+        None => shared.requested_hosts.cluster(&cluster.config, family, &destination.to_string(), own).await,
     }
 }

@@ -13,7 +13,9 @@ use proto::{
             },
         },
         extensions::filters::{
-            listener::{http_inspector::v3::HttpInspector, tls_inspector::v3::TlsInspector},
+            listener::{
+                http_inspector::v3::HttpInspector, proxy_protocol::v3::ProxyProtocol, tls_inspector::v3::TlsInspector,
+            },
             network::{
                 http_connection_manager::v3::{
                     HttpConnectionManager,
@@ -46,6 +48,8 @@ pub(crate) struct ListenerConfig {
     pub(crate) detect_timeout: Option<Duration>,
     /// After that time a silent connection counts as plain text. Otherwise it is closed.
     pub(crate) silent_is_plain: bool,
+    /// Connections begin with a header of the PROXY protocol.
+    pub(crate) proxy_protocol: bool,
     chains: Vec<Arc<FilterChain>>,
     default_chain: Option<Arc<FilterChain>>,
 }
@@ -73,20 +77,25 @@ struct ChainMatch {
     protocol: Option<TransportProtocol>,
     /// Names that clients ask for by TLS, in lower case: `shop.example` or `*.example`. Empty: all connections.
     server_names: Vec<String>,
+    /// The client has to offer one of them. Empty: all connections.
+    application_protocols: Vec<String>,
 }
 
 /// What a client shows before the proxy answers.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClientStart {
     pub(crate) protocol: TransportProtocol,
     /// The name that it asks for by TLS, in lower case; `None` if no chain depends on it.
     pub(crate) server_name: Option<String>,
+    /// What it offers by ALPN, or its version of HTTP in plain text; empty if no chain depends on it.
+    pub(crate) application_protocols: Vec<String>,
 }
 
 /// What a connection's first byte shows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum TransportProtocol {
     Tls,
+    #[default]
     Raw,
 }
 
@@ -169,8 +178,9 @@ impl ListenerConfig {
             Ok(TrafficDirection::Inbound) => Direction::Inbound,
             _ => Direction::Outbound,
         };
+        let mut proxy_protocol = false;
         for filter in mem::take(&mut wire.listener_filters) {
-            listener_filter(&filter.name, filter.config_type)?;
+            proxy_protocol |= is_proxy_protocol(&filter.name, filter.config_type)?;
         }
         let metrics = MetricOverrides::compile(wire.metadata.take().as_ref()).within(|| "metadata".to_owned())?;
         let chain = |wire: WireChain| {
@@ -182,6 +192,7 @@ impl ListenerConfig {
         let listener = Self {
             name: mem::take(&mut wire.name).into(),
             address: socket_address(wire.address.take())?,
+            proxy_protocol,
             silent_is_plain: mem::take(&mut wire.continue_on_listener_filters_timeout),
             detect_timeout: optional_duration("listener_filters_timeout", wire.listener_filters_timeout.take())?,
             chains: mem::take(&mut wire.filter_chains).into_iter().map(chain).collect::<Result<_, _>>()?,
@@ -205,9 +216,10 @@ impl ListenerConfig {
         best.or(self.default_chain.as_ref())
     }
 
-    /// Whether a chain depends on the name that a client asks for.
-    pub(crate) fn has_server_names(&self) -> bool {
-        self.chains.iter().any(|chain| !chain.matches.server_names.is_empty())
+    /// Whether a chain depends on more than a client's first byte.
+    pub(crate) fn needs_whole_start(&self) -> bool {
+        let mut all = self.chains.iter().map(|chain| &chain.matches);
+        all.any(|matches| !matches.server_names.is_empty() || !matches.application_protocols.is_empty())
     }
 
     /// The chain that every connection gets; `None` when what the client sends must decide.
@@ -259,16 +271,19 @@ impl ListenerConfig {
     }
 }
 
-/// Accepts the inspectors. The proxy detects protocols itself, where the filter chains need it.
-fn listener_filter(name: &str, config: Option<ListenerFilterConfig>) -> Result<(), Invalid> {
+/// Reads a listener filter. Inspectors have no effect: the proxy detects protocols where the filter chains need it.
+fn is_proxy_protocol(name: &str, config: Option<ListenerFilterConfig>) -> Result<bool, Invalid> {
     match config {
+        Some(ListenerFilterConfig::TypedConfig(any)) if any.type_url == ProxyProtocol::type_url() => {
+            reject_unread_fields(&unpack::<ProxyProtocol>(&any)?).map(|()| true)
+        }
         Some(ListenerFilterConfig::TypedConfig(any))
             if any.type_url == TlsInspector::type_url() || any.type_url == HttpInspector::type_url() =>
         {
-            Ok(())
+            Ok(false)
         }
         None if matches!(name, "envoy.filters.listener.tls_inspector" | "envoy.filters.listener.http_inspector") => {
-            Ok(())
+            Ok(false)
         }
         _ => Err(Invalid::Unsupported(format!("listener filter {name:?}"))),
     }
@@ -313,7 +328,9 @@ impl ChainMatch {
             let covering = self.server_names.iter().filter(covers);
             covering.map(|pattern| (pattern.starts_with('*'), Reverse(pattern.len()))).min()?
         };
-        Some((name, self.protocol.is_none()))
+        let wanted = &self.application_protocols;
+        let is_offered = wanted.is_empty() || wanted.iter().any(|one| start.application_protocols.contains(one));
+        is_offered.then_some((name, self.protocol.is_none(), wanted.is_empty()))
     }
 }
 
@@ -330,8 +347,9 @@ fn chain_match(wire: Option<FilterChainMatch>) -> Result<ChainMatch, Invalid> {
     if let Some(name) = server_names.iter().find(|name| !is_valid(name)) {
         return Err(Invalid::bad("server_names", name));
     }
+    let application_protocols = mem::take(&mut wire.application_protocols);
     reject_unread_fields(&wire)?;
-    Ok(ChainMatch { protocol, server_names })
+    Ok(ChainMatch { protocol, server_names, application_protocols })
 }
 
 fn typed_config(filter: WireFilter) -> Result<Any, Invalid> {
@@ -483,10 +501,10 @@ impl TcpConfig {
         Ok(config)
     }
 
-    /// Connections to one cluster, which are reported as the requests of a listener.
-    pub(crate) fn beside(http: &HttpConfig, cluster: Arc<str>) -> Self {
+    /// For connections that are reported as the requests of a listener. Its routes choose their cluster.
+    pub(crate) fn beside(http: &HttpConfig) -> Self {
         let (direction, logs, metrics) = (http.direction, http.logs.clone(), http.metrics.clone());
-        Self { targets: vec![(1, cluster)], idle_timeout: None, direction, logs, metrics }
+        Self { targets: vec![(1, Arc::default())], idle_timeout: None, direction, logs, metrics }
     }
 
     /// A random cluster, by weight.

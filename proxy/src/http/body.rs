@@ -24,10 +24,10 @@ use super::{
     grpc_web::{Base64Decoder, ResponseEncoder},
     mirror::{CopiedBody, Tee},
     replay::Replay,
-    report::Report,
+    report::Report, tunnel::{ByteStream, Tunnel},
 };
 use crate::{
-    http1::{ClientStream, Malformed, Wire},
+    http1::{ClientStream, Malformed},
     upstream::Lease,
 };
 
@@ -383,14 +383,7 @@ enum Inner {
     /// The connection of `lease` delivers it.
     H1,
     /// The endpoint has switched to another protocol.
-    Tunnel(Box<Wire>),
-}
-
-/// A connection to an endpoint that carries another protocol than HTTP from now on.
-pub(crate) struct Tunnel {
-    pub(crate) endpoint: Wire,
-    pub(crate) lease: Option<Lease>,
-    pub(crate) report: Option<Report>,
+    Tunnel(Box<dyn ByteStream>),
 }
 
 impl ResponseBody {
@@ -417,7 +410,7 @@ impl ResponseBody {
     }
 
     /// What follows the head of a response that switches protocols.
-    pub(crate) fn tunnel(endpoint: Wire, lease: Lease) -> Self {
+    pub(crate) fn tunnel(endpoint: impl ByteStream + 'static, lease: Lease) -> Self {
         Self {
             inner: Inner::Tunnel(Box::new(endpoint)),
             lease: Some(lease),
@@ -428,9 +421,14 @@ impl ResponseBody {
     }
 
     /// The connections to join after the head was sent, if the response switches protocols.
-    pub(crate) fn into_tunnel(self) -> Option<Tunnel> {
-        let Inner::Tunnel(endpoint) = self.inner else { return None };
-        Some(Tunnel { endpoint: *endpoint, lease: self.lease, report: self.report })
+    pub(crate) fn take_tunnel(&mut self) -> Option<Tunnel> {
+        match std::mem::replace(&mut self.inner, Inner::Empty) {
+            Inner::Tunnel(endpoint) => Some(Tunnel { endpoint, lease: self.lease.take(), report: self.report.take() }),
+            other => {
+                self.inner = other;
+                None
+            }
+        }
     }
 
     /// Whether an endpoint still sends it.

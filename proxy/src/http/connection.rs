@@ -19,7 +19,6 @@ use crate::{
     config::{Codec, ConnectionInfo, HttpConfig},
     http1::{self, Wire},
     telemetry::{PeerLabelsId, TagsId, Telemetry},
-    upstream::Io,
     worker::Shared,
 };
 
@@ -75,25 +74,22 @@ impl HttpConnection {
         self.config.idle_timeout.unwrap_or(self.shared.limits.downstream_idle_timeout)
     }
 
-    /// Serves the connection until it closes.
-    pub(crate) async fn serve(self, io: Io) {
-        let (idle, peer, negotiated) = (self.idle_timeout(), self.downstream.info.peer_address, io.negotiated_h2());
-        let mut wire = Wire::new(io);
+    /// Serves the connection until it closes. An HTTP/1.1 connection that is idle when it drains is returned instead.
+    /// `is_http1`: it was returned before.
+    pub(crate) async fn serve(self, mut wire: Wire, is_http1: bool) -> Option<Wire> {
+        let (idle, peer) = (self.idle_timeout(), self.downstream.info.peer_address);
         let http2 = match self.config.codec {
-            Codec::Http1 => Ok(Ok(false)),
-            Codec::Http2 => Ok(Ok(true)),
-            Codec::Detect if negotiated => Ok(Ok(true)),
-            Codec::Detect => timeout(idle, wire.starts_http2()).await,
+            Codec::Http2 => Ok(true),
+            Codec::Detect if wire.negotiated_h2() => Ok(true),
+            Codec::Detect if !is_http1 => timeout(idle, wire.starts_http2()).await.ok()?,
+            Codec::Detect | Codec::Http1 => Ok(false),
         };
         let result = match http2 {
-            Ok(Ok(true)) => http2::serve(Arc::new(self), wire).await,
-            Ok(Ok(false)) => http1::serve(Arc::new(self), wire).await.map_err(BodyError::from),
-            Ok(Err(error)) => Err(error.into()),
-            Err(_) => Ok(()),
+            Ok(true) => http2::serve(Arc::new(self), wire).await.map(|()| None),
+            Ok(false) => http1::serve(Arc::new(self), wire).await.map_err(BodyError::from),
+            Err(error) => Err(error.into()),
         };
-        if let Err(error) = result {
-            tracing::debug!(%peer, %error, "client connection ended");
-        }
+        result.inspect_err(|error| tracing::debug!(%peer, %error, "client connection ended")).ok()?
     }
 }
 

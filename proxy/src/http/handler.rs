@@ -104,7 +104,7 @@ fn receive(
     report.sent_by(connection.downstream.labels_of(announced, &connection.shared.telemetry));
     // Clients offer HTTP/2 in this way, and go on with HTTP/1.1 if nobody takes the offer.
     let taken = |protocol: &HeaderValue| !protocol.as_bytes().eq_ignore_ascii_case(b"h2c");
-    let upgrade = upgrade(&head.headers).filter(taken).filter(|_| head.version == Version::HTTP_11);
+    let upgrade = upgrade(&head.headers).filter(taken).filter(|_| head.version != Version::HTTP_10);
     strip_hop_by_hop(&mut head.headers);
     strip_internal(&mut head.headers, connection.config.edge);
     if head.version == Version::HTTP_2 {
@@ -297,7 +297,7 @@ async fn requested_host(
     // TLS needs the host's name, and has another port than the client's plain connection.
     let starts_tls = cluster.config.http.sends_host || cluster.config.http.checks_host;
     if let Some(destination) = connection.downstream.destination.as_ref().filter(|_| !starts_tls) {
-        return capture::cluster(&connection.shared, destination, own).await.map_err(Failure::Host);
+        return capture::original_cluster(&connection.shared, cluster, destination, own).await.map_err(Failure::Host);
     }
     let authority = request.headers().get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let hosts = &connection.shared.requested_hosts;

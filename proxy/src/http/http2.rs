@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use http::Request;
+use http::{Method, Request};
 use http_body::Body;
 use http_body_util::BodyExt;
 use hyper::{body::Incoming, server::conn::http2, service::service_fn};
@@ -24,6 +24,7 @@ use super::{
     connection::HttpConnection,
     frame_errors::FrameErrors,
     handler::handle,
+    tunnel::handle_connect,
 };
 use crate::{http1::Wire, settings::Limits};
 
@@ -39,11 +40,19 @@ const SHORT_BODY_WAIT: Duration = Duration::from_millis(250);
 
 /// Serves requests until the connection closes.
 pub(super) async fn serve(connection: Arc<HttpConnection>, wire: Wire) -> Result<(), BodyError> {
-    let builder = builder(connection.config.edge, &connection.shared.limits);
+    let mut builder = builder(connection.config.edge, &connection.shared.limits);
+    if connection.config.upgrades.websocket {
+        builder.enable_connect_protocol();
+    }
     let (drain, activity, idle) = (connection.drain.clone(), connection.activity.clone(), connection.idle_timeout());
     let service = service_fn(move |request: Request<Incoming>| {
         let connection = connection.clone();
-        async move { Ok::<_, Infallible>(handle(connection, request.map(ClientBody::H2)).await) }
+        async move {
+            if request.method() == Method::CONNECT {
+                return Ok(Box::pin(handle_connect(connection, request)).await);
+            }
+            Ok::<_, Infallible>(handle(connection, request.map(ClientBody::H2)).await)
+        }
     });
     let io = TokioIo::new(Stream { wire, errors: FrameErrors::default(), end: None });
     let mut served = pin!(builder.serve_connection(io, service));

@@ -26,10 +26,12 @@ mod replay;
 mod reply;
 mod report;
 mod rewrite;
+mod tunnel;
 
 pub(crate) use ask::ask;
-pub(crate) use body::{BodyError, ClientBody, RequestBody, ResponseBody, Tunnel};
+pub(crate) use body::{BodyError, ClientBody, RequestBody, ResponseBody};
 pub(crate) use connection::{Activity, Downstream, HttpConnection};
 pub(crate) use handler::{handle, refuse};
 pub(crate) use mirror::MirrorBudget;
 pub(crate) use normalize::{Rules, normalize};
+pub(crate) use tunnel::{ExtendedConnect, Tunnel};

@@ -28,7 +28,7 @@ pub(crate) enum Malformed {
     Control,
     #[error("the path has an escaped slash or backslash")]
     EscapedSlash,
-    #[error("CONNECT needs HTTP/1.1, and a host with a port")]
+    #[error("CONNECT needs a host with a port")]
     Connect,
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct Rules {
 /// Normalizes a request. Afterwards the URI has only a path and a query, unless the method is CONNECT, and one `host`
 /// header holds the authority in lower case.
 pub(crate) fn normalize(parts: &mut Parts, rules: Rules) -> Result<(), Malformed> {
-    if parts.method == Method::CONNECT && (parts.version == http::Version::HTTP_2 || parts.uri.port().is_none()) {
+    if parts.method == Method::CONNECT && parts.uri.port().is_none() {
         return Err(Malformed::Connect);
     }
     let host = authority(parts)?;

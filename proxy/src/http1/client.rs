@@ -2,16 +2,19 @@
 //!
 //! - The request's body is sent while the response is awaited and read, by whoever polls the response.
 //! - An endpoint may answer and close before it has read the request. Its answer is still read.
+//! - An endpoint may close an idle connection just when a request leaves. The request is returned if nothing of it was
+//!   written, or if its method allows to repeat it. If the endpoint announces its timeout, the connection ends before.
 
 use std::{
     future::poll_fn,
     io,
     pin::Pin,
     task::{Context, Poll, ready},
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
-use http::{HeaderMap, Method, Request, StatusCode, request, response};
+use http::{HeaderMap, HeaderName, Method, Request, StatusCode, response};
 use http_body::{Body, Frame};
 
 use super::{
@@ -28,6 +31,9 @@ use crate::{
 
 /// Interim responses that an endpoint may send for one request.
 const INTERIM_MAX: u32 = 16;
+/// A connection is given up this long before the timeout that its endpoint has announced.
+const CLOSE_MARGIN: Duration = Duration::from_millis(500);
+static KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 
 /// A connection to an endpoint, which carries one request at a time.
 pub(crate) struct Client {
@@ -36,8 +42,12 @@ pub(crate) struct Client {
     outgoing: Outgoing,
     /// The request's body until it was sent completely.
     upload: Option<RequestBody>,
+    /// The last part of the request's body that was sent, until the response begins. Most bodies have only one.
+    last_part: Bytes,
     decoder: Decoder,
     keep_alive: bool,
+    /// From then on, the endpoint may be closing the connection.
+    closes: Option<Instant>,
     /// Whether it has carried a request before.
     reused: bool,
 }
@@ -62,7 +72,9 @@ impl Client {
             outgoing: Outgoing::default(),
             upload: None,
             decoder: Decoder::Exact(0),
+            last_part: Bytes::new(),
             keep_alive: true,
+            closes: None,
             reused: false,
         }
     }
@@ -70,11 +82,12 @@ impl Client {
     /// Whether the connection can carry another request: the last exchange was complete, and the endpoint has not
     /// closed it since.
     pub(crate) fn is_reusable(&mut self) -> bool {
-        self.is_complete() && self.wire.is_quiet()
+        self.is_complete() && self.closes.is_none_or(|closes| Instant::now() < closes) && self.wire.is_quiet()
     }
 
     /// Prepares for a pause between requests.
     pub(crate) fn rest(&mut self) {
+        self.last_part = Bytes::new();
         self.wire.shrink();
     }
 
@@ -92,22 +105,27 @@ impl Client {
     pub(crate) async fn exchange(&mut self, request: Request<RequestBody>) -> Result<response::Parts, ExchangeFailure> {
         let (head, body) = request.into_parts();
         let length = length_of(&body);
-        let empty = length == BodyLength::Exact(0);
         self.outgoing.request(&head, length);
         self.upload = Some(body);
         let (mut searched, mut interim) = (0, 0);
         let read = poll_fn(|cx| self.poll_head(cx, &head.method, &mut searched, &mut interim)).await;
         let first = !std::mem::replace(&mut self.reused, true);
+        let last_part = std::mem::take(&mut self.last_part);
         match read {
             Ok(response) => {
                 (self.decoder, self.keep_alive) = (response.length.into(), response.keep_alive);
+                self.closes = announced_timeout(&response.parts.headers)
+                    .map(|idle| Instant::now() + idle.saturating_sub(CLOSE_MARGIN));
                 Ok(response.parts)
             }
             Err(ExchangeFailure::Io(error)) => {
                 // The endpoint may close a kept connection at any time (RFC 9112, section 9.3.1).
                 let silent = interim == 0 && self.wire.input.is_empty();
                 let unsent = !self.outgoing.begun || (!first && silent && head.method.is_idempotent());
-                if unsent && empty { Err(unsent_request(head)) } else { Err(ExchangeFailure::Io(error)) }
+                if unsent && length == BodyLength::Exact(last_part.len() as u64) {
+                    return Err(ExchangeFailure::Unsent(Request::from_parts(head, RequestBody::Full(last_part))));
+                }
+                Err(ExchangeFailure::Io(error))
             }
             Err(failure) => Err(failure),
         }
@@ -171,6 +189,7 @@ impl Client {
     fn add(&mut self, frame: Option<Frame<Bytes>>) -> Result<(), BodyError> {
         let trailers: Option<HeaderMap> = match frame.map(Frame::into_data) {
             Some(Ok(data)) => {
+                self.last_part = data.clone();
                 self.outgoing.data(data)?;
                 // Without a pause between them, the end leaves with the last part.
                 if self.upload.as_ref().is_some_and(|body| !body.is_end_stream()) {
@@ -238,6 +257,62 @@ fn length_of(body: &RequestBody) -> BodyLength {
     body.size_hint().exact().map_or(BodyLength::Chunked, BodyLength::Exact)
 }
 
-fn unsent_request(head: request::Parts) -> ExchangeFailure {
-    ExchangeFailure::Unsent(Request::from_parts(head, RequestBody::Empty))
+/// Reads `Keep-Alive: timeout=5, max=100`, as Node.js, Apache and Tomcat send it.
+fn announced_timeout(headers: &HeaderMap) -> Option<Duration> {
+    let mut parameters = headers.get(&KEEP_ALIVE)?.to_str().ok()?.split(',');
+    let seconds: u16 = parameters.find_map(|parameter| parameter.trim().strip_prefix("timeout="))?.parse().ok()?;
+    Some(Duration::from_secs(seconds.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::{
+        io::AsyncWriteExt,
+        net::{TcpListener, TcpStream},
+    };
+
+    use super::*;
+
+    /// A connection that has carried one request, whose response had these headers; and the endpoint's side of it.
+    async fn used(headers: &str) -> (Client, TcpStream) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let stream = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connected");
+        let (mut client, (mut endpoint, _)) =
+            (Client::new(Io::Plain(stream), 1024), listener.accept().await.expect("accepted"));
+        endpoint.write_all(format!("HTTP/1.1 204 No Content\r\n{headers}\r\n").as_bytes()).await.expect("written");
+        assert!(client.exchange(Request::new(RequestBody::Empty)).await.is_ok());
+        (client, endpoint)
+    }
+
+    #[tokio::test]
+    async fn a_request_is_returned_only_if_it_can_do_no_harm() {
+        for (method, is_reset_before, expected) in [("POST", true, true), ("POST", false, false), ("PUT", false, true)]
+        {
+            let (mut client, mut endpoint) = used("").await;
+            if is_reset_before {
+                // The first request is unread, so the kernel resets the connection.
+                endpoint.readable().await.expect("the request");
+                drop(endpoint);
+                assert!(!client.wire.has_input().await);
+            } else {
+                endpoint.shutdown().await.expect("closed");
+            }
+            let request = Request::builder().method(method).body(RequestBody::Full("order".into())).expect("valid");
+            let outcome = client.exchange(request).await;
+            let is_whole = |request: &Request<RequestBody>| request.body().size_hint().exact() == Some(5);
+            assert_eq!(
+                matches!(outcome, Err(ExchangeFailure::Unsent(request)) if is_whole(&request)),
+                expected,
+                "{method}"
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn a_connection_ends_before_its_announced_timeout() {
+        for (header, expected) in [("max=5, timeout=0", false), ("timeout=600", true), ("timeout=soon", true)] {
+            let (mut client, _endpoint) = used(&format!("keep-alive: {header}\r\n")).await;
+            assert_eq!(client.is_reusable(), expected, "{header}");
+        }
+    }
 }

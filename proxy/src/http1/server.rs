@@ -26,16 +26,12 @@ use super::{
     outgoing::{Answering, Outgoing},
     wire::Wire,
 };
-use crate::{
-    http::{BodyError, ClientBody, HttpConnection, ResponseBody, Tunnel, handle, refuse},
-    tcp,
-    upstream::Lease,
-};
+use crate::http::{BodyError, ClientBody, HttpConnection, ResponseBody, Tunnel, handle, refuse};
 
 const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
-/// Serves requests until the connection closes.
-pub(crate) async fn serve(connection: Arc<HttpConnection>, wire: Wire) -> io::Result<()> {
+/// Serves requests until the connection closes. Returns it if it drains between two requests.
+pub(crate) async fn serve(connection: Arc<HttpConnection>, wire: Wire) -> io::Result<Option<Wire>> {
     let (drain, limits) = (connection.drain.clone(), &connection.shared.limits);
     let linger = limits.linger;
     let mut drained = pin!(drain.cancelled());
@@ -63,25 +59,19 @@ pub(crate) async fn serve(connection: Arc<HttpConnection>, wire: Wire) -> io::Re
             Arrived::Request(head) => server.answer(head).await?,
             Arrived::Refused(refused) => server.refuse(&refused).await?,
             Arrived::TimedOut => server.time_out().await?,
+            Arrived::Drain => return Ok(server.shared.0.lock().wire.take()),
             Arrived::Closed => Next::Close { sending: false },
         };
         match next {
             Next::Request => {}
             Next::Close { sending } => {
-                let Some(wire) = server.shared.0.lock().wire.take() else { return Ok(()) };
-                return wire.close(sending, linger).await;
+                let Some(wire) = server.shared.0.lock().wire.take() else { return Ok(None) };
+                return wire.close(sending, linger).await.map(|()| None);
             }
             Next::Tunnel(tunnel) => {
-                let Some(client) = server.shared.0.lock().wire.take() else { return Ok(()) };
-                let (connection, Tunnel { endpoint, lease, mut report }) = (&server.connection, *tunnel);
-                let timeouts = lease.as_ref().map(Lease::timeouts).unwrap_or_default();
-                let meter = Arc::default();
-                tcp::join(&connection.shared, client, endpoint, timeouts, &connection.drain, &meter).await;
-                let (received, sent) = meter.bytes();
-                if let Some(report) = &mut report {
-                    report.tunnelled(received, sent);
-                }
-                return Ok(());
+                let Some(client) = server.shared.0.lock().wire.take() else { return Ok(None) };
+                tunnel.join(&server.connection, client).await;
+                return Ok(None);
             }
         }
     }
@@ -94,6 +84,8 @@ enum Arrived {
     Refused(Refused),
     /// The client began a request, but did not go on.
     TimedOut,
+    /// The listener has changed or closed.
+    Drain,
     Closed,
 }
 
@@ -152,7 +144,7 @@ impl Server {
                     Poll::Ready(0) => return Poll::Ready(Ok(Arrived::Closed)),
                     Poll::Ready(_) => {}
                     Poll::Pending if !begun && drained.as_mut().poll(cx).is_ready() => {
-                        return Poll::Ready(Ok(Arrived::Closed));
+                        return Poll::Ready(Ok(Arrived::Drain));
                     }
                     Poll::Pending => {
                         return self
@@ -224,7 +216,7 @@ impl Server {
             self.shared.0.lock().wire()?.reset_on_close()?;
         }
         sent?;
-        if let Some(tunnel) = body.into_tunnel() {
+        if let Some(tunnel) = body.take_tunnel() {
             return Ok(Next::Tunnel(Box::new(tunnel)));
         }
         let read = self.shared.end_request();

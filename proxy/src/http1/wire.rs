@@ -79,6 +79,16 @@ impl Wire {
         }
     }
 
+    /// Waits until there are bytes to use. Returns false if the stream ends first. Cancel-safe.
+    pub(crate) async fn has_input(&mut self) -> bool {
+        !self.input.is_empty() || poll_fn(|cx| self.poll_fill(cx)).await.is_ok_and(|read| read > 0)
+    }
+
+    /// Whether ALPN chose HTTP/2.
+    pub(crate) fn negotiated_h2(&self) -> bool {
+        self.io.negotiated_h2()
+    }
+
     /// Reads until the bytes of the HTTP/2 preface or of anything else have arrived. Returns whether it is HTTP/2.
     pub(crate) async fn starts_http2(&mut self) -> io::Result<bool> {
         const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -113,7 +123,7 @@ impl Wire {
 
     /// Closes the connection. With `sending`, the peer has not sent its whole request. What it still sends is discarded for
     /// `limit` at most: closing at once would make the kernel reset the connection, and the peer could lose our answer.
-    pub(super) async fn close(mut self, sending: bool, limit: Duration) -> io::Result<()> {
+    pub(crate) async fn close(mut self, sending: bool, limit: Duration) -> io::Result<()> {
         self.io.shutdown().await?;
         let end = Instant::now() + limit;
         while sending || !self.is_quiet() {

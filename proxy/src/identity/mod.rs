@@ -1,7 +1,7 @@
 //! The proxy's identity: its key and certificate.
 //!
 //! Owns: key and certificate, in memory and on disk, and their renewal.
-//! In:   a join token for the first certificate, then the current certificate.
+//! In:   a join token or the host's credentials for the first certificate, then the current certificate.
 //! Out:  [`Credentials`], which every TLS configuration of the proxy reads at each handshake.
 //!
 //! - The proxy generates the private key. The key is never sent or logged.
@@ -11,6 +11,7 @@
 //! - A proxy whose token is refused ends, since no further attempt can succeed. It keeps its first key until it has a
 //!   certificate: the server answers a repeated request with the certificate of the first.
 
+mod host;
 mod request;
 mod schedule;
 mod trust;
@@ -28,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Code;
 use types::{DateTime, SpiffeId};
 
+pub use self::host::host_credentials;
 use self::request::Issued;
 pub(crate) use self::{
     request::{Proof, request},
@@ -36,7 +38,7 @@ pub(crate) use self::{
 };
 use crate::{
     servers::{Servers, ServersUnreachable},
-    settings::{Config, JoinToken},
+    settings::Config,
     state_dir::StateDir,
     telemetry::Gauges,
 };
@@ -110,6 +112,12 @@ pub enum IdentityError {
         /// The proxy's identity.
         id: Box<SpiffeId>,
     },
+    /// The certificate was revoked while the proxy ran.
+    #[error("the certificate of this program was revoked")]
+    Revoked,
+    /// The host's certificate was not renewed in time.
+    #[error("the certificate of this host has expired, because no program has run here for weeks")]
+    HostExpired,
     /// The token has characters that no token has.
     #[error("the join token is malformed")]
     Token,
@@ -191,11 +199,15 @@ impl Identity {
         if self.credentials.svid().is_some() {
             return Ok(());
         }
+        if let Some(host) = &self.config.host {
+            let servers = Servers::load(&servers.all(), host, self.dir.clone())?;
+            return self.obtain(&servers, &new_key()?, Proof::Program(&[]), gauges, stop).await;
+        }
         let Some(token) = &self.config.token else {
             return Err(IdentityError::NoToken { dir: self.dir.path().to_owned(), id: Box::new(self.id()) });
         };
         let key = self.first_key()?;
-        self.obtain(servers, &key, Some(token), gauges, stop).await?;
+        self.obtain(servers, &key, Proof::Token(token), gauges, stop).await?;
         if self.credentials.svid().is_some() {
             self.dir.remove(FIRST_KEY_FILE)?;
         }
@@ -240,9 +252,9 @@ impl Identity {
             }
             // An expired certificate proves nothing. A join token that was not used yet still does.
             let expired = self.credentials.svid().is_none_or(|svid| svid.validity().not_after <= SystemTime::now());
-            let token = self.config.token.as_ref().filter(|_| expired);
+            let proof = self.config.token.as_ref().filter(|_| expired).map_or(Proof::Certificate, Proof::Token);
             let renewed = match new_key() {
-                Ok(key) => self.obtain(servers, &key, token, gauges, &stop).await,
+                Ok(key) => self.obtain(servers, &key, proof, gauges, &stop).await,
                 Err(error) => Err(error.into()),
             };
             if stop.is_cancelled() {
@@ -305,6 +317,10 @@ impl Identity {
         // The servers refuse a connection on which it is shown.
         self.credentials.forget_svid();
         self.dir.remove(IDENTITY_FILE)?;
+        if self.config.host.is_some() {
+            // The host would get another certificate at once, and the revocation would have no effect.
+            return Err(IdentityError::Revoked);
+        }
         self.ensure(servers, gauges, stop).await
     }
 
@@ -317,34 +333,36 @@ impl Identity {
     /// Requests a certificate until there is one, or until `stop`.
     ///
     /// # Errors
-    /// [`IdentityError`] if the token is refused.
+    /// [`IdentityError`] if the token or the host is refused.
     async fn obtain(
         &self,
         servers: &Servers,
         key: &KeyPair,
-        token: Option<&JoinToken>,
+        proof: Proof<'_>,
         gauges: &Gauges,
         stop: &CancellationToken,
     ) -> Result<(), IdentityError> {
         let mut wait = BACK_OFF.0;
         loop {
-            let Some(result) = stop.run_until_cancelled(self.attempt(servers, key, token)).await else { return Ok(()) };
+            let Some(result) = stop.run_until_cancelled(self.attempt(servers, key, proof)).await else { return Ok(()) };
             let Err(error) = result else {
                 gauges.certificates_issued.add();
                 return Ok(());
             };
             gauges.certificate_failures.add();
-            if let (IdentityError::Refused(status), Some(token)) = (&error, token) {
-                match status.code() {
-                    Code::Unauthenticated => {
+            if let IdentityError::Refused(status) = &error {
+                match (proof, status.code()) {
+                    (Proof::Token(token), Code::Unauthenticated) => {
                         let (file, id) = (token.file().map(ToOwned::to_owned), Box::new(self.id()));
                         return Err(IdentityError::TokenRefused { file, id });
                     }
-                    Code::PermissionDenied => return Err(error),
+                    (Proof::Token(_) | Proof::Program(_), Code::Unauthenticated | Code::PermissionDenied) => {
+                        return Err(error);
+                    }
                     _ => {}
                 }
             }
-            if token.is_none() && self.credentials.is_revoked() {
+            if matches!(proof, Proof::Certificate) && self.credentials.is_revoked() {
                 return Err(error);
             }
             tracing::warn!(%error, "no certificate, trying again");
@@ -356,9 +374,9 @@ impl Identity {
         }
     }
 
-    async fn attempt(&self, servers: &Servers, key: &KeyPair, token: Option<&JoinToken>) -> Result<(), IdentityError> {
+    async fn attempt(&self, servers: &Servers, key: &KeyPair, proof: Proof<'_>) -> Result<(), IdentityError> {
         let expected = self.id();
-        let issued = request(servers, &expected, key, token.map_or(Proof::Certificate, Proof::Token)).await?;
+        let issued = request(servers, &expected, key, proof).await?;
         if *issued.svid.id() != expected {
             let (issued, expected) = (Box::new(issued.svid.id().clone()), Box::new(expected));
             return Err(IdentityError::OtherIdentity { issued, expected });

@@ -116,7 +116,7 @@ mod tests {
 
     /// Starts with the operator's bundle, and with what earlier starts have saved.
     fn start(dir: &Path, configured: &str) -> Result<Trust, IdentityError> {
-        let dir = StateDir::open(dir)?;
+        let dir = StateDir::open(dir, &crate::Handover::default())?;
         let credentials = Credentials::new(load(configured.as_bytes(), &dir)?, None)?;
         Ok(Trust::new(credentials, configured.into(), dir))
     }

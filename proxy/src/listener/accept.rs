@@ -11,15 +11,21 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use types::SpiffeId;
 
-use super::{Generation, detect::detect, open_connections::Place};
+use super::{
+    Generation,
+    captured::{self, Carries},
+    detect::detect,
+    open_connections::Place,
+    proxy_protocol,
+    serve::Admitted,
+};
 use crate::{
-    capture::{self, Captured, Destination},
+    capture::Captured,
     config::{
-        Admission, ClientCertificate, ConnectionInfo, FilterChain, HttpConfig, Notes, PeerLabels, TcpConfig,
-        TerminalFilter,
+        Admission, ClientCertificate, ClientStart, ConnectionInfo, FilterChain, Notes, PeerLabels, TerminalFilter,
+        TransportProtocol,
     },
-    http::{self, Downstream, HttpConnection},
-    tcp,
+    http::{self, Downstream},
     upstream::Io,
     worker::Shared,
 };
@@ -33,13 +39,15 @@ pub(crate) struct Accept {
     pub(crate) worker: usize,
     pub(crate) current: Arc<ArcSwap<Generation>>,
     pub(crate) connections: TaskTracker,
-    /// The network of the program whose connections these are, if it has one of its own.
-    pub(crate) network: Option<Arc<Captured>>,
+    /// Cancelled when the listener accepts no more connections.
+    pub(crate) closed: CancellationToken,
+    /// Only if the kernel redirects a program's connections to this listener.
+    pub(crate) captured: Option<Arc<Captured>>,
 }
 
 /// Why a connection was closed before it was served.
 #[derive(Debug, thiserror::Error)]
-enum Rejected {
+pub(super) enum Rejected {
     #[error("no filter chain matches the connection")]
     NoChain,
     #[error("a network filter denies the connection")]
@@ -55,10 +63,10 @@ enum Rejected {
 }
 
 impl Accept {
-    /// Accepts connections until `stop`.
-    pub(crate) async fn run(self, listener: TcpListener, stop: CancellationToken) {
+    /// Accepts connections until the listener is closed.
+    pub(crate) async fn run(self, listener: TcpListener) {
         let this = Arc::new(self);
-        while let Some(accepted) = stop.run_until_cancelled(accept(&listener)).await {
+        while let Some(accepted) = this.closed.run_until_cancelled(accept(&listener)).await {
             let Some((stream, address)) = accepted else { continue };
             let Some((place, lost)) = this.shared.connections.enter(address.ip()) else {
                 tracing::debug!(peer = %address, "connection refused: all others serve requests");
@@ -78,49 +86,44 @@ impl Accept {
         }
     }
 
-    async fn serve(&self, stream: TcpStream, address: SocketAddr, place: &Place) -> Result<(), Rejected> {
+    async fn serve(&self, mut stream: TcpStream, mut address: SocketAddr, place: &Place) -> Result<(), Rejected> {
         stream.set_nodelay(true)?;
         let local = stream.local_addr()?;
         let generation = self.current.load_full();
-        let config = &generation.config;
-        let (chain, asked) = if let Some(chain) = config.only_chain() {
-            (chain, None)
-        } else {
-            let start = detect(&stream, config, self.shared.limits.detect_timeout).await?;
-            (config.chain(&start).ok_or(Rejected::NoChain)?, start.server_name)
+        let (config, limit) = (&generation.config, self.shared.limits.detect_timeout);
+        if config.proxy_protocol {
+            let client = timeout(limit, proxy_protocol::read_client(&mut stream)).await.map_err(io::Error::from)??;
+            address = client.unwrap_or(address);
+        }
+        let start = match config.only_chain() {
+            Some(chain) if chain.tls.is_some() => {
+                ClientStart { protocol: TransportProtocol::Tls, ..ClientStart::default() }
+            }
+            Some(_) => ClientStart::default(),
+            None => detect(&stream, config, limit).await?,
         };
-        let destination = self.network.as_ref().and_then(|network| network.destination(&stream));
-        let passes = self.passes(chain, destination.as_ref(), &stream).await?;
+        let chain = config.chain(&start).ok_or(Rejected::NoChain)?;
+        let destination = self.captured.as_ref().and_then(|captured| captured.destination(&self.shared, &stream));
         let Secured { io, identity, live, server_name } = self.secure(&generation, chain, stream).await?;
         // Of TLS that passes through, the start has shown the name.
-        let server_name = server_name.or(asked.map(Into::into));
+        let server_name = server_name.or(start.server_name.as_deref().map(Into::into));
         if identity.is_some() {
             place.proved_identity();
         }
         let downstream =
-            Downstream { destination, ..self.downstream(chain, (address, local), &io, identity.as_ref(), server_name) };
+            Downstream { destination, ..self.downstream((address, local), &io, identity.as_ref(), server_name) };
         self.admit(chain, &downstream.info).await?;
-        let drain = generation.drain.clone();
-        let forwarded = pin!(async {
-            match &chain.terminal {
-                TerminalFilter::Http(config) if passes => {
-                    let _active = place.activity().begin();
-                    self.pass(config, &downstream, drain, io).await;
-                }
-                TerminalFilter::Http(config) => {
-                    let (shared, config) = (self.shared.clone(), config.clone());
-                    let activity = place.activity().clone();
-                    let tags = config.metrics.as_ref().map(|metrics| shared.telemetry.tags(metrics, None));
-                    let (worker, tags) = (self.worker, tags.unwrap_or_default());
-                    HttpConnection { shared, worker, config, downstream, drain, activity, tags }.serve(io).await;
-                }
-                TerminalFilter::Tcp(config) => {
-                    // Nobody knows whether a silent connection is in use.
-                    let _active = place.activity().begin();
-                    tcp::serve(&self.shared, self.worker, config, &downstream, drain, io).await;
-                }
-            }
-        });
+        let mut attempt = None;
+        if let (TerminalFilter::Http(http), Some(destination), Io::Plain(stream)) =
+            (&chain.terminal, &downstream.destination, &io)
+            && let Carries::Tcp(connected) =
+                captured::detect(&self.shared, &http.routes, destination, &downstream.info, stream).await?
+        {
+            attempt = Some(connected);
+        }
+        let (chain, drain) = (chain.clone(), generation.drain.clone());
+        let mut admitted = Admitted { listener: self, place, start, downstream, chain, drain };
+        let forwarded = pin!(admitted.serve(io, attempt));
         let Some(live) = live else {
             forwarded.await;
             return Ok(());
@@ -132,38 +135,8 @@ impl Accept {
         }
     }
 
-    /// Whether a program's connection passes as it is, because it carries no HTTP.
-    async fn passes(
-        &self,
-        chain: &FilterChain,
-        destination: Option<&Destination>,
-        stream: &TcpStream,
-    ) -> io::Result<bool> {
-        match (&chain.terminal, destination) {
-            (TerminalFilter::Http(config), Some(destination)) => {
-                capture::await_endpoint(&self.shared, destination).await;
-                Ok(!capture::speaks_http(&self.shared, &config.routes, destination, stream).await?)
-            }
-            _ => Ok(false),
-        }
-    }
-
-    /// Connects a program to where it wanted to connect.
-    async fn pass(&self, http: &HttpConfig, downstream: &Downstream, drain: CancellationToken, io: Io) {
-        let Some(destination) = &downstream.destination else { return };
-        // The program has a connection already. If there is none behind it, an error is closest to the truth.
-        io.reset_on_close(true);
-        match capture::cluster(&self.shared, destination, downstream.info.local_address).await {
-            Ok(cluster) => {
-                let config = TcpConfig::beside(http, cluster.config.name.clone());
-                tcp::serve_cluster(&self.shared, self.worker, &config, downstream, drain, io, Some(cluster)).await;
-            }
-            Err(error) => tracing::info!(%destination, %error, "the program's connection leads nowhere"),
-        }
-    }
-
     /// Shows a connection to the chain's filters.
-    async fn admit(&self, chain: &FilterChain, connection: &ConnectionInfo) -> Result<(), Rejected> {
+    pub(super) async fn admit(&self, chain: &FilterChain, connection: &ConnectionInfo) -> Result<(), Rejected> {
         let mut notes = Notes::default();
         for filter in &chain.filters {
             let is_admitted = match filter.admits(connection, &mut notes) {
@@ -213,7 +186,6 @@ impl Accept {
     /// `addresses` are those of the peer and of the proxy.
     fn downstream(
         &self,
-        chain: &FilterChain,
         addresses: (SocketAddr, SocketAddr),
         io: &Io,
         identity: Option<&SpiffeId>,
@@ -228,10 +200,7 @@ impl Accept {
             server_name,
         };
         Downstream {
-            client_cert: match &chain.terminal {
-                TerminalFilter::Http(http) => http.headers.client_cert.entry(&info, &self.shared.own_id),
-                TerminalFilter::Tcp(_) => None,
-            },
+            client_cert: None,
             labels: self.shared.telemetry.peer_labels(PeerLabels::client(identity)),
             announced: Arc::default(),
             destination: None,

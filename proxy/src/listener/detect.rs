@@ -1,4 +1,4 @@
-//! Reads the start of a connection without taking it: whether the client uses TLS, and which server name it asks for.
+//! Reads the start of a connection without taking it: whether it is TLS or HTTP, and what a TLS client asks for.
 
 use std::{io, task::Poll, time::Duration};
 
@@ -12,10 +12,12 @@ use crate::config::{ClientStart, ListenerConfig, TransportProtocol};
 
 /// The first byte of a TLS record that carries a handshake.
 const TLS_HANDSHAKE: u8 = 0x16;
-/// The longest start of a TLS client that is read, in bytes: one record.
-const HELLO_BYTES_MAX: usize = 16 << 10;
+/// The longest start that is read, in bytes: one record of TLS.
+const START_BYTES_MAX: usize = 16 << 10;
 /// The first and the longest pause before the rest of a client's start is looked for.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(200));
+/// Time for the rest of a request line. A client of another protocol may be waiting for an answer.
+const LINE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Finds out what the listener's filter chains depend on. `limit`: the time for it, if the listener has no own.
 ///
@@ -23,55 +25,126 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_mi
 /// allows it, it counts as plain text after the limit.
 ///
 /// # Errors
-/// The connection failed, ended, or timed out too early, or the client's start is malformed.
-pub(crate) async fn detect(stream: &TcpStream, config: &ListenerConfig, limit: Duration) -> io::Result<ClientStart> {
-    let limit = config.detect_timeout.unwrap_or(limit);
-    let mut first = [0];
-    let protocol = match timeout(limit, stream.peek(&mut first)).await {
-        Err(_) if config.silent_is_plain => TransportProtocol::Raw,
-        Err(_) => return Err(io::ErrorKind::TimedOut.into()),
-        Ok(Ok(0)) => return Err(io::ErrorKind::UnexpectedEof.into()),
-        Ok(Ok(_)) if first[0] == TLS_HANDSHAKE => TransportProtocol::Tls,
-        Ok(Ok(_)) => TransportProtocol::Raw,
-        Ok(Err(error)) => return Err(error),
-    };
-    let server_name = if protocol == TransportProtocol::Tls && config.has_server_names() {
-        timeout(limit, server_name(stream)).await.map_err(|_| io::ErrorKind::TimedOut)??
-    } else {
-        None
-    };
-    Ok(ClientStart { protocol, server_name })
+/// The connection failed, ended, or timed out too early.
+pub(super) async fn detect(stream: &TcpStream, config: &ListenerConfig, limit: Duration) -> io::Result<ClientStart> {
+    match timeout(config.detect_timeout.unwrap_or(limit), transport_protocol(stream)).await {
+        Err(_) if config.silent_is_plain => Ok(ClientStart::default()),
+        Err(elapsed) => Err(elapsed.into()),
+        Ok(protocol) if config.needs_whole_start() => read_start(stream, protocol?, limit).await,
+        Ok(protocol) => Ok(ClientStart { protocol: protocol?, ..ClientStart::default() }),
+    }
 }
 
-/// The name that a TLS client asks for, in lower case.
-async fn server_name(stream: &TcpStream) -> io::Result<Option<String>> {
-    let (mut start, mut known, mut pause) = (vec![0; HELLO_BYTES_MAX], 0, PAUSE.0);
+/// Waits for the client's first byte. Cancel-safe.
+pub(super) async fn transport_protocol(stream: &TcpStream) -> io::Result<TransportProtocol> {
+    let mut first = [0];
+    match stream.peek(&mut first).await? {
+        0 => Err(io::ErrorKind::UnexpectedEof.into()),
+        _ if first[0] == TLS_HANDSHAKE => Ok(TransportProtocol::Tls),
+        _ => Ok(TransportProtocol::Raw),
+    }
+}
+
+/// Reads on after the first byte: a TLS client's hello, which may take `limit`, or a request line.
+pub(super) async fn read_start(
+    stream: &TcpStream,
+    protocol: TransportProtocol,
+    limit: Duration,
+) -> io::Result<ClientStart> {
+    if protocol == TransportProtocol::Tls {
+        return timeout(limit, peek_until(stream, client_hello)).await?;
+    }
+    let version = timeout(LINE_TIMEOUT, peek_until(stream, http_version)).await.unwrap_or(Ok(None))?;
+    Ok(ClientStart {
+        application_protocols: version.into_iter().map(str::to_owned).collect(),
+        ..ClientStart::default()
+    })
+}
+
+/// Shows the start of a connection to `read`, again and again while it grows, until `read` has seen enough.
+pub(super) async fn peek_until<T>(stream: &TcpStream, read: impl Fn(&[u8]) -> Poll<T>) -> io::Result<T> {
+    let (mut start, mut pause) = (vec![0; START_BYTES_MAX], PAUSE.0);
     loop {
         let length = stream.peek(&mut start).await?;
-        if length > known
-            && let Poll::Ready(name) = name_in(&start[..length])?
-        {
-            return Ok(name);
+        if length == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        if let Poll::Ready(found) = read(&start[..length]) {
+            return Ok(found);
         }
         if length == start.len() {
             return Err(io::ErrorKind::InvalidData.into());
         }
-        known = length;
         // While these bytes are not taken, nothing announces the next ones.
         sleep(pause).await;
         pause = (pause * 2).min(PAUSE.1);
     }
 }
 
-/// The name in the start of a connection; pending if the start is not complete.
-fn name_in(mut start: &[u8]) -> io::Result<Poll<Option<String>>> {
+/// What a TLS client asks for. An unreadable hello asks for nothing: its server may still understand it.
+fn client_hello(mut start: &[u8]) -> Poll<ClientStart> {
+    let unreadable = ClientStart { protocol: TransportProtocol::Tls, ..ClientStart::default() };
     let mut acceptor = Acceptor::default();
     while !start.is_empty() {
-        acceptor.read_tls(&mut start)?;
-        let accepted = acceptor.accept().map_err(|(error, _)| io::Error::new(io::ErrorKind::InvalidData, error))?;
+        let accepted = acceptor.read_tls(&mut start).ok().and_then(|_| acceptor.accept().ok());
+        let Some(accepted) = accepted else { return Poll::Ready(unreadable) };
         if let Some(accepted) = accepted {
-            return Ok(Poll::Ready(accepted.client_hello().server_name().map(str::to_ascii_lowercase)));
+            let hello = accepted.client_hello();
+            let offered = hello.alpn().into_iter().flatten();
+            return Poll::Ready(ClientStart {
+                server_name: hello.server_name().map(str::to_ascii_lowercase),
+                application_protocols: offered.map(|name| String::from_utf8_lossy(name).into_owned()).collect(),
+                ..unreadable
+            });
         }
     }
-    Ok(Poll::Pending)
+    Poll::Pending
+}
+
+/// The version of HTTP as Envoy's HTTP inspector names it; `None` for another protocol. A request to an HTTP proxy counts
+/// as another protocol, since it has to arrive unchanged.
+fn http_version(start: &[u8]) -> Poll<Option<&'static str>> {
+    let method = start.iter().take_while(|byte| byte.is_ascii_uppercase()).count();
+    match &start[method..] {
+        [] | [b' '] if (1..START_BYTES_MAX - 1).contains(&method) => return Poll::Pending,
+        [b' ', b'/' | b'*', ..] if method > 0 => {}
+        _ => return Poll::Ready(None),
+    }
+    let Some(end) = memchr::memchr(b'\n', start) else {
+        return if start.len() < START_BYTES_MAX { Poll::Pending } else { Poll::Ready(Some("http/1.1")) };
+    };
+    Poll::Ready(match start[..end].trim_ascii_end() {
+        b"PRI * HTTP/2.0" => Some("h2c"),
+        line if line.ends_with(b" HTTP/1.1") => Some("http/1.1"),
+        line if line.ends_with(b" HTTP/1.0") => Some("http/1.0"),
+        _ => None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_are_told_from_other_protocols() {
+        let long = format!("GET /{}", "a".repeat(START_BYTES_MAX - 5));
+        for (start, expected) in [
+            ("GET / HTTP/1.1\r\n", Poll::Ready(Some("http/1.1"))),
+            ("OPTIONS * HTTP/1.0\n", Poll::Ready(Some("http/1.0"))),
+            ("PRI * HTTP/2.0\r\n\r\nSM", Poll::Ready(Some("h2c"))),
+            (&long, Poll::Ready(Some("http/1.1"))),
+            ("GE", Poll::Pending),
+            ("POST ", Poll::Pending),
+            ("POST /orders HT", Poll::Pending),
+            ("CONNECT example.com:443 HTTP/1.1\r\n", Poll::Ready(None)),
+            ("GET http://example.com/ HTTP/1.1\r\n", Poll::Ready(None)),
+            ("OPTIONS * RTSP/1.0\r\n", Poll::Ready(None)),
+            ("KEYS *\r\n", Poll::Ready(None)),
+            ("PING\r\n", Poll::Ready(None)),
+            ("get key", Poll::Ready(None)),
+            ("\0\0\0\x08\x04\u{d2}\x16/", Poll::Ready(None)),
+        ] {
+            assert_eq!(http_version(start.as_bytes()), expected, "{start:?}");
+        }
+    }
 }

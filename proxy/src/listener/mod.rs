@@ -8,25 +8,28 @@
 //! - A listener with unchanged configuration is not touched. A listener with the same address keeps its sockets.
 //! - The listener of a program that the proxy's caller runs stays open until the program has ended. Its connections are not
 //!   awaited.
-//! - New configuration applies to new connections. Old connections finish their current requests and are then closed,
-//!   so that a stricter policy applies to everybody after one request.
+//! - New configuration also applies to open connections, after their current requests: see [`serve`].
 
 mod accept;
+mod captured;
 mod current_secret;
 mod detect;
 mod open_connections;
+mod proxy_protocol;
+mod serve;
 mod tls_acceptor;
 
 use std::{
     collections::{BTreeSet, HashMap},
     io,
-    net::SocketAddr,
+    net::{SocketAddr, TcpListener as StdListener},
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use arc_swap::ArcSwap;
-use tokio::net::{TcpListener, TcpSocket};
+use socket2::{Domain, Socket, Type};
+use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -34,12 +37,16 @@ pub(crate) use self::open_connections::OpenConnections;
 use self::tls_acceptor::tls_acceptor;
 use crate::{
     config::{DownstreamTls, ListenerConfig},
+    handover::Handover,
+    settings::Config,
     telemetry::Part,
-    worker::{Shared, Worker, Workers},
+    worker::{Shared, Workers},
 };
 
 /// Connections that the kernel queues for one worker.
-const BACKLOG: u32 = 1_024;
+const BACKLOG: i32 = 1_024;
+/// With its address, the name under which the sockets of a listener are handed over.
+const HANDOVER_PREFIX: &str = "listener ";
 /// First and longest wait before the next attempt to open a port.
 const BIND_RETRY: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
 
@@ -78,15 +85,19 @@ struct FailedListener {
 /// All listeners.
 pub(crate) struct Listeners {
     shared: Arc<Shared>,
-    lasting: Option<SocketAddr>,
+    handover: Handover,
+    /// The listener of the workload's outgoing connections.
+    outbound: Option<SocketAddr>,
+    has_program: bool,
     open: HashMap<Arc<str>, OpenListener>,
     failed: HashMap<Arc<str>, FailedListener>,
 }
 
 impl Listeners {
-    /// `lasting`: the listener that stays open until the program has ended.
-    pub(crate) fn new(shared: Arc<Shared>, lasting: Option<SocketAddr>) -> Self {
-        Self { shared, lasting, open: HashMap::new(), failed: HashMap::new() }
+    pub(crate) fn new(shared: Arc<Shared>, config: &Config) -> Self {
+        let (handover, outbound, has_program) =
+            (config.handover.clone(), config.outbound_listener(), config.program.is_some());
+        Self { shared, handover, outbound, has_program, open: HashMap::new(), failed: HashMap::new() }
     }
 
     /// Opens, updates and closes sockets until they match the configured listeners. If a port could not be opened,
@@ -101,6 +112,7 @@ impl Listeners {
             if gone {
                 tracing::info!(listener = %name, address = %listener.address, "listener closed");
                 listener.close();
+                self.handover.close(|name| name == handover_name(listener.address));
             }
             !gone
         });
@@ -145,13 +157,21 @@ impl Listeners {
     }
 
     fn open(&self, workers: &Workers, config: &Arc<ListenerConfig>) -> io::Result<OpenListener> {
-        let is_lasting = self.lasting == Some(config.address);
-        let captured = self.shared.captured.as_ref().filter(|_| is_lasting);
-        // All workers listen before the proxy reports that it is ready.
+        let is_outbound = self.outbound == Some(config.address);
+        let is_lasting = is_outbound && self.has_program;
+        let captured = self.shared.captured.as_ref().filter(|_| is_outbound);
         let sockets = match captured {
-            Some(network) => network.listeners(workers)?,
-            None => listen(workers, config.address)?,
+            Some(captured) => captured.listeners()?,
+            None => {
+                self.handover.open_all(&handover_name(config.address), || listen(config.address, workers.all.len()))?
+            }
         };
+        // All workers listen before the proxy reports that it is ready.
+        let sockets = workers.all.iter().enumerate().cycle().zip(sockets).map(|((index, worker), socket)| {
+            let _entered = worker.runtime.enter();
+            Ok((index, worker, TcpListener::from_std(socket)?))
+        });
+        let sockets: Vec<_> = sockets.collect::<io::Result<_>>()?;
         let listener = OpenListener {
             address: config.address,
             current: Arc::new(ArcSwap::from_pointee(Generation::new(config.clone(), &self.shared))),
@@ -164,10 +184,10 @@ impl Listeners {
                 worker: index,
                 current: listener.current.clone(),
                 connections: if is_lasting { TaskTracker::new() } else { worker.connections.clone() },
-                network: captured.cloned(),
+                closed: listener.stop.clone(),
+                captured: captured.cloned(),
             };
-            let stop = listener.stop.clone();
-            worker.runtime.spawn(accept.run(socket, stop));
+            worker.runtime.spawn(accept.run(socket));
         }
         Ok(listener)
     }
@@ -175,6 +195,13 @@ impl Listeners {
     /// Stops accepting. Connections finish their current requests.
     pub(crate) fn close(&mut self) {
         self.open.drain().filter(|(_, listener)| !listener.is_lasting).for_each(|(_, listener)| listener.close());
+        self.close_unused();
+    }
+
+    /// Closes sockets that no open listener uses, such as those of a predecessor with an older configuration.
+    pub(crate) fn close_unused(&self) {
+        let used: BTreeSet<_> = self.addresses().into_iter().map(handover_name).collect();
+        self.handover.close(|name| name.starts_with(HANDOVER_PREFIX) && !used.contains(name));
     }
 
     /// The addresses of all open listeners.
@@ -203,24 +230,24 @@ impl Drop for Listeners {
     }
 }
 
-/// A socket for each worker.
-fn listen(workers: &Workers, address: SocketAddr) -> io::Result<Vec<(usize, &Worker, TcpListener)>> {
-    // Workers share the port, so the kernel would also let another process of the same user share it. Binding it alone first
-    // detects that conflict.
-    drop(std::net::TcpListener::bind(address)?);
-    let one = |(index, worker): (usize, &'_ Worker)| {
-        let _entered = worker.runtime.enter();
-        Ok((index, reuse_port(address)?.listen(BACKLOG)?))
-    };
-    let sockets: Vec<_> = workers.all.iter().enumerate().map(one).collect::<io::Result<_>>()?;
-    Ok(sockets.into_iter().map(|(index, socket)| (index, &workers.all[index], socket)).collect())
+fn handover_name(address: SocketAddr) -> String {
+    format!("{HANDOVER_PREFIX}{address}")
 }
 
-/// Binds a port that the workers share.
-fn reuse_port(address: SocketAddr) -> io::Result<TcpSocket> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    socket.set_reuseaddr(true)?;
-    socket.set_reuseport(true)?;
-    socket.bind(address)?;
-    Ok(socket)
+/// `count` sockets that share a port, one for each worker. They do not block.
+///
+/// # Errors
+/// The port is taken or forbidden.
+pub fn listen(address: SocketAddr, count: usize) -> io::Result<Vec<StdListener>> {
+    // The kernel would also let another process of the same user share the port. Binding it alone first detects that conflict.
+    drop(StdListener::bind(address)?);
+    let one = |_| {
+        let socket = Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), None)?;
+        socket.set_reuse_address(true)?;
+        socket.set_reuse_port(true)?;
+        socket.bind(&address.into())?;
+        socket.listen(BACKLOG)?;
+        Ok(socket.into())
+    };
+    (0..count).map(one).collect()
 }

@@ -6,26 +6,32 @@
 mod metered;
 mod report;
 
-use std::{sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc};
 
 use futures_util::future::OptionFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::metered::Meter;
 use self::{metered::Metered, report::Report};
 use crate::{
-    config::{Flags, TcpConfig, TcpTimeouts},
+config::{ConnectionInfo, Flags, TcpConfig, TcpTimeouts},
     http::Downstream,
-    upstream::{Cluster, ConnectFailure, Io, Resource},
+    http1::Wire,
+    resolve::HostFailure,
+    telemetry::PeerLabelsId,
+    upstream::{Busy, Cluster, ConnectFailure, Io, Permit, Resource},
     worker::Shared,
 };
 
 /// Why a client was not connected to an endpoint.
 #[derive(Debug, thiserror::Error)]
-enum Failure {
-    #[error("the cluster does not exist")]
-    NoCluster,
+pub(crate) enum Failure {
+    #[error("no route allows the connection")]
+    NoRoute,
+    #[error("cluster {0} does not exist")]
+    NoCluster(Arc<str>),
+    #[error(transparent)]
+    Host(#[from] HostFailure),
     #[error("no healthy upstream")]
     NoHealthy,
     #[error("too many connections")]
@@ -37,76 +43,89 @@ enum Failure {
 impl Failure {
     fn flags(&self) -> Flags {
         match self {
-            Self::NoCluster => Flags::NO_CLUSTER,
-            Self::NoHealthy => Flags::NO_HEALTHY,
+            Self::NoRoute => Flags::NO_ROUTE,
+            Self::NoCluster(_) => Flags::NO_CLUSTER,
+            Self::Host(_) | Self::NoHealthy => Flags::NO_HEALTHY,
             Self::Overflow => Flags::OVERFLOW,
             Self::Connect(_) => Flags::CONNECT,
         }
     }
 }
 
-/// Connects a client to an endpoint of the configured cluster, until both sides have closed.
+/// The cluster of this name.
+pub(crate) fn cluster(shared: &Shared, name: &Arc<str>) -> Result<Arc<Cluster>, Failure> {
+    shared.snapshot.load().clusters.get(name).cloned().ok_or_else(|| Failure::NoCluster(name.clone()))
+}
+
+/// An attempt to connect to an endpoint, and how far it came. Only [`serve`] reports it.
+pub(crate) struct Attempt {
+    cluster: Option<Arc<Cluster>>,
+    endpoint: Option<SocketAddr>,
+    outcome: Result<Upstream, Failure>,
+}
+
+/// An open connection to an endpoint.
+struct Upstream {
+    wire: Wire,
+    labels: PeerLabelsId,
+    timeouts: TcpTimeouts,
+    _counted: (Permit, Busy),
+}
+
+impl Attempt {
+    /// Connects to an endpoint of the cluster, for this client.
+    pub(crate) async fn connect(cluster: Result<Arc<Cluster>, Failure>, client: &ConnectionInfo) -> Self {
+        let (found, mut address) = (cluster.as_ref().ok().cloned(), None);
+        let outcome = async {
+            let cluster = cluster?;
+            let limit = cluster.config.thresholds.connections;
+            let permit = cluster.breakers.acquire(Resource::Connections, limit).ok_or(Failure::Overflow)?;
+            let endpoint = cluster.choose_for(client.peer_address.ip()).await.ok_or(Failure::NoHealthy)?.clone();
+            let busy = endpoint.busy();
+            address = Some(endpoint.address);
+            let connected = cluster.open_stream(&endpoint, Some(client.into())).await?;
+            let labels = endpoint.labels(connected.peer.map(|peer| peer.to_string()));
+            Ok(Upstream { wire: Wire::new(connected.io), labels, timeouts: cluster.config.tcp.timeouts, _counted: (permit, busy) })
+        };
+        Self { outcome: outcome.await, cluster: found, endpoint: address }
+    }
+
+    /// Waits until the server has sent something. Returns false if it never will. Cancel-safe.
+    pub(crate) async fn is_greeted(&mut self) -> bool {
+        match &mut self.outcome {
+            Ok(upstream) => upstream.wire.has_input().await,
+            Err(_) => false,
+        }
+    }
+}
+
+/// Joins a client and the endpoint of an attempt, until both sides have closed.
 pub(crate) async fn serve(
     shared: &Shared,
     worker: usize,
     config: &TcpConfig,
     downstream: &Downstream,
-    drain: CancellationToken,
     client: Io,
+    Attempt { cluster, endpoint, outcome }: Attempt,
 ) {
-    let cluster = shared.snapshot.load().clusters.get(config.target()).cloned();
-    serve_cluster(shared, worker, config, downstream, drain, client, cluster).await;
-}
-
-/// Connects a client to an endpoint of this cluster, until both sides have closed.
-pub(crate) async fn serve_cluster(
-    shared: &Shared,
-    worker: usize,
-    config: &TcpConfig,
-    downstream: &Downstream,
-    drain: CancellationToken,
-    client: Io,
-    cluster: Option<Arc<Cluster>>,
-) {
-    let name = cluster.as_ref().map_or_else(|| config.target(), |cluster| &cluster.config.name).clone();
+    let (name, service) = cluster.map(|cluster| (cluster.config.name.clone(), cluster.labels)).unwrap_or_default();
     let mut report = Report::begin(shared, worker, config, downstream, &name);
-    report.key.destination = cluster.as_ref().map(|cluster| cluster.labels).unwrap_or_default();
-    let forwarded = match cluster {
-        Some(cluster) => {
-            forward(shared, config, &cluster, downstream.info.peer_address.ip(), &mut report, drain, client).await
+    report.upstream = endpoint;
+    match outcome {
+        Ok(mut upstream) => {
+            client.reset_on_close(false);
+            report.key.destination = upstream.labels;
+            report.opened();
+            upstream.timeouts.idle = upstream.timeouts.idle.or(config.idle_timeout);
+ join(shared, client, &mut upstream.wire, upstream.timeouts, &report.meter).await;
         }
-        None => Err(Failure::NoCluster),
-    };
-    if let Err(failure) = forwarded {
-        report.key.flags = failure.flags();
-        report.opened();
-        let peer = downstream.info.peer_address;
-        tracing::debug!(cluster = %name, %peer, error = %failure, "connection not forwarded");
+        Err(error) => {
+            (report.key.destination, report.key.flags) = (service, error.flags());
+            report.opened();
+            let (peer, destination) = (downstream.info.peer_address, &downstream.destination);
+            tracing::debug!(cluster = %name, %peer, ?destination, %error, "connection not forwarded");
+        }
     }
-}
-
-async fn forward(
-    shared: &Shared,
-    config: &TcpConfig,
-    cluster: &Arc<Cluster>,
-    source: std::net::IpAddr,
-    report: &mut Report<'_>,
-    drain: CancellationToken,
-    client: Io,
-) -> Result<(), Failure> {
-    let limit = cluster.config.thresholds.connections;
-    let _permit = cluster.breakers.acquire(Resource::Connections, limit).ok_or(Failure::Overflow)?;
-    let endpoint = cluster.choose_for(source).await.ok_or(Failure::NoHealthy)?.clone();
-    let _busy = endpoint.busy();
-    report.upstream = Some(endpoint.address);
-    let connected = cluster.open_stream(&endpoint).await?;
-    client.reset_on_close(false);
-    report.key.destination = endpoint.labels(connected.peer.map(|peer| peer.to_string()));
-    report.opened();
-    let mut timeouts = cluster.config.tcp.timeouts;
-    timeouts.idle = timeouts.idle.or(config.idle_timeout);
-    join(shared, client, connected.io, timeouts, &drain, &report.meter).await;
-    Ok(())
 }
 
 /// Copies bytes both ways until both sides have closed, or one of the timeouts is over.
@@ -114,8 +133,7 @@ pub(crate) async fn join<S: AsyncRead + AsyncWrite + Unpin, T: AsyncRead + Async
     shared: &Shared,
     client: S,
     endpoint: T,
-    timeouts: TcpTimeouts,
-    drain: &CancellationToken,
+timeouts: TcpTimeouts,
     meter: &Arc<Meter>,
 ) {
     let mut client = Metered::client(client, meter.clone());
@@ -128,13 +146,5 @@ pub(crate) async fn join<S: AsyncRead + AsyncWrite + Unpin, T: AsyncRead + Async
         }
         () = meter.idle(timeouts.idle.unwrap_or(shared.limits.tcp_idle_timeout)) => {}
         Some(()) = OptionFuture::from(timeouts.lifetime.map(tokio::time::sleep)) => {}
-        () = drained(drain, shared.limits.drain) => {}
     }
-}
-
-/// Waits until the connection must close: `limit` after the start of draining, because TCP cannot ask a client to
-/// finish.
-async fn drained(drain: &CancellationToken, limit: Duration) {
-    drain.cancelled().await;
-    tokio::time::sleep(limit).await;
 }

@@ -24,7 +24,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{SharedFlag, metrics::TextFormat, web_pages::is_from_web_page};
-use crate::{listener::OpenConnections, worker::Shared, xds::Resources};
+use crate::{handover::Handover, listener::OpenConnections, worker::Shared, xds::Resources};
 
 const CONNECTIONS_MAX: usize = 64;
 /// Time for a request's head to arrive, also for the next one on a connection.
@@ -43,8 +43,10 @@ pub(crate) struct AdminState {
 pub(crate) struct Admin(TcpListener);
 
 impl Admin {
-    pub(crate) async fn bind(address: SocketAddr) -> io::Result<Self> {
-        Ok(Self(TcpListener::bind(address).await?))
+    pub(crate) fn bind(address: SocketAddr, handover: &Handover) -> io::Result<Self> {
+        let listener = handover.open("admin", || std::net::TcpListener::bind(address))?;
+        listener.set_nonblocking(true)?;
+        TcpListener::from_std(listener).map(Self)
     }
 
     pub(crate) fn address(&self) -> io::Result<SocketAddr> {

@@ -24,7 +24,7 @@ pub(crate) use balancer::{Balancer, Preference};
 pub(crate) use breaker::{Breakers, Permit, Resource};
 pub(crate) use build::{Cluster, ClusterBuilder};
 pub(crate) use connect::{ConnectFailure, Io};
-pub(crate) use endpoint::Endpoint;
+pub(crate) use endpoint::{Busy, Endpoint};
 pub(crate) use outlier::CLOSED;
 pub(crate) use pool::Lease;
 pub(crate) use send::{SendFailure, Sent, send};

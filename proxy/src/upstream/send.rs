@@ -3,7 +3,8 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use http::{Method, Request, Response, StatusCode, Uri, Version, header::HOST, response, uri::Scheme};
-use hyper::body::Incoming;
+use hyper::{body::Incoming, upgrade::Upgraded};
+use hyper_util::rt::TokioIo;
 
 use super::{
     Cluster, ConnectFailure, Endpoint, Lease, Permit,
@@ -12,7 +13,7 @@ use super::{
 };
 use crate::{
     config::Protocol,
-    http::{BodyError, RequestBody, ResponseBody},
+    http::{BodyError, ExtendedConnect, RequestBody, ResponseBody},
     http1::{ExchangeFailure, Malformed},
     telemetry::PeerLabelsId,
 };
@@ -97,15 +98,24 @@ async fn connect(
     }
 }
 
+/// What follows the head of a response.
+enum Rest {
+    /// The connection itself delivers it.
+    H1,
+    H2(Incoming),
+    H2Tunnel(Upgraded),
+}
+
 /// The response's body, which comes over the connection of `lease`.
-fn received(status: StatusCode, body: Option<Incoming>, mut lease: Lease) -> ResponseBody {
+fn received(status: StatusCode, body: Rest, mut lease: Lease) -> ResponseBody {
     match body {
-        Some(body) => ResponseBody::h2(body, lease),
-        None if status == StatusCode::SWITCHING_PROTOCOLS => match lease.take_wire() {
+        Rest::H2(body) => ResponseBody::h2(body, lease),
+        Rest::H2Tunnel(stream) => ResponseBody::tunnel(TokioIo::new(stream), lease),
+        Rest::H1 if status == StatusCode::SWITCHING_PROTOCOLS => match lease.take_wire() {
             Some(endpoint) => ResponseBody::tunnel(endpoint, lease),
             None => ResponseBody::full(bytes::Bytes::new()),
         },
-        None => ResponseBody::h1(lease),
+        Rest::H1 => ResponseBody::h1(lease),
     }
 }
 
@@ -131,14 +141,11 @@ impl Checkout {
         }
     }
 
-    /// Sends a request. Over HTTP/1.1, the connection itself delivers the response's body.
-    async fn exchange(
-        &mut self,
-        mut request: Request<RequestBody>,
-    ) -> Result<(response::Parts, Option<Incoming>), SendFailure> {
+    /// Sends a request.
+    async fn exchange(&mut self, mut request: Request<RequestBody>) -> Result<(response::Parts, Rest), SendFailure> {
         match self {
             Self::H1(connection) => match connection.client.exchange(request).await {
-                Ok(head) => Ok((head, None)),
+                Ok(head) => Ok((head, Rest::H1)),
                 Err(ExchangeFailure::Unsent(request)) => Err(SendFailure::Unsent(request)),
                 Err(ExchangeFailure::Malformed(why)) => Err(SendFailure::Malformed(why)),
                 Err(ExchangeFailure::Body(error)) => Err(SendFailure::Reset(error)),
@@ -146,11 +153,9 @@ impl Checkout {
             },
             Self::H2(stream) => {
                 to_h2(&mut request);
+                let upgrade = ExtendedConnect::begin(&mut request);
                 match stream.0.sender.clone().try_send_request(request).await {
-                    Ok(response) => {
-                        let (head, body) = response.into_parts();
-                        Ok((head, Some(body)))
-                    }
+                    Ok(response) => h2_response(response, upgrade).await,
                     Err(mut error) => Err(match error.take_message() {
                         Some(request) => SendFailure::Unsent(from_h2(request)),
                         None => reset(error.into_error()),
@@ -159,6 +164,19 @@ impl Checkout {
             }
         }
     }
+}
+
+async fn h2_response(
+    mut response: Response<Incoming>,
+    upgrade: Option<ExtendedConnect>,
+) -> Result<(response::Parts, Rest), SendFailure> {
+    let Some(upgrade) = upgrade.filter(|_| response.status() == StatusCode::OK) else {
+        return Ok(response.map(Rest::H2).into_parts());
+    };
+    let stream = hyper::upgrade::on(&mut response).await.map_err(reset)?;
+    let (mut head, _) = response.into_parts();
+    upgrade.accepted(&mut head);
+    Ok((head, Rest::H2Tunnel(stream)))
 }
 
 fn reset(error: hyper::Error) -> SendFailure {
@@ -181,6 +199,7 @@ fn to_h2(request: &mut Request<RequestBody>) {
 
 /// The form that every other part of the proxy keeps: a path, and the host as a header.
 fn from_h2(mut request: Request<RequestBody>) -> Request<RequestBody> {
+    ExtendedConnect::undo(&mut request);
     let mut parts = std::mem::take(request.uri_mut()).into_parts();
     parts.scheme = None;
     if let Some(host) = parts.authority.take().and_then(|authority| authority.as_str().parse().ok()) {

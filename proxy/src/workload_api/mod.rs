@@ -67,7 +67,8 @@ impl Programs {
         (tasks, stop): (&TaskTracker, &CancellationToken),
     ) -> Result<Option<Self>, ProxyError> {
         let Some(path) = &config.workload_api else { return Ok(None) };
-        let socket = Socket::bind(path).map_err(|source| ProxyError::WorkloadApi { path: path.clone(), source })?;
+        let socket = Socket::bind(path, &config.handover)
+            .map_err(|source| ProxyError::WorkloadApi { path: path.clone(), source })?;
         let entries = Entries::load(dir.clone()).map_err(cannot("read the state directory"))?;
         tracing::info!(socket = %path.display(), "the workload API is open");
         let issued = Arc::new(Issued::new(servers.clone()));

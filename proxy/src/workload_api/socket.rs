@@ -9,7 +9,7 @@ use std::{
     io,
     os::unix::{
         fs::{DirBuilderExt, FileTypeExt, PermissionsExt},
-        net::UnixStream as BlockingStream,
+        net::{UnixListener as BlockingListener, UnixStream as BlockingStream},
     },
     path::{Path, PathBuf},
     pin::Pin,
@@ -28,14 +28,16 @@ use tokio::{
 use tonic::transport::server::Connected;
 
 use super::{authority::Authorities, caller::Caller};
+use crate::handover::Handover;
 
 /// Wait after an accept that failed, for example for want of file descriptors.
 const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
 
-/// The socket. Its file is removed with it.
+/// The socket. Its file is removed with it, unless a successor serves on it.
 pub(super) struct Socket {
     listener: UnixListener,
     path: PathBuf,
+    handover: Handover,
     open: OpenByUser,
 }
 
@@ -43,8 +45,14 @@ pub(super) struct Socket {
 type OpenByUser = Arc<Mutex<HashMap<u32, usize>>>;
 
 impl Socket {
+    /// Takes over the socket of a predecessor, or creates it.
+    pub(super) fn bind(path: &Path, handover: &Handover) -> io::Result<Self> {
+        let listener = UnixListener::from_std(handover.open("workload-api", || Self::create(path))?)?;
+        Ok(Self { listener, path: path.to_owned(), handover: handover.clone(), open: OpenByUser::default() })
+    }
+
     /// Creates the socket, and its folder if necessary. Replaces the file that a killed proxy left.
-    pub(super) fn bind(path: &Path) -> io::Result<Self> {
+    fn create(path: &Path) -> io::Result<BlockingListener> {
         if let Some(folder) = path.parent().filter(|folder| !folder.as_os_str().is_empty()) {
             DirBuilder::new().recursive(true).mode(0o755).create(folder)?;
         }
@@ -57,9 +65,10 @@ impl Socket {
             }
             fs::remove_file(path)?;
         }
-        let listener = UnixListener::bind(path)?;
+        let listener = BlockingListener::bind(path)?;
+        listener.set_nonblocking(true)?;
         fs::set_permissions(path, Permissions::from_mode(0o666))?;
-        Ok(Self { listener, path: path.to_owned(), open: OpenByUser::default() })
+        Ok(listener)
     }
 
     /// The accepted connections. `per_user`: the most of one user at once; more are closed.
@@ -85,7 +94,9 @@ impl Socket {
 impl Drop for Socket {
     fn drop(&mut self) {
         // Without the file, clients see at once that nobody serves. It may be gone already.
-        let _ = fs::remove_file(&self.path);
+        if !self.handover.replaced.is_cancelled() {
+            let _ = fs::remove_file(&self.path);
+        }
     }
 }
 
@@ -178,21 +189,21 @@ mod tests {
             &path
         });
         drop(left.expect("bound"));
-        let socket = Socket::bind(&path).expect("the file is nobody's");
+        let socket = Socket::bind(&path, &Handover::default()).expect("the file is nobody's");
         assert_eq!(fs::metadata(&path).expect("there").permissions().mode() & 0o777, 0o666);
-        let error = Socket::bind(&path).err().expect("in use");
+        let error = Socket::bind(&path, &Handover::default()).err().expect("in use");
         assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
         drop(socket);
         assert!(!path.exists());
         fs::write(&path, "x").expect("written");
-        assert!(Socket::bind(&path).is_err() && path.exists());
+        assert!(Socket::bind(&path, &Handover::default()).is_err() && path.exists());
     }
 
     #[tokio::test]
     async fn a_user_has_so_many_connections() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("spiffe.sock");
-        let mut connections = pin!(Socket::bind(&path).expect("bound").connections(1));
+        let mut connections = pin!(Socket::bind(&path, &Handover::default()).expect("bound").connections(1));
         let _first = UnixStream::connect(&path).await.expect("connected");
         let accepted = connections.next().await.expect("endless").expect("accepted");
         let refused = UnixStream::connect(&path).await.expect("connected");

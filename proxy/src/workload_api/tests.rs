@@ -72,7 +72,7 @@ impl Proxy {
         let (authority, folder) = (Authority::new(), tempfile::tempdir().expect("a directory"));
         let credentials = Credentials::new(authority.roots(), Some(authority.svid())).expect("credentials");
         let path = folder.path().join("spiffe.sock");
-        let socket = Socket::bind(&path).expect("bound");
+        let socket = Socket::bind(&path, &crate::Handover::default()).expect("bound");
         let (entries, identities) = identities(&credentials, folder.path());
         let service = WorkloadApi { identities, tokens: Arc::new(Tokens::new(Arc::default())) };
         let serving = tokio::spawn(serve(socket, service, 10, CancellationToken::new()));
@@ -100,7 +100,7 @@ impl Proxy {
 
 /// The identities of a proxy without registration entries, and without a server.
 fn identities(credentials: &Credentials, folder: &Path) -> (watch::Sender<entries::Known>, Arc<Identities>) {
-    let dir = StateDir::open(&folder.join("state")).expect("a directory");
+    let dir = StateDir::open(&folder.join("state"), &crate::Handover::default()).expect("a directory");
     let issued = Issued::new(Servers::load(&[], credentials, dir).expect("loaded"));
     let known = watch::Sender::new(Some(Arc::default()));
     let identities =

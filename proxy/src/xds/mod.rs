@@ -65,7 +65,7 @@ impl Client {
         trust: Trust,
         ready: Arc<SharedFlag>,
     ) -> Self {
-        let (listeners, resources) = (Listeners::new(shared.clone(), config.program_listener()), Resources::default());
+        let (listeners, resources) = (Listeners::new(shared.clone(), &config), Resources::default());
         let open = watch::Sender::default();
         Self { config, builder, resources, listeners, workers, shared, trust, ready, open, apply_again: None }
     }
@@ -168,9 +168,8 @@ impl Client {
         if complete && !self.ready.get() {
             self.ready.set(true);
             tracing::info!(listeners = ?self.listeners.names(), "ready");
-            if let Some(program) = &self.config.program {
-                program.may_start.cancel();
-            }
+            self.listeners.close_unused();
+            self.config.ready.cancel();
         }
         self.resources.mark_changed();
         let open = self.listeners.addresses();

@@ -121,23 +121,45 @@ async fn echo_socket() -> App {
 #[tokio::test(flavor = "multi_thread")]
 async fn websockets_are_tunnelled() {
     let fixture = Fixture::with(vec![route_to("a")], echo_socket().await, App::echo("b").await).await;
-    let stream = TcpStream::connect(local(fixture.port)).await.unwrap();
+    chat(fixture.port).await;
+    fixture.proxy.stop().await;
+}
+
+/// Gets an echo over a WebSocket. Returns the headers of the response.
+async fn chat(port: u16) -> HeaderMap {
+    let stream = TcpStream::connect(local(port)).await.unwrap();
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
     tokio::spawn(connection.with_upgrades());
     let request = Request::get("/chat")
         .header("host", "a")
         .header("connection", "Upgrade")
         .header("upgrade", "websocket")
+        .header("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ==")
         .body(Full::new(Bytes::new()))
         .unwrap();
     let response = sender.send_request(request).await.unwrap();
     assert_eq!(response.status(), 101);
+    let headers = response.headers().clone();
     let mut io = TokioIo::new(hyper::upgrade::on(response).await.unwrap());
     io.write_all(b"hello").await.unwrap();
     let mut buffer = [0; 5];
     io.read_exact(&mut buffer).await.unwrap();
     assert_eq!(&buffer, b"hello");
-    drop(io);
+    headers
+}
+
+/// The way is HTTP/1.1 to the proxy, HTTP/2 to its second listener, and HTTP/1.1 to the app.
+#[tokio::test(flavor = "multi_thread")]
+async fn websockets_cross_http2() {
+    let fixture = Fixture::with(vec![route_to("a")], echo_socket().await, App::echo("b").await).await;
+    let (state, port) = (&fixture.mesh.state, free_port());
+    state.put("next", &h2_cluster("next"));
+    state.put("next", &assignment("next", &[local(fixture.port)]));
+    state.put("first", &table("first", vec![route_to("next")]));
+    state.put("first", &http_listener("first", port, &manager("first")));
+    eventually("the first listener is open", async || TcpStream::connect(local(port)).await.is_ok()).await;
+    // The example of RFC 6455.
+    assert_eq!(chat(port).await["sec-websocket-accept"], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
     fixture.proxy.stop().await;
 }
 

@@ -52,7 +52,7 @@ pub(crate) struct JoinArgs {
 
 /// A secret argument, never printed.
 #[derive(Clone)]
-struct Secret(String);
+pub(crate) struct Secret(pub(crate) String);
 
 impl std::str::FromStr for Secret {
     type Err = std::convert::Infallible;

@@ -2,16 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use client::{
-    Client,
-    mesh::{ApplyRequest, GetRequest, Source},
-};
+use client::{Client, mesh::GetRequest};
 use serde::Deserialize;
 use serde_json::json;
 
 use crate::cli::{
     failure::{Exit, Failure},
-    mesh::failed,
+    mesh::{apply_one, failed},
 };
 
 /// A port of the program, as its Service names it.
@@ -44,7 +41,6 @@ struct ServicePort {
     name: String,
     port: u16,
     target_port: Option<Target>,
-    app_protocol: Option<String>,
 }
 
 /// A port's number, or its name.
@@ -57,8 +53,7 @@ enum Target {
 
 /// The names of ports, without those that a Service may give them.
 pub(super) fn default_ports(numbers: &[u16], protocol: &str) -> Vec<Port> {
-    let name = |number| if numbers.len() == 1 { protocol.to_owned() } else { format!("{protocol}-{number}") };
-    let port = |number: &u16| Port { number: *number, name: name(*number), protocol: protocol.to_owned() };
+    let port = |&number| Port { number, name: format!("{protocol}-{number}"), protocol: protocol.to_owned() };
     numbers.iter().map(port).collect()
 }
 
@@ -71,7 +66,7 @@ pub(super) async fn service_ports(
     (namespace, name): (&str, &str),
     labels: &BTreeMap<String, String>,
     numbers: &[u16],
-    protocol: Option<&str>,
+    protocol: &str,
 ) -> Result<Vec<Port>, Failure> {
     let (namespace, name) = (namespace.to_owned(), name.to_owned());
     let request =
@@ -82,7 +77,7 @@ pub(super) async fn service_ports(
             .map_err(|error| Failure::new(Exit::Error, format!("cannot read Service {namespace}/{name}: {error}")))?;
         return service.spec.ports(&format!("{namespace}/{name}"), labels, numbers, protocol);
     }
-    let ports = default_ports(numbers, protocol.unwrap_or("http"));
+    let ports = default_ports(numbers, protocol);
     let listed: Vec<_> = ports.iter().map(|port| json!({"name": port.name, "port": port.number})).collect();
     let service = json!({
         "apiVersion": "v1",
@@ -90,14 +85,8 @@ pub(super) async fn service_ports(
         "metadata": {"name": name, "namespace": namespace},
         "spec": {"selector": {"app": name}, "ports": listed},
     });
-    let source = Source { name: format!("Service {name}"), text: service.to_string() };
-    let request = ApplyRequest { sources: vec![source], dry_run: false, default_namespace: namespace };
-    let applied = client.mesh_apply(request).await.map_err(failed)?;
-    match applied.problems.first() {
-        Some(problem) => Err(Failure::new(Exit::Error, format!("cannot create Service {name}: {}", problem.message))
-            .hint(problem.suggestion.clone())),
-        None => Ok(ports),
-    }
+    apply_one(client, &format!("Service {name}"), &service).await?;
+    Ok(ports)
 }
 
 impl Spec {
@@ -106,7 +95,7 @@ impl Spec {
         service: &str,
         labels: &BTreeMap<String, String>,
         numbers: &[u16],
-        protocol: Option<&str>,
+        protocol: &str,
     ) -> Result<Vec<Port>, Failure> {
         if let Some((key, value)) = self.selector.iter().find(|(key, value)| labels.get(*key) != Some(value)) {
             let failure =
@@ -141,15 +130,13 @@ impl ServicePort {
         }
     }
 
-    fn as_port(&self, number: u16, protocol: Option<&str>) -> Port {
+    fn as_port(&self, number: u16, protocol: &str) -> Port {
         let name = match &self.target_port {
             Some(Target::Name(name)) => name.clone(),
             _ => self.name.clone(),
         };
-        let declared = self.app_protocol.as_deref().or_else(|| self.name.split('-').next()).unwrap_or_default();
-        let known = proxy::InboundPort::PROTOCOLS.into_iter().find(|known| *known == declared);
-        let protocol = protocol.or(known).unwrap_or("tcp").to_owned();
-        Port { number, name: if name.is_empty() { protocol.clone() } else { name }, protocol }
+        let name = if name.is_empty() { format!("{protocol}-{number}") } else { name };
+        Port { number, name, protocol: protocol.to_owned() }
     }
 }
 
@@ -159,17 +146,17 @@ mod tests {
 
     fn ports(spec: serde_json::Value, number: u16) -> Result<Vec<Port>, Failure> {
         let spec: Spec = serde_json::from_value(spec).unwrap();
-        spec.ports("default/reviews", &[("app".to_owned(), "reviews".to_owned())].into(), &[number], None)
+        spec.ports("default/reviews", &[("app".to_owned(), "reviews".to_owned())].into(), &[number], "auto")
     }
 
     #[test]
     fn a_port_has_the_name_that_its_service_gives_it() {
-        let named = |name: &str, protocol: &str| Port { number: 9080, name: name.into(), protocol: protocol.into() };
+        let named = |name: &str| Port { number: 9080, name: name.into(), protocol: "auto".into() };
         for (port, expected) in [
-            (json!({"name": "http", "port": 9080}), named("http", "http")),
-            (json!({"name": "grpc-api", "port": 80, "targetPort": 9080}), named("grpc-api", "grpc")),
-            (json!({"name": "web", "port": 80, "targetPort": "app", "appProtocol": "http2"}), named("app", "http2")),
-            (json!({"port": 9080}), named("tcp", "tcp")),
+            (json!({"name": "http", "port": 9080}), named("http")),
+            (json!({"name": "grpc-api", "port": 80, "targetPort": 9080}), named("grpc-api")),
+            (json!({"name": "web", "port": 80, "targetPort": "app", "appProtocol": "http2"}), named("app")),
+            (json!({"port": 9080}), named("auto-9080")),
         ] {
             let spec = json!({"selector": {"app": "reviews"}, "ports": [port]});
             assert_eq!(ports(spec.clone(), 9080).unwrap(), [expected], "{spec}");

@@ -1,6 +1,6 @@
-//! A host without a link to others, and a user of it.
+//! Hosts that reach only each other, and a user of them. The user's folder has the files of `programs/`.
 
-use std::{collections::BTreeMap, fs, net::Ipv4Addr, path::Path};
+use std::{collections::BTreeMap, fs, net::Ipv4Addr, path::Path, sync::Arc, time::Duration};
 
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
@@ -36,13 +36,26 @@ pub(super) struct Host {
     user: User,
     processes: BTreeMap<String, Process>,
     folder: TempDir,
-    network: Namespaces,
+    network: Arc<Namespaces>,
+    index: usize,
+    /// Variables of all commands.
+    environment: Vec<String>,
 }
 
 impl Host {
     /// `None` if the machine does not allow it; this is reported.
     pub(super) fn new(user: User) -> Option<Self> {
-        let network = Namespaces::isolated(&[Ipv4Addr::new(10, 0, 0, 1)])?;
+        Self::several(user).map(|[host]| host)
+    }
+
+    /// Hosts with the addresses 10.0.0.1, 10.0.0.2 and so on.
+    pub(super) fn several<const COUNT: usize>(user: User) -> Option<[Self; COUNT]> {
+        let addresses: Vec<_> = (1..).map(|last| Ipv4Addr::new(10, 0, 0, last)).take(COUNT).collect();
+        let network = Arc::new(Namespaces::isolated(&addresses)?);
+        Some(std::array::from_fn(|index| Self::at(network.clone(), index, user)))
+    }
+
+    fn at(network: Arc<Namespaces>, index: usize, user: User) -> Self {
         // The folders above have to be open to the user.
         let folder = tempfile::tempdir_in("/tmp").unwrap();
         if user == User::Nobody {
@@ -50,7 +63,52 @@ impl Host {
         }
         let program = folder.path().join("meshstore");
         fs::hard_link(MESHSTORE, &program).or_else(|_| fs::copy(MESHSTORE, &program).map(drop)).unwrap();
-        Some(Self { user, processes: BTreeMap::new(), folder, network })
+        for file in
+            fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/end_to_end/run/programs")).unwrap().flatten()
+        {
+            fs::copy(file.path(), folder.path().join(file.file_name())).unwrap();
+        }
+        let inherited = std::env::var("PATH").unwrap();
+        let environment = vec![format!("PATH={}:/usr/local/bin:/usr/bin:/bin:{inherited}", folder.path().display())];
+        Self { user, processes: BTreeMap::new(), folder, network, index, environment }
+    }
+
+    /// Runs the command of an invitation. The host's identity stays in the user's folder.
+    pub(super) async fn join(&mut self, command: &str) {
+        self.environment.push("MESHSTORE_HOST_DIR=host".to_owned());
+        self.run(command).await.unwrap();
+    }
+
+    /// Starts `meshstore run` for a service, and waits until the program is registered.
+    pub(super) async fn serve(&mut self, service: &str, arguments: &str) {
+        eventually("the server", || async { self.run("meshstore mesh get services").await.ok() }).await;
+        self.start(service, &format!("meshstore run --service {service} {arguments}"));
+        self.registered(service).await;
+    }
+
+    /// Waits for a workload whose name starts like this.
+    pub(super) async fn registered(&self, name: &str) {
+        self.expect(&format!("meshstore mesh get workloadentries | grep -qw {name} && echo yes"), "yes").await;
+    }
+
+    pub(super) async fn apply(&self, yaml: &str) {
+        self.write("applied.yaml", yaml);
+        self.run("meshstore mesh apply -f applied.yaml").await.unwrap();
+    }
+
+    /// Repeats a command until it prints this text.
+    #[expect(clippy::print_stdout, reason = "a failed test shows what came instead")]
+    pub(super) async fn expect(&self, command: &str, expected: &str) {
+        let prints = || async {
+            let output = self.run(command).await;
+            if output.as_ref().is_ok_and(|output| output.trim() == expected) {
+                return Some(());
+            }
+            println!("{command}: {output:?}");
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            None
+        };
+        eventually(&format!("{command} prints {expected:?}"), prints).await;
     }
 
     /// Writes a file to the user's folder.
@@ -60,12 +118,10 @@ impl Host {
 
     /// The words that run a shell command on the host as its user.
     fn words(&self, command: &str) -> Vec<String> {
-        let path = format!("{}:/usr/local/bin:/usr/bin:/bin", self.folder.path().display());
         let id = self.user.id();
-        let user = ["setpriv", "--reuid", id, "--regid", id, "--clear-groups", "env", "-i", &format!("PATH={path}")]
-            .map(str::to_owned);
+        let user = ["setpriv", "--reuid", id, "--regid", id, "--clear-groups", "env", "-i"].map(str::to_owned);
         let shell = ["sh", "-c", &format!("cd {} && {command}", self.folder.path().display())].map(str::to_owned);
-        self.network.within(0).into_iter().chain(user).chain(shell).collect()
+        self.network.within(self.index).into_iter().chain(user).chain(self.environment.clone()).chain(shell).collect()
     }
 
     /// Starts a command in the background. It replaces its shell.
@@ -117,6 +173,16 @@ impl Host {
     }
 }
 
+impl Drop for Host {
+    /// Also ends the successors of proxies, which are nobody's children.
+    fn drop(&mut self) {
+        self.processes.clear();
+        for process in running(self.folder.path()).into_iter().filter_map(|id| Pid::from_raw(id.try_into().ok()?)) {
+            let _ended = kill_process(process, Signal::KILL);
+        }
+    }
+}
+
 /// The processes whose folder is this one, or is below it.
 fn running(folder: &Path) -> Vec<u32> {
     let entries = fs::read_dir("/proc").unwrap().flatten();
@@ -126,5 +192,9 @@ fn running(folder: &Path) -> Vec<u32> {
 
 /// SIGKILL.
 pub(super) fn kill(process: u32) {
-    kill_process(Pid::from_raw(process.try_into().unwrap()).unwrap(), Signal::KILL).unwrap();
+    signal(process, Signal::KILL);
+}
+
+pub(super) fn signal(process: u32, signal: Signal) {
+    kill_process(Pid::from_raw(process.try_into().unwrap()).unwrap(), signal).unwrap();
 }

@@ -30,11 +30,12 @@ async fn a_server_may_speak_first() {
     host.write("greeter.py", GREETER);
     host.write("caller.py", CALLER);
     host.start("server", "meshstore server");
-    host.start("greeter", "meshstore run --service greeter --port 7000 --protocol tcp -- python3 greeter.py");
+    host.start("greeter", "meshstore run --service greeter --port 7000 -- python3 greeter.py");
     let call = "meshstore run --service shop -- python3 caller.py greeter 7000";
     let answer =
         eventually("an answer", || async { host.run(call).await.ok().filter(|answer| answer.contains("hello")) });
     assert_eq!(answer.await.trim(), "b'hello MESH'");
+    host.expect("python3 caller.py 127.0.0.1 7000", "b'hello MESH'").await;
 
     // The host's own address is not in the mesh: connections go there as they are.
     host.write("outside.py", &GREETER.replace("127.0.0.1", "10.0.0.1").replace("7000", "7001"));
@@ -55,4 +56,65 @@ async fn without_a_network_of_its_own_a_program_gets_variables() {
     let call = "meshstore run --capture proxy-variables --service shop -- curl --fail --silent http://reviews:9080/";
     let page = eventually("the page of reviews", || async { host.run(call).await.ok() }).await;
     assert!(page.contains("Directory listing"), "{page}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn streams_pass_on_undeclared_ports() {
+    let Some(mut host) = Host::new(User::Root) else { return };
+    let python = format!("{}/.cache/meshstore/venv/streams/bin/python", std::env::var("HOME").unwrap());
+    host.start("server", "meshstore server");
+    host.serve("streams", &format!("--port 7001 --port 7002 --port 7003 -- {python} streams.py serve")).await;
+    host.run(&format!("meshstore run --service shop -- {python} streams.py call streams")).await.unwrap();
+}
+
+/// Connects, and sends its request much later.
+const HESITANT: &str = "import http.client, time
+connection = http.client.HTTPConnection('web:8080')
+connection.connect()
+time.sleep(1)
+connection.request('GET', '/slow')
+print(connection.getresponse().read().decode())
+";
+
+/// Allows no connection but those that are known as HTTP.
+const ONLY_REQUESTS: &str = "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: web},
+ spec: {rules: [{to: [{operation: {methods: [GET, POST]}}]}]}}";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn late_long_and_large_requests_are_requests() {
+    let Some(mut host) = Host::new(User::Root) else { return };
+    host.start("server", "meshstore server");
+    host.serve("web", "--port 8080 -- python3 web.py").await;
+    host.apply(ONLY_REQUESTS).await;
+    host.expect("curl --silent -X PUT -o /dev/null -w '%{http_code}' http://127.0.0.1:8080/", "403").await;
+    host.write("hesitant.py", HESITANT);
+    assert_eq!(
+        host.run("meshstore run --service shop -- python3 hesitant.py").await.unwrap(),
+        "python, called by shop\n"
+    );
+    let upload =
+        "head -c 100M /dev/zero | meshstore run --service shop -- curl --silent --data-binary @- http://web:8080/";
+    assert_eq!(host.run(upload).await.unwrap(), (100 << 20).to_string());
+}
+
+/// The mesh knows one name of a server outside, and forbids all else.
+const ONE_NAME: &str = "{apiVersion: networking.istio.io/v1, kind: ServiceEntry, metadata: {name: known},
+ spec: {hosts: [known.test], ports: [{number: 443, name: tls, protocol: TLS}], resolution: STATIC, endpoints: [{address: 10.0.0.1}]}}
+---
+{apiVersion: networking.istio.io/v1, kind: Sidecar, metadata: {name: default}, spec: {outboundTrafficPolicy: {mode: REGISTRY_ONLY}}}";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tls_is_routed_by_its_server_name() {
+    let Some(mut host) = Host::new(User::Root) else { return };
+    host.start("server", "meshstore server");
+    host.run("openssl req -x509 -newkey ed25519 -nodes -subj /CN=test -keyout key -out crt").await.unwrap();
+    host.start("outside", "openssl s_server -accept 443 -www -key key -cert crt");
+    let call = |name: &str, address: &str| {
+        let curl = format!("curl -sk -o /dev/null --resolve {name}:443:{address} https://{name}/");
+        format!("meshstore run --service shop -- sh -c '{curl} && echo served || echo refused'")
+    };
+    host.expect(&call("other.test", "10.0.0.1"), "served").await;
+    host.apply(ONE_NAME).await;
+    host.expect(&call("other.test", "10.0.0.1"), "refused").await;
+    host.expect(&call("known.test", "192.0.2.1"), "served").await;
 }

@@ -71,7 +71,7 @@ message! {
         mesh_mtls: Option<TlsConfig>,
         /// For the servers of gateways.
         tls_defaults: Option<TlsConfig>,
-        /// How long a sidecar waits for a caller's first bytes, to find out whether they are HTTP. By default it does not wait.
+        /// How long a sidecar waits for a caller's first bytes, before it lets the server speak first. 0 means the default.
         protocol_detection_timeout: Option<GoDuration>,
         /// The namespaces whose hosts, virtual services and destination rules proxies see. Empty means all.
         discovery_selectors: Vec<LabelSelector>,
@@ -112,7 +112,13 @@ message! {
         num_trusted_proxies: u32,
         /// By default `SANITIZE_SET`.
         forward_client_cert_details: ForwardClientCert,
+        proxy_protocol: Option<GatewayProxyProtocol>,
     }
+}
+
+message! {
+    /// A load balancer begins each connection with the client's address. Other connections are refused.
+    GatewayProxyProtocol {}
 }
 
 impl MeshConfig {
@@ -145,6 +151,17 @@ impl MeshConfig {
     /// How paths are changed.
     pub(crate) fn normalization(&self) -> Normalization {
         self.path_normalization.as_ref().map(|paths| paths.normalization).unwrap_or_default()
+    }
+
+    /// How long a sidecar waits for a caller's first bytes, if the mesh says so.
+    pub(crate) fn protocol_detection_timeout(&self) -> Option<std::time::Duration> {
+        self.protocol_detection_timeout.map(|span| span.0).filter(|span| !span.is_zero())
+    }
+
+    /// Whether connections to gateways begin with a header of the PROXY protocol.
+    pub(crate) fn expects_proxy_protocol(&self) -> bool {
+        let topology = self.default_config.as_ref().and_then(|config| config.gateway_topology.as_ref());
+        topology.is_some_and(|topology| topology.proxy_protocol.is_some())
     }
 
     /// The number of proxies in front of a gateway that tell the client's address.

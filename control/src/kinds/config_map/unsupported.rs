@@ -74,7 +74,6 @@ pub(super) const SETTINGS: &[Unsupported] = &[
         &["tls"],
         "a sidecar starts TLS only for a host with a DestinationRule",
     ),
-    Unsupported::ignored("Topology", &["proxyProtocol"], "gateways take the client's address from x-forwarded-for"),
     Unsupported::ignored(
         "ProxyTracing",
         &["customTags", "enableIstioTags", "maxPathTagLength"],

@@ -1,4 +1,4 @@
-//! Messages with open files, between this process and the keeper of the program's network.
+//! Messages with open files, between two of our processes on a Unix socket.
 
 use std::{
     io::{IoSlice, IoSliceMut},
@@ -15,12 +15,12 @@ use rustix::{
 };
 
 /// Most files in a message. Linux allows 253.
-pub(super) const FILES_MAX: usize = 128;
+pub(crate) const FILES_MAX: usize = 128;
 /// Bytes of a text; longer ones are cut.
 const TEXT_BYTES_MAX: usize = 4_096;
 
 /// Sends a text, which is not empty, and files.
-pub(super) fn send(socket: impl AsFd, text: &str, files: &[BorrowedFd<'_>]) -> std::io::Result<()> {
+pub(crate) fn send(socket: impl AsFd, text: &str, files: &[BorrowedFd<'_>]) -> std::io::Result<()> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FILES_MAX))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     if !files.is_empty() && !control.push(SendAncillaryMessage::ScmRights(files)) {
@@ -32,7 +32,7 @@ pub(super) fn send(socket: impl AsFd, text: &str, files: &[BorrowedFd<'_>]) -> s
 }
 
 /// Receives a text and files. The text is empty when the other process has gone.
-pub(super) fn receive(socket: impl AsFd) -> std::io::Result<(String, Vec<OwnedFd>)> {
+pub(crate) fn receive(socket: impl AsFd) -> std::io::Result<(String, Vec<OwnedFd>)> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FILES_MAX))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let mut text = vec![0; TEXT_BYTES_MAX];

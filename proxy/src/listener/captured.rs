@@ -1,0 +1,75 @@
+//! Finds the protocol of a connection that a program has opened.
+//!
+//! - The side that speaks first decides. While the client is silent, the proxy connects to the server and listens to both.
+//!   So a slow HTTP client is never taken for the client of a server that speaks first.
+//! - On a port that is declared as TCP, the proxy waits for nobody.
+
+use std::{io, pin::pin};
+
+use tokio::{net::TcpStream, time::timeout};
+
+use super::detect::{read_start, transport_protocol};
+use crate::{
+    capture::{self, Destination},
+    config::{ConnectionInfo, Routes, TransportProtocol},
+    tcp::Attempt,
+    worker::Shared,
+};
+
+/// What a captured connection carries.
+pub(super) enum Carries {
+    Http,
+    /// Any other protocol, with the connection to its server.
+    Tcp(Box<Attempt>),
+}
+
+/// Finds out what a connection to `destination` carries.
+///
+/// # Errors
+/// The client's connection failed.
+pub(super) async fn detect(
+    shared: &Shared,
+    routes: &Routes,
+    destination: &Destination,
+    client: &ConnectionInfo,
+    stream: &TcpStream,
+) -> io::Result<Carries> {
+    let limits = &shared.limits;
+    let connect = async |server_name: Option<String>| {
+        let cluster = capture::tcp_cluster(shared, routes, destination, server_name.as_deref(), client).await;
+        Box::new(Attempt::connect(cluster, client).await)
+    };
+    capture::await_endpoint(shared, destination).await;
+    if capture::is_declared_tcp(shared, routes, destination) {
+        return Ok(Carries::Tcp(connect(None).await));
+    }
+    let is_of_mesh = matches!(destination, Destination::Host(..));
+    let (mut spoken, mut early) = (pin!(transport_protocol(stream)), None);
+    let mut first = timeout(limits.captured_detect_timeout, &mut spoken).await.ok();
+    if first.is_none() {
+        let server_decides = async {
+            // A service may refuse plain connections and still take requests, so its client gets more time.
+            if !early.insert(connect(None).await).is_greeted().await && is_of_mesh {
+                tokio::time::sleep(limits.detect_timeout).await;
+            }
+        };
+        first = tokio::select! {
+            biased;
+            first = spoken => Some(first),
+            _ = timeout(limits.tcp_idle_timeout, server_decides) => None,
+        };
+    }
+    // A client that has closed its half without a word may still want to listen.
+    let mut server_name = None;
+    if let Some(Ok(protocol)) = first {
+        let start = read_start(stream, protocol, limits.detect_timeout).await?;
+        if protocol == TransportProtocol::Raw && !start.application_protocols.is_empty() {
+            return Ok(Carries::Http);
+        }
+        server_name = start.server_name.filter(|_| !is_of_mesh);
+    }
+    Ok(Carries::Tcp(match early.filter(|_| server_name.is_none()) {
+        Some(attempt) => attempt,
+        None => connect(server_name).await,
+    }))
+}

@@ -1,0 +1,23 @@
+//! Reads the header of the PROXY protocol, by which a load balancer names the client of a connection. Versions 1 and 2.
+
+use std::{io, net::SocketAddr, task::Poll};
+
+use proxy_header::{Error, ParseConfig, ProxyHeader};
+use tokio::{io::AsyncReadExt, net::TcpStream};
+
+use super::detect::peek_until;
+
+/// Takes the header, and no byte more. Returns the client's address; `None` for the load balancer's own health checks.
+///
+/// # Errors
+/// The connection failed, or does not begin with such a header.
+pub(super) async fn read_client(stream: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
+    let parse = |start: &[u8]| match ProxyHeader::parse(start, ParseConfig::default()) {
+        Ok((header, length)) => Poll::Ready(Ok((header.proxied_address().map(|proxied| proxied.source), length))),
+        Err(Error::BufferTooShort) => Poll::Pending,
+        Err(_) => Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, "no header of the PROXY protocol"))),
+    };
+    let (client, length) = peek_until(stream, parse).await??;
+    stream.read_exact(&mut vec![0; length]).await?;
+    Ok(client)
+}

@@ -1,0 +1,238 @@
+//! `invite` and `join`: a host joins the mesh once, and then runs any number of programs.
+
+use std::{
+    fs,
+    io::{self, Write},
+    path::PathBuf,
+    time::Duration,
+};
+
+use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+use proxy::{Config, IdentityError, JoinToken, ServerAddress};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tls::Credentials;
+use types::{HOSTS_NAMESPACE, Namespace, ServiceAccount};
+
+use super::{
+    cluster::credential::unwritable,
+    duration, expiry,
+    failure::{Exit, Failure},
+    mesh::{Administration, apply_one, failed},
+    proxy::unreadable,
+};
+
+/// The start of each invitation.
+const PREFIX: &str = "meshstore-host-";
+/// The file in the host's directory that says which mesh it has joined.
+const FILE: &str = "host.json";
+/// How often a running program looks whether the host's certificate has to be renewed.
+const RENEWAL_INTERVAL: Duration = Duration::from_hours(1);
+const INVITE_AGAIN: &str = "run 'meshstore invite' where the administrator's credentials are, and its output here";
+
+/// Invites a host to run programs in the mesh, and prints the command to run there
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples: a host for two services; one for all of a namespace
+  meshstore invite vm-1 --service-accounts reviews,shop --server 10.0.0.1:15012
+  meshstore invite vm-2 --service-accounts '*' --namespace batch --server 10.0.0.1:15012")]
+pub(crate) struct InviteArgs {
+    /// Name of the host
+    #[arg(value_parser = ServiceAccount::parse)]
+    host: ServiceAccount,
+    /// Identities that its programs may have, usually the names of their services; '*' for all of the namespace
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',', required = true)]
+    service_accounts: Vec<String>,
+    /// Namespace of these service accounts
+    #[arg(short, long, default_value = "default", value_parser = Namespace::parse)]
+    namespace: Namespace,
+    /// Mesh ports of the members, as the host reaches them [default: those of --mesh-endpoint]
+    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
+    server: Vec<ServerAddress>,
+    /// Time until the invitation expires [default: 1h]
+    #[arg(long, value_name = "TIME", value_parser = duration::parse_ttl)]
+    ttl: Option<Duration>,
+    #[command(flatten)]
+    administration: Administration,
+}
+
+/// Joins this host to a mesh, so that 'meshstore run' works here
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example: 'meshstore invite' prints the whole command
+  meshstore join meshstore-host-eyJ…")]
+pub(crate) struct JoinArgs {
+    /// The invitation; other users of this machine can see it on the command line, but not in the environment
+    #[arg(env = "MESHSTORE_INVITATION", hide_env_values = true)]
+    invitation: super::cluster::Secret,
+    #[command(flatten)]
+    dir: HostDir,
+}
+
+/// Where a host keeps its identity.
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct HostDir {
+    /// Folder with the identity of this host, which 'meshstore join' writes [default: ~/.local/state/meshstore/host, or for
+    /// root /var/lib/meshstore-host]
+    #[arg(long, value_name = "DIR", env = "MESHSTORE_HOST_DIR")]
+    host_dir: Option<PathBuf>,
+}
+
+/// A host, and how it finds and recognizes its mesh.
+#[derive(Deserialize, Serialize)]
+struct Membership {
+    host: String,
+    servers: Vec<String>,
+    /// The mesh's root certificates at the time of the invitation, PEM.
+    roots: String,
+}
+
+#[derive(Deserialize, Serialize)]
+struct Invitation {
+    membership: Membership,
+    token: String,
+}
+
+/// A host that has joined a mesh.
+pub(super) struct JoinedHost {
+    config: Config,
+    credentials: Credentials,
+}
+
+impl InviteArgs {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
+        let client = self.administration.client().await?;
+        let servers = if self.server.is_empty() { self.administration.servers()? } else { self.server };
+        let grant = json!({
+            "apiVersion": "meshstore.io/v1",
+            "kind": "HostGrant",
+            "metadata": {"name": self.host.as_str(), "namespace": self.namespace.as_str()},
+            "spec": {"serviceAccounts": self.service_accounts},
+        });
+        apply_one(&client, &format!("HostGrant {}", self.host), &grant).await?;
+        let token = client.create_join_token(&hosts(), &self.host, &[].into(), self.ttl).await.map_err(failed)?;
+        let membership = Membership {
+            host: self.host.to_string(),
+            servers: servers.iter().map(ToString::to_string).collect(),
+            roots: fs::read_to_string(self.administration.roots()?)?,
+        };
+        if servers.iter().all(ServerAddress::is_loopback) {
+            writeln!(
+                io::stderr(),
+                "Only this machine reaches {}. For another one, start the server with --listen-mesh-addr 0.0.0.0:15012, \
+                 and invite with --server HOST:15012.",
+                membership.servers.join(", ")
+            )?;
+        }
+        writeln!(
+            io::stderr(),
+            "Run this on {}. It works once, until {}:",
+            self.host,
+            expiry::display(token.expires_at)
+        )?;
+        let invitation = json!(Invitation { membership, token: token.token }).to_string();
+        Ok(writeln!(io::stdout(), "meshstore join {PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(invitation))?)
+    }
+}
+
+impl JoinArgs {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
+        let malformed = || Failure::bad_args("this is no invitation, or only a part of one").hint(INVITE_AGAIN);
+        let decoded =
+            self.invitation.0.trim().strip_prefix(PREFIX).and_then(|text| BASE64_URL_SAFE_NO_PAD.decode(text).ok());
+        let Invitation { membership, token } =
+            decoded.and_then(|json| serde_json::from_slice(&json).ok()).ok_or_else(malformed)?;
+        let dir = self.dir.path();
+        let config =
+            Config { token: Some(JoinToken::new(&token)), ..membership.config(dir.clone()).ok_or_else(malformed)? };
+        let mesh = proxy::host_credentials(&config).await.map_err(refused)?.trust_domain();
+        let file = dir.join(FILE);
+        tls::write_private(&file, json!(membership).to_string().as_bytes())
+            .map_err(|error| unwritable(&file, &error))?;
+        writeln!(io::stdout(), "{} has joined the mesh {mesh}; its identity is in {}", membership.host, dir.display())?;
+        Ok(writeln!(io::stderr(), "Start a program with: meshstore run --service NAME --port PORT -- PROGRAM")?)
+    }
+}
+
+impl HostDir {
+    fn path(&self) -> PathBuf {
+        let home = std::env::home_dir().filter(|_| !rustix::process::geteuid().is_root());
+        let default =
+            home.map_or_else(|| "/var/lib/meshstore-host".into(), |home| home.join(".local/state/meshstore/host"));
+        self.host_dir.clone().unwrap_or(default)
+    }
+
+    /// This host; `None` if it has joined no mesh.
+    pub(super) async fn joined(&self) -> Result<Option<JoinedHost>, Failure> {
+        let file = self.path().join(FILE);
+        let saved = match fs::read(&file) {
+            Err(_) if self.host_dir.is_none() && !file.exists() => return Ok(None),
+            saved => saved.map_err(|error| unreadable("--host-dir", &file, &error).hint(INVITE_AGAIN))?,
+        };
+        let config = serde_json::from_slice::<Membership>(&saved).ok().and_then(|saved| saved.config(self.path()));
+        let config =
+            config.ok_or_else(|| Failure::bad_args(format!("{} is damaged", file.display())).hint(INVITE_AGAIN))?;
+        let credentials = proxy::host_credentials(&config).await.map_err(refused)?;
+        Ok(Some(JoinedHost { config, credentials }))
+    }
+}
+
+impl Membership {
+    fn config(&self, state_dir: PathBuf) -> Option<Config> {
+        Some(Config {
+            servers: self.servers.iter().map(|server| server.parse().ok()).collect::<Option<_>>()?,
+            trust_bundle: self.roots.clone().into_bytes(),
+            namespace: hosts(),
+            service_account: ServiceAccount::parse(&self.host).ok()?,
+            state_dir,
+            ..Config::default()
+        })
+    }
+}
+
+impl JoinedHost {
+    /// The settings by which a proxy of this host enters the mesh.
+    pub(super) fn admission(&self) -> Config {
+        Config {
+            servers: self.config.servers.clone(),
+            trust_bundle: self.credentials.bundle().to_pem().into_bytes(),
+            host: Some(self.credentials.clone()),
+            ..Config::default()
+        }
+    }
+}
+
+/// Runs `work`, and meanwhile keeps the certificate of the host valid, if there is one.
+pub(super) async fn renewing<T>(host: Option<JoinedHost>, work: impl Future<Output = T>) -> T {
+    let Some(host) = host else { return work.await };
+    let renew = async {
+        loop {
+            tokio::time::sleep(RENEWAL_INTERVAL).await;
+            if let Err(error) = proxy::host_credentials(&host.config).await {
+                tracing::error!(%error, "no more programs can start on this host");
+            }
+        }
+    };
+    tokio::select! {
+        done = work => done,
+        never = renew => never,
+    }
+}
+
+fn hosts() -> Namespace {
+    Namespace::parse(HOSTS_NAMESPACE).expect("a DNS label")
+}
+
+fn refused(error: IdentityError) -> Failure {
+    match error {
+        IdentityError::OtherMesh(dir) | IdentityError::OtherWorkload { dir, .. } => {
+            let text = format!("{} belongs to another mesh, or to a host of another name", dir.display());
+            Failure::bad_args(text).hint("delete it, or give another --host-dir")
+        }
+        IdentityError::Refused(status) if status.code() == tonic::Code::Unauthenticated => {
+            Failure::new(Exit::Error, "the invitation was used, has expired or was revoked").hint(INVITE_AGAIN)
+        }
+        IdentityError::HostExpired => Failure::new(Exit::Error, error.to_string()).hint(INVITE_AGAIN),
+        IdentityError::Connect(_) => Failure::new(Exit::Error, error.to_string())
+            .hint("the server's --listen-mesh-addr has to be an address that this host reaches"),
+        other => Failure::new(Exit::Error, other.to_string()),
+    }
+}

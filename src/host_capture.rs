@@ -1,0 +1,148 @@
+//! `proxy sidecar --capture`: takes over the connections of a service that runs in the host's own network.
+//!
+//! - One table of nftables redirects connections to the service's ports, and those that its user opens, to the proxy.
+//! - The table belongs to an `nft` process that reads a pipe from the proxy. When the last proxy has ended, even by SIGKILL,
+//!   `nft` ends, and the kernel removes the table.
+//! - The proxy runs as another user than the service, so its own connections are never redirected.
+
+use std::{
+    io::{self, BufRead, BufReader, Write},
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket},
+    os::unix::process::CommandExt,
+    process::{ChildStdin, Command, Stdio},
+    sync::Arc,
+};
+
+use anyhow::{Context, bail};
+use proxy::{Capture, Config, InboundPort};
+
+use crate::run::{PROGRAMS, feed};
+
+/// The proxy takes the connections to a port this far from it, unless `--inbound` says where.
+const PORT_OFFSET: u16 = 10_000;
+/// The port for the service's own connections, unless `--http-outbound` names another.
+const OUTBOUND_PORT: u16 = 15_001;
+
+/// The connections of a user, and the ports of the proxy that take them.
+struct Outbound {
+    uid: u32,
+    port: u16,
+    dns_udp: u16,
+    dns_tcp: u16,
+}
+
+/// The rules that lead a service's connections to its proxy.
+pub(crate) struct Rules {
+    table: String,
+    /// A command of `nft`, in one line.
+    command: String,
+}
+
+impl Rules {
+    /// Prepares a proxy for the connections to `ports`, and for those of `user`. Nothing is redirected yet.
+    ///
+    /// # Errors
+    /// The user is unknown, a port is taken, or the system would not accept the rules.
+    pub(crate) fn prepare(config: &mut Config, ports: &[u16], user: Option<&str>) -> anyhow::Result<Self> {
+        let inbound: Vec<_> = ports.iter().map(|port| (*port, inbound_port(config, *port))).collect();
+        let outbound = user.map(|user| open_outbound(config, user)).transpose()?;
+        let chains = chains(&inbound, outbound.as_ref());
+        let table = format!("inet meshstore-{}", std::process::id());
+        let command = format!("table {table} {{ flags owner; {chains} }}\n");
+        feed("nft", &["--check", "-f", "-"], &command)
+            .context("cannot capture connections, which needs Linux 5.12 and root or CAP_NET_ADMIN")?;
+        Ok(Self { table, command })
+    }
+
+    /// Redirects the connections for as long as the returned pipe is open. Blocks for some milliseconds.
+    pub(crate) fn install(&self) -> io::Result<ChildStdin> {
+        let (answers, output) = io::pipe()?;
+        // In a process group of its own, Ctrl-C does not reach it.
+        let mut nft = Command::new("nft")
+            .arg("--interactive")
+            .env("PATH", PROGRAMS)
+            .process_group(0)
+            .stdin(Stdio::piped())
+            .stdout(output.try_clone()?)
+            .stderr(output)
+            .spawn()?;
+        let mut commands = nft.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
+        writeln!(commands, "{}list table {}", self.command, self.table)?;
+        for line in BufReader::new(answers).lines() {
+            match line? {
+                line if line.contains("Error") => return Err(io::Error::other(line)),
+                line if line == "}" => return Ok(commands),
+                _ => {}
+            }
+        }
+        Err(io::Error::other("nft has ended"))
+    }
+}
+
+/// The port where the proxy takes the connections to a port of the service.
+fn inbound_port(config: &mut Config, app_port: u16) -> u16 {
+    if let Some(given) = config.inbound.iter().find(|port| port.app_port == app_port) {
+        return given.bind.port();
+    }
+    let own = app_port.checked_add(PORT_OFFSET).unwrap_or_else(|| app_port - PORT_OFFSET);
+    let (name, bind) = (format!("auto-{app_port}"), (Ipv4Addr::UNSPECIFIED, own).into());
+    config.inbound.push(InboundPort { name, protocol: "auto".to_owned(), bind, app_port });
+    own
+}
+
+/// Opens the sockets for the connections and DNS questions of a user.
+fn open_outbound(config: &mut Config, user: &str) -> anyhow::Result<Outbound> {
+    let uid = uid_of(user).with_context(|| format!("--capture-user: this host has no user {user:?}"))?;
+    if uid == rustix::process::geteuid().as_raw() {
+        bail!(
+            "--capture-user: the proxy runs as {user} too, and would capture itself: give the service a user of its own"
+        );
+    }
+    let port = *config.http_outbound.get_or_insert(OUTBOUND_PORT);
+    let listen = || {
+        let mut all = proxy::listen((Ipv4Addr::LOCALHOST, port).into(), config.limits.worker_count())?;
+        // A host may have no IPv6.
+        all.extend(proxy::listen((Ipv6Addr::LOCALHOST, port).into(), 1).unwrap_or_default());
+        Ok(all)
+    };
+    let connections = config.handover.open_all("captured connections", listen);
+    let connections =
+        connections.with_context(|| format!("cannot listen on port {port}, give another --http-outbound"))?;
+    let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    let udp = config.handover.open("captured DNS by UDP", || UdpSocket::bind(any))?;
+    let tcp = config.handover.open("captured DNS by TCP", || TcpListener::bind(any))?;
+    udp.set_nonblocking(true)?;
+    tcp.set_nonblocking(true)?;
+    let outbound = Outbound { uid, port, dns_udp: udp.local_addr()?.port(), dns_tcp: tcp.local_addr()?.port() };
+    config.capture = Some(Arc::new(Capture { connections, dns: (udp, tcp), sockets: None }));
+    Ok(outbound)
+}
+
+/// The number of a user. `id` also knows those of directory services.
+fn uid_of(user: &str) -> Option<u32> {
+    let named = || String::from_utf8(Command::new("id").args(["-u", "--", user]).output().ok()?.stdout).ok();
+    user.parse().ok().or_else(|| named()?.trim().parse().ok())
+}
+
+/// The chains of the table. `inbound`: each port of the service with that of the proxy.
+fn chains(inbound: &[(u16, u16)], outbound: Option<&Outbound>) -> String {
+    let redirect = |(port, own): &(u16, u16)| format!("fib daddr type local tcp dport {port} redirect to :{own};");
+    let arriving: String = inbound.iter().map(redirect).collect();
+    let [dns, leaving, guard] = outbound.map_or_else(Default::default, |Outbound { uid, port, dns_udp, dns_tcp }| {
+        let own = format!("meta skuid {uid} meta nfproto ipv4");
+        [
+            format!("{own} udp dport 53 redirect to :{dns_udp}; {own} tcp dport 53 redirect to :{dns_tcp};"),
+            format!("meta skuid {uid} meta l4proto tcp redirect to :{port};"),
+            // Other users must not call the mesh in the service's name.
+            format!("meta skuid != {uid} fib daddr type local tcp dport {port} ct state new reject with tcp reset;"),
+        ]
+    });
+    // Loopback is the way from the proxy to the service. Of several tables, the caller's has to come first: see the priorities.
+    let except_loopback = "ip daddr 127.0.0.0/8 return; ip6 daddr ::1 return;";
+    format!(
+        "chain from_other_hosts {{ type nat hook prerouting priority -100; {arriving} }}; \
+         chain from_the_service {{ type nat hook output priority -101; {dns} {except_loopback} {leaving} }}; \
+         chain from_this_host {{ type nat hook output priority -100; {except_loopback} {arriving} }}; \
+         chain guard {{ type filter hook output priority 0; {guard} }};"
+    )
+}

@@ -1,0 +1,135 @@
+//! Replaces a running proxy by a new process of the installed binary, on SIGUSR2.
+//!
+//! The proxy starts its own command line again, and sends its open files to the new process, one message for each name. Both
+//! accept connections until the new one says that it serves.
+//!
+//! - If the new process fails or takes too long, the old one goes on as before.
+
+use std::{
+    env, io,
+    os::fd::{AsFd, OwnedFd},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use anyhow::{Context, bail};
+use proxy::{Handover, NamedFiles};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
+use sd_notify::NotifyState;
+use tokio::{
+    process::{Child, Command},
+    signal::unix::{Signal, SignalKind, signal},
+    time::timeout,
+};
+
+use crate::{
+    demo::exit_with_parent,
+    fd_passing::{FILES_MAX, receive, send},
+    systemd,
+};
+
+/// With this variable, standard input leads to a predecessor.
+const VARIABLE: &str = "MESHSTORE_UPGRADE";
+/// The predecessor's last message, and the successor's only one.
+const END: &str = "end";
+const READY: &str = "ready";
+/// How long a successor may take until it serves.
+const READY_DEADLINE: Duration = Duration::from_secs(30);
+
+/// This process between its predecessor and its successor.
+pub(crate) struct Upgrades {
+    pub(crate) handover: Handover,
+    has_predecessor: bool,
+    /// Found at the start: once the file is replaced, the system no longer tells its path.
+    binary: PathBuf,
+    requests: Signal,
+}
+
+impl Upgrades {
+    /// Takes the files of the predecessor, if there is one.
+    pub(crate) fn open() -> anyhow::Result<Self> {
+        let has_predecessor = env::var_os(VARIABLE).is_some();
+        let inherited = if has_predecessor { inherit()? } else { NamedFiles::new() };
+        // The command's own path may be a link that leads to the next release later.
+        let called = env::args_os().next().map(PathBuf::from).filter(|path| path.is_absolute());
+        let binary = called.map_or_else(env::current_exe, Ok).context("cannot find the path of this binary")?;
+        let requests = signal(SignalKind::user_defined2())?;
+        Ok(Self { handover: Handover::new(inherited), has_predecessor, binary, requests })
+    }
+
+    /// Answers each signal with the reason why this proxy cannot be replaced.
+    pub(crate) async fn refuse(mut self, reason: &str) {
+        while self.requests.recv().await.is_some() {
+            tracing::error!(reason, "no upgrade: restart the proxy instead");
+        }
+    }
+
+    /// Announces that the proxy serves. Then follows the signal, until it is replaced.
+    pub(crate) async fn run(mut self) {
+        if !self.has_predecessor {
+            systemd::notify(NotifyState::Ready);
+        } else if let Err(error) = send(io::stdin(), READY, &[]) {
+            tracing::warn!(%error, "the predecessor has gone");
+        }
+        while self.requests.recv().await.is_some() {
+            match start_successor(&self.binary, &self.handover).await {
+                Ok(pid) => {
+                    tracing::info!(pid, "replaced by a new process, finishing open connections");
+                    systemd::notify(NotifyState::MainPid(pid));
+                    return self.handover.replaced.cancel();
+                }
+                Err(error) => tracing::error!(error = format!("{error:#}"), "upgrade failed, this process goes on"),
+            }
+        }
+    }
+}
+
+fn inherit() -> anyhow::Result<NamedFiles> {
+    let mut all = NamedFiles::new();
+    loop {
+        match receive(io::stdin()).context("cannot take the sockets of the running proxy")? {
+            (name, _) if name.is_empty() => bail!("the running proxy has ended during the upgrade"),
+            (name, _) if name == END => return Ok(all),
+            (name, files) => all.entry(name).or_default().extend(files),
+        }
+    }
+}
+
+/// Kills a process unless it was taken out.
+struct Unproven(Option<Child>);
+
+impl Drop for Unproven {
+    fn drop(&mut self) {
+        // An error means that it has ended.
+        let _ended = self.0.as_mut().map(Child::start_kill);
+    }
+}
+
+/// Starts the new process, and returns its ID when it serves.
+async fn start_successor(binary: &Path, handover: &Handover) -> anyhow::Result<u32> {
+    let (socket, theirs) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
+    let files = handover.files()?;
+    let started = Command::new(binary)
+        .args(env::args_os().skip(1))
+        .env(VARIABLE, "1")
+        .env_remove(exit_with_parent::VARIABLE)
+        .stdin(theirs)
+        .spawn();
+    let mut successor = Unproven(Some(started.with_context(|| format!("cannot run {}", binary.display()))?));
+    let answer = timeout(READY_DEADLINE, tokio::task::spawn_blocking(move || hand_over(&socket, &files))).await;
+    if !answer.context("the new process does not serve in time")??.is_ok_and(|answer| answer == READY) {
+        bail!("the new process has ended: its own messages say why");
+    }
+    successor.0.take().and_then(|process| process.id()).context("the new process has ended")
+}
+
+/// Sends the files, and waits for the answer.
+fn hand_over(socket: &OwnedFd, all: &NamedFiles) -> io::Result<String> {
+    for (name, files) in all {
+        for some in files.chunks(FILES_MAX) {
+            send(socket, name, &some.iter().map(AsFd::as_fd).collect::<Vec<_>>())?;
+        }
+    }
+    send(socket, END, &[])?;
+    Ok(receive(socket)?.0)
+}

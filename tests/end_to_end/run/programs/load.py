@@ -1,0 +1,17 @@
+"""Posts to HOST:PORT, on kept and on new connections, until the file `stop` exists. Retries nothing; a failure ends it."""
+import http.client
+import itertools
+import os
+import sys
+
+kept = http.client.HTTPConnection(sys.argv[1], timeout=60)
+for number in itertools.count(1):
+    for connection in kept, http.client.HTTPConnection(sys.argv[1], timeout=60):
+        connection.request("POST", "/", b"order")
+        answer = connection.getresponse()
+        outcome = answer.status, answer.read()
+        assert outcome == (200, b"5"), outcome
+    if number % 20 == 0:
+        print("served", flush=True)
+    if os.path.exists("stop"):
+        break

@@ -1,0 +1,25 @@
+"""Serves HTTP on port 8080. GET names the caller's service account, /slow after three seconds. POST counts the body."""
+import http.server
+import time
+
+
+class Web(http.server.BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+
+    def answer(self, text):
+        self.send_response_only(200)
+        self.send_header("content-length", len(text))
+        self.end_headers()
+        self.wfile.write(text.encode())
+
+    def do_GET(self):
+        time.sleep(3 if self.path == "/slow" else 0)
+        self.answer("python, called by " + self.headers.get("x-forwarded-client-cert", "nobody").split("/")[-1])
+
+    def do_POST(self):
+        self.answer(str(len(self.rfile.read(int(self.headers["content-length"])))))
+
+
+http.server.ThreadingHTTPServer.request_queue_size = 128
+http.server.ThreadingHTTPServer(("", 8080), Web).serve_forever()
