@@ -94,9 +94,7 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyErr
     let identity = Identity::load(&config, dir.clone())?;
     let credentials = identity.credentials();
     let own_id = config.spiffe_id(&credentials.trust_domain()).to_string();
-    let own = OwnWorkload { workload: own_workload(&config), principal: own_id.clone() };
-    let telemetry = Telemetry::new(own, &config.limits, config.access_log.as_ref());
-    let telemetry = Arc::new(telemetry.map_err(cannot("open the access log"))?);
+    let telemetry = open_telemetry(&config, own_id.clone())?;
     let resolver = Resolver::new(config.dns_resolver).map_err(io::Error::other).map_err(cannot("set up DNS"))?;
     let clusters = ClusterBuilder::new(credentials.clone(), telemetry.clone(), config.limits.clone());
     let shared = Arc::new(Shared {
@@ -171,18 +169,15 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyErr
         refusal = refusal(&mut registration) => Some(ProxyError::Registration(Box::new(refusal))),
         error = lost_identity(&mut renewal) => Some(error.into()),
     };
-    let is_replaced = config.handover.replaced.is_cancelled();
-    if is_replaced || refused.is_some() {
-        // A successor keeps the workload's entry. After a refusal, nobody accepts that the workload leaves, and it expires.
-        registration.take().inspect(JoinHandle::abort);
-        leave.cancel();
-    }
-    if is_replaced {
+    if config.handover.replaced.is_cancelled() {
+        // The successor keeps the workload's entry.
+        registration.inspect(JoinHandle::abort);
         end.cancel();
     } else {
         ready.set(false);
         announce_end(refused.as_ref(), registration, &servers, &config).await;
     }
+    leave.cancel();
     accept.cancel();
     // The client owns the listeners. After its end, no connection is accepted.
     if serving.await.is_err() {
@@ -205,8 +200,9 @@ async fn announce_end(
 ) {
     if let Some(error) = refused {
         tracing::error!(%error, "stopping");
-    }
-    if let Some(registration) = registration {
+        // Nobody accepts that the workload leaves. Its entry expires.
+        registration.inspect(JoinHandle::abort);
+    } else if let Some(registration) = registration {
         leave_mesh(registration, servers, config.limits.leave_timeout).await;
     }
     tracing::info!("draining");
@@ -273,6 +269,11 @@ pub(crate) async fn leave_mesh(mut registration: JoinHandle<Result<i64, Status>>
         registration.abort();
         tracing::warn!("not all proxies confirmed that the workload left: some may still send requests");
     }
+}
+
+fn open_telemetry(config: &Config, principal: String) -> Result<Arc<Telemetry>, ProxyError> {
+    let own = OwnWorkload { workload: own_workload(config), principal };
+    Telemetry::new(own, &config.limits, config.access_log.as_ref()).map(Arc::new).map_err(cannot("open the access log"))
 }
 
 fn own_workload(config: &Config) -> Workload {

@@ -206,6 +206,14 @@ impl Default for Config {
 }
 
 impl Config {
+    /// With this label, the server creates a missing Service for an `app` that has the name of its service account.
+    pub const CREATE_SERVICE: &str = "meshstore.io/create-service";
+
+    pub(crate) fn asks_for_service(&self) -> bool {
+        self.labels.contains_key(Self::CREATE_SERVICE)
+            && self.labels.get("app").is_some_and(|app| app == self.service_account.as_str())
+    }
+
     /// Whether others connect to the proxy.
     pub(crate) fn is_called(&self) -> bool {
         self.role == Role::Gateway || !self.inbound.is_empty()

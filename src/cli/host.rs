@@ -100,7 +100,6 @@ pub(super) struct JoinedHost {
 impl InviteArgs {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let client = self.administration.client().await?;
-        let servers = if self.server.is_empty() { self.administration.servers()? } else { self.server };
         let grant = json!({
             "apiVersion": "meshstore.io/v1",
             "kind": "HostGrant",
@@ -109,6 +108,7 @@ impl InviteArgs {
         });
         apply_one(&client, &format!("HostGrant {}", self.host), &grant).await?;
         let token = client.create_join_token(&hosts(), &self.host, &[].into(), self.ttl).await.map_err(failed)?;
+        let servers = if self.server.is_empty() { self.administration.outward_servers().await? } else { self.server };
         let membership = Membership {
             host: self.host.to_string(),
             servers: servers.iter().map(ToString::to_string).collect(),

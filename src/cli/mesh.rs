@@ -76,6 +76,21 @@ impl Administration {
         servers.map_err(|error| Failure::bad_args(format!("--mesh-endpoint: {error}")))
     }
 
+    /// The same as other hosts reach them. A server on loopback may also listen on this host's own address.
+    pub(crate) async fn outward_servers(&self) -> Result<Vec<proxy::ServerAddress>, Failure> {
+        let local = self.mesh_endpoint.parse::<SocketAddr>().ok().filter(|local| local.ip().is_loopback());
+        // Reserved for documentation, so the default route leads there. Nothing is sent.
+        let outside = SocketAddr::from(([198, 51, 100, 1], 9));
+        if let (Some(local), Ok(own)) = (local, tls::own_address(outside)) {
+            let outward = SocketAddr::new(own, local.port());
+            let connecting = tokio::net::TcpStream::connect(outward);
+            if let Ok(Ok(_)) = tokio::time::timeout(Duration::from_secs(1), connecting).await {
+                return Ok(vec![outward.into()]);
+            }
+        }
+        self.servers()
+    }
+
     /// Whether there are all credentials of an administrator.
     pub(crate) fn has_credentials(&self) -> bool {
         // The roots are written last.
@@ -285,7 +300,7 @@ impl Mesh {
 
 /// Applies a resource that a command has made. `name`: how errors call it.
 pub(crate) async fn apply_one(client: &Client, name: &str, resource: &serde_json::Value) -> Result<(), Failure> {
-    let sources = vec![client::mesh::Source { name: name.to_owned(), text: resource.to_string() }];
+    let sources = vec![Source { name: name.to_owned(), text: resource.to_string() }];
     let applied = client.mesh_apply(ApplyRequest { sources, ..ApplyRequest::default() }).await.map_err(failed)?;
     let Some(problem) = applied.problems.into_iter().next() else { return Ok(()) };
     Err(Failure::new(Exit::Error, format!("cannot create {name}: {}", problem.message)).hint(problem.suggestion))

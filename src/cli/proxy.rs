@@ -197,7 +197,7 @@ impl SidecarArgs {
 
 /// Lets the server create the workload's Service, if there is none.
 pub(super) fn ask_for_service(labels: &mut BTreeMap<String, String>) {
-    labels.insert("meshstore.io/create-service".to_owned(), "true".to_owned());
+    labels.insert(Config::CREATE_SERVICE.to_owned(), "true".to_owned());
 }
 
 /// The settings by which a proxy enters the mesh with these files.

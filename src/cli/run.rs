@@ -140,8 +140,11 @@ impl Args {
         let in_memory = network.as_ref().map(Network::folder);
         let folder = self.state_dir.clone().or(in_memory).or(temporary.as_ref().map(|folder| folder.path().to_owned()));
         let servers = if self.server.is_empty() { admission.servers.clone() } else { self.server.clone() };
-        let bind =
-            if servers.iter().all(ServerAddress::is_loopback) { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
+        let bind = if self.address.is_none() && servers.iter().all(ServerAddress::is_loopback) {
+            Ipv4Addr::LOCALHOST
+        } else {
+            Ipv4Addr::UNSPECIFIED
+        };
         let outbound = if is_apart { None } else { Some(OwnPort::find(Ipv4Addr::LOCALHOST, None)?) };
         let http_outbound = outbound.as_ref().map_or(Network::PORT, |port| port.number);
         let wanted = ports.iter().map(|port| Some(port.number).filter(|_| is_apart));
@@ -226,6 +229,8 @@ impl Args {
         };
         let created = client.create_join_token(&self.namespace, &self.account()?, &labels, Some(TOKEN_TTL)).await;
         let token = JoinToken::new(&created.map_err(super::mesh::failed)?.token);
+        // The program registers the address by which it reaches the server. Other hosts cannot use loopback.
+        let servers = administration.outward_servers().await?;
         Ok((Config { servers, labels, token: Some(token), ..by_token(&administration.roots()?, None)? }, ports))
     }
 

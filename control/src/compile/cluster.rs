@@ -98,6 +98,9 @@ pub(super) fn outbound(destination: &Destination<'_>) -> Cluster {
         http::name_server_by_request(&mut cluster, policy);
     }
     transport::set(&mut cluster, destination, version);
+    if let Some(setting) = &policy.proxy_protocol {
+        super::proxy_protocol::send(&mut cluster, setting.version);
+    }
     cluster
 }
 

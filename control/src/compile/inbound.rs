@@ -76,8 +76,8 @@ pub(super) fn listeners(
             let filters = if served.is_http() {
                 let routes = Routes::Inline(Box::new(routes(&name, inbound.app_port)));
                 let mut declared = serving(catalog, proxy, inbound).map(|(_, port)| port.protocol).chain([protocol]);
-let side = Side::Inbound { grpc_web: declared.any(|protocol| protocol == Protocol::GrpcWeb) };
-vec![listener::http(&stats, routes, side, authorization.http(&ports), snapshot)]
+                let side = Side::Inbound { grpc_web: declared.any(|protocol| protocol == Protocol::GrpcWeb) };
+                vec![listener::http(&stats, routes, side, authorization.http(&ports), snapshot)]
             } else {
                 let forward = listener::tcp(&stats, vec![(name.clone(), 1)]);
                 authorization.tcp(&ports, protocol).into_iter().chain([forward]).collect()

@@ -25,6 +25,7 @@ mod on_demand;
 mod outbound;
 pub(crate) mod proxy;
 mod proxy_headers;
+mod proxy_protocol;
 mod resource;
 mod resource_type;
 mod selection;
@@ -310,7 +311,11 @@ impl Compiled {
             }
             Role::Gateway => {
                 let gateways = self.gateways(proxy);
-                (gateways.clusters(), gateways.listeners(&authorization), gateways.secrets())
+                let mut listeners = gateways.listeners(&authorization);
+                if self.mesh.snapshot.settings.expects_proxy_protocol() {
+                    listeners.iter_mut().for_each(proxy_protocol::expect);
+                }
+                (gateways.clusters(), listeners, gateways.secrets())
             }
         };
         secrets.extend(cluster::transport::secrets(&self.mesh, proxy));

@@ -25,7 +25,7 @@ use crate::{
         gateway_api::GATEWAY_LABEL,
         peer_authentication::PeerAuthentications,
     },
-    mesh::{Changes, Host, Mesh, OrderedMap, Port, Read, Reads, Stored, recording},
+    mesh::{Changes, Host, Mesh, OrderedMap, Port, Protocol, Read, Reads, Stored, recording},
 };
 
 /// All clusters and endpoints for equal callers.
@@ -129,6 +129,7 @@ pub(super) fn host(caller: &Caller, name: &str, inputs: Inputs<'_>, pool: &Pool)
         let host = catalog.find(name, &caller.namespace)?;
         let rules = destination_rules.followed(&host.name, host.namespace(), caller);
         let mut relevant = Merged(&rules).relevant(caller, &snapshot.settings);
+        relevant.is_gateway = caller.is_gateway && host.ports.iter().any(|port| port.protocol == Protocol::Unknown);
         // A Gateway may show a certificate of its own to a backend with TLS.
         let has_policy =
             || snapshot.attached_to_host(host).iter().any(|stored| stored.id().kind == Kind::BackendTlsPolicy);

@@ -34,13 +34,6 @@ message! {
 /// The label with the network of a workload.
 pub(super) const NETWORK_LABEL: &str = "topology.istio.io/network";
 
-impl WorkloadEntry {
-    /// The workload's own number of a port whose connections its proxy takes. Proxies register it as a label.
-    pub(crate) fn app_port(&self, name: &str) -> Option<u16> {
-        self.labels.get(&format!("app-port.meshstore.io/{name}"))?.parse().ok()
-    }
-}
-
 impl ConfigKind for WorkloadEntry {
     const NAMES: Names = Names {
         kind: "WorkloadEntry",

@@ -19,7 +19,7 @@ use crate::{
         Kind, endpoints,
         service::Service,
         service_entry::{ServiceEntry, join_ports},
-        workload_entry::{WorkloadEntry, with_all_labels},
+        workload_entry::{WorkloadEntry, app_ports, with_all_labels},
     },
     model::Id,
 };
@@ -87,7 +87,7 @@ impl Port {
         match &self.target {
             Target::Name(name) => named(name),
             Target::Number(number) => {
-                let in_front = || named(workload.ports.keys().find(|name| workload.app_port(name) == Some(*number))?);
+                let in_front = || named(app_ports(&workload.labels).find(|(_, port)| port == number)?.0);
                 named(&self.name).or_else(in_front).or(Some(*number))
             }
         }

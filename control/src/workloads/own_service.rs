@@ -9,7 +9,10 @@ use tonic::Status;
 
 use crate::{
     api::status,
-    kinds::{Spec, workload_entry::WorkloadEntry},
+    kinds::{
+        Spec,
+        workload_entry::{WorkloadEntry, app_ports},
+    },
     model::{Resource, SourceText, parse},
     validate::validate_alone,
 };
@@ -35,7 +38,7 @@ pub(super) async fn create(client: &Client, workload: &Resource) -> Result<(), S
 fn wanted(entry: &WorkloadEntry, namespace: &str) -> Option<Resource> {
     let name =
         entry.labels.get("app").filter(|app| **app == entry.service_account && entry.labels.contains_key(LABEL))?;
-    let ports: Vec<_> = entry.ports.keys().map(|name| json!({"name": name, "port": entry.app_port(name)})).collect();
+    let ports: Vec<_> = app_ports(&entry.labels).map(|(name, port)| json!({"name": name, "port": port})).collect();
     let spec = json!({"selector": {"app": name}, "ports": ports});
     let text = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec}).to_string();
     let (mut parsed, problems) = parse(&[SourceText { name: name.clone(), text }], namespace);

@@ -102,7 +102,12 @@ pub(crate) async fn tcp_cluster(
 }
 
 /// The route of `CONNECT` to this host and port.
-async fn connect_route(shared: &Shared, routes: &Routes, authority: &str, client: &ConnectionInfo) -> Result<Option<Arc<Route>>, HostFailure> {
+async fn connect_route(
+    shared: &Shared,
+    routes: &Routes,
+    authority: &str,
+    client: &ConnectionInfo,
+) -> Result<Option<Arc<Route>>, HostFailure> {
     let snapshot = shared.load_host(authority).await?;
     let Ok(request) = Request::connect(authority).header(HOST, authority).body(()) else { return Ok(None) };
     let (head, ()) = request.into_parts();

@@ -36,6 +36,7 @@ use self::{
     options::{HttpOptions, TcpOptions},
 };
 use super::{
+    ProxyProtocol,
     dns::{self, Dns, DnsType, Family},
     tls_context::{self, Transport},
     wire::{
@@ -63,6 +64,8 @@ pub(crate) struct ClusterConfig {
     /// The first entry whose labels an endpoint has decides its transport.
     pub(crate) transport_matches: Vec<TransportMatch>,
     pub(crate) transport: Transport,
+    /// For the endpoints with `transport`.
+    pub(crate) proxy_protocol: Option<ProxyProtocol>,
     pub(crate) thresholds: Thresholds,
     pub(crate) outlier: Option<Outlier>,
     pub(crate) health_check: Option<Arc<ActiveCheck>>,
@@ -145,6 +148,7 @@ impl ClusterConfig {
             tcp: TcpOptions::compile(wire.metadata.as_ref())?,
             health_check: ActiveCheck::compile(&mut wire).within(|| "health_checks".to_owned())?.map(Arc::new),
             transport_matches: transport_matches(&mut wire)?,
+            proxy_protocol: ProxyProtocol::take(&mut wire.transport_socket)?,
             transport: wire.transport_socket.take().map_or(Ok(Transport::Plain), tls_context::upstream)?,
             thresholds: thresholds(wire.circuit_breakers.take())?,
             outlier: wire.outlier_detection.take().map(outlier).transpose()?,

@@ -24,7 +24,8 @@ use super::{
     grpc_web::{Base64Decoder, ResponseEncoder},
     mirror::{CopiedBody, Tee},
     replay::Replay,
-    report::Report, tunnel::{ByteStream, Tunnel},
+    report::Report,
+    tunnel::{ByteStream, Tunnel},
 };
 use crate::{
     http1::{ClientStream, Malformed},

@@ -16,7 +16,7 @@ use super::{
 use crate::{
     config::{Flags, RetryPolicy},
     telemetry::{PeerLabelsId, SentSpans},
-    upstream::{Cluster, Permit},
+    upstream::{ClientAddresses, Cluster, Permit},
 };
 
 /// The response, whose body still streams, or the reason why there is none.
@@ -31,6 +31,8 @@ pub(crate) struct Exchange {
     /// Whether the client wants to switch protocols.
     pub(crate) upgrade: bool,
     pub(crate) worker: usize,
+    /// `None` for the proxy's own requests.
+    pub(crate) client: Option<ClientAddresses>,
     pub(crate) cluster: Result<Arc<Cluster>, StatusCode>,
     pub(crate) timeout: Option<Duration>,
     pub(crate) retry: Option<Arc<RetryPolicy>>,
@@ -67,6 +69,7 @@ impl Exchange {
     ) -> Self {
         Self {
             request: Some(request),
+            client: None,
             meter: None,
             replay: None,
             upgrade: false,

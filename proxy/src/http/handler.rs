@@ -240,6 +240,7 @@ async fn forward(
     }
     let (hash, cookie) = cluster.as_ref().ok().and_then(|cluster| hash(connection, cluster, &request)).unzip();
     let mut exchange = Exchange {
+        client: Some((&connection.downstream.info).into()),
         request: Some(request),
         meter,
         replay: None,

@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 pub(crate) use self::metered::Meter;
 use self::{metered::Metered, report::Report};
 use crate::{
-config::{ConnectionInfo, Flags, TcpConfig, TcpTimeouts},
+    config::{ConnectionInfo, Flags, TcpConfig, TcpTimeouts},
     http::Downstream,
     http1::Wire,
     resolve::HostFailure,
@@ -85,7 +85,12 @@ impl Attempt {
             address = Some(endpoint.address);
             let connected = cluster.open_stream(&endpoint, Some(client.into())).await?;
             let labels = endpoint.labels(connected.peer.map(|peer| peer.to_string()));
-            Ok(Upstream { wire: Wire::new(connected.io), labels, timeouts: cluster.config.tcp.timeouts, _counted: (permit, busy) })
+            Ok(Upstream {
+                wire: Wire::new(connected.io),
+                labels,
+                timeouts: cluster.config.tcp.timeouts,
+                _counted: (permit, busy),
+            })
         };
         Self { outcome: outcome.await, cluster: found, endpoint: address }
     }
@@ -117,7 +122,7 @@ pub(crate) async fn serve(
             report.key.destination = upstream.labels;
             report.opened();
             upstream.timeouts.idle = upstream.timeouts.idle.or(config.idle_timeout);
- join(shared, client, &mut upstream.wire, upstream.timeouts, &report.meter).await;
+            join(shared, client, &mut upstream.wire, upstream.timeouts, &report.meter).await;
         }
         Err(error) => {
             (report.key.destination, report.key.flags) = (service, error.flags());
@@ -133,7 +138,7 @@ pub(crate) async fn join<S: AsyncRead + AsyncWrite + Unpin, T: AsyncRead + Async
     shared: &Shared,
     client: S,
     endpoint: T,
-timeouts: TcpTimeouts,
+    timeouts: TcpTimeouts,
     meter: &Arc<Meter>,
 ) {
     let mut client = Metered::client(client, meter.clone());

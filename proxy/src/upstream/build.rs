@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 
 use super::{
-    Balancer, Breakers, ConnectFailure, Endpoint,
+    Balancer, Breakers, ClientAddresses, ConnectFailure, Endpoint,
     balancer::{HealthChanges, Preference, Slot},
     connect::Connected,
     endpoint::{ConnectionSettings, Connector},
@@ -84,9 +84,13 @@ impl Cluster {
     }
 
     /// Opens a connection for bytes that are forwarded as they are, and records the result.
-    pub(crate) async fn open_stream(&self, endpoint: &Endpoint) -> Result<Connected, ConnectFailure> {
+    pub(crate) async fn open_stream(
+        &self,
+        endpoint: &Endpoint,
+        client: Option<ClientAddresses>,
+    ) -> Result<Connected, ConnectFailure> {
         let open = async {
-            let mut connected = endpoint.connect(false).await?;
+            let mut connected = endpoint.connect(None, client).await?;
             if let Some(target) = &self.config.tcp.tunnel {
                 let opened = timeout(self.config.connect_timeout, tunnel::open(&mut connected.io, target)).await;
                 opened.map_err(|_| ConnectFailure::Timeout)??;
@@ -241,6 +245,7 @@ impl ClusterBuilder {
             keepalive: config.keepalive,
             idle_timeout: config.http.idle_timeout.unwrap_or(self.limits.upstream_idle_timeout),
             idle_max: self.limits.upstream_idle_max,
+            proxy_protocol: config.proxy_protocol.filter(|_| *transport == config.transport),
             requests_per_connection: config.http.requests_per_connection,
             lifetime: config.http.lifetime,
             h2_pings: config.http.http2.pings,

@@ -18,8 +18,10 @@ use tokio_rustls::{TlsStream, rustls::pki_types::CertificateDer};
 use types::SpiffeId;
 
 use super::{
-    Endpoint,
+    ClientAddresses, Endpoint,
     outlier::{CLOSED, SILENT},
+    pool::HttpVersion,
+    proxy_protocol,
 };
 use crate::config::{Keepalive, Transport};
 
@@ -63,9 +65,13 @@ pub(crate) struct Connected {
 
 impl Endpoint {
     /// Opens a connection. The connect timeout includes the TLS handshake. Other requests prefer other endpoints as soon
-    /// as this takes long, and after a failure.
-    pub(super) async fn connect(&self, for_http2: bool) -> Result<Connected, ConnectFailure> {
-        let (limit, mut handshake) = (self.connector.settings.connect_timeout, pin!(self.handshake(for_http2)));
+    /// as this takes long, and after a failure. `http`: `None` for another protocol.
+    pub(super) async fn connect(
+        &self,
+        http: Option<HttpVersion>,
+        client: Option<ClientAddresses>,
+    ) -> Result<Connected, ConnectFailure> {
+        let (limit, mut handshake) = (self.connector.settings.connect_timeout, pin!(self.handshake(http, client)));
         let mut connected = timeout(limit.min(SLOW_CONNECT), &mut handshake).await;
         if connected.is_err() {
             self.health.mark_unreachable(SILENT);
@@ -86,8 +92,12 @@ impl Endpoint {
         }
     }
 
-    async fn handshake(&self, for_http2: bool) -> Result<Connected, ConnectFailure> {
-        let tcp = self.connector.network.connect(self.address).await.map_err(|error| {
+    async fn handshake(
+        &self,
+        http: Option<HttpVersion>,
+        client: Option<ClientAddresses>,
+    ) -> Result<Connected, ConnectFailure> {
+        let mut tcp = self.connector.network.connect(self.address).await.map_err(|error| {
             if error.kind() == io::ErrorKind::ConnectionRefused && self.address.ip().is_loopback() {
                 self.telemetry.refused_locally.notify_one();
                 return ConnectFailure::ClosedHere(error);
@@ -96,14 +106,18 @@ impl Endpoint {
         })?;
         tcp.set_nodelay(true)?;
         keep_alive(&tcp, self.connector.settings.keepalive.as_ref().unwrap_or(&KEEPALIVE))?;
+        if let Some(version) = self.connector.settings.proxy_protocol {
+            proxy_protocol::write(&mut tcp, version, client).await?;
+        }
         let tls = self.connector.tls.as_ref();
         let Some((connector, name)) = tls.map_err(|reason| ConnectFailure::Tls(io::Error::other(reason.clone())))?
         else {
             return Ok(Connected { io: Io::Plain(tcp), peer: None });
         };
-        // The settings of a cluster that speaks both versions of HTTP name none.
-        let handshake = if for_http2 && connector.config().alpn_protocols.is_empty() {
-            connector.with_alpn(vec![b"h2".into()]).connect(name.clone(), tcp)
+        // The settings of a cluster that speaks several protocols name none.
+        let handshake = if http.is_some() && connector.config().alpn_protocols.is_empty() {
+            let offered = if http == Some(HttpVersion::H2) { "h2" } else { "http/1.1" };
+            connector.with_alpn(vec![offered.into()]).connect(name.clone(), tcp)
         } else {
             connector.connect(name.clone(), tcp)
         };

@@ -16,7 +16,7 @@ use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 use super::{outlier::Health, pool::Pool};
 use crate::{
     capture::AppNetwork,
-    config::{Keepalive, PeerLabels, Protocol, Service, Transport, Workload},
+    config::{Keepalive, PeerLabels, Protocol, ProxyProtocol, Service, Transport, Workload},
     telemetry::{PeerLabelsId, Telemetry},
 };
 
@@ -41,6 +41,7 @@ pub(crate) struct ConnectionSettings {
     pub(crate) keepalive: Option<Keepalive>,
     pub(crate) idle_timeout: Duration,
     pub(crate) idle_max: usize,
+    pub(crate) proxy_protocol: Option<ProxyProtocol>,
     pub(crate) requests_per_connection: Option<u32>,
     /// An older connection gets no more requests.
     pub(crate) lifetime: Option<Duration>,
@@ -55,7 +56,9 @@ pub(crate) struct ConnectionSettings {
 impl ConnectionSettings {
     /// Whether a connection gets no more requests, after so many and at its age.
     pub(super) fn is_worn(&self, served: u32, opened: Instant) -> bool {
-        self.requests_per_connection.is_some_and(|max| served >= max)
+        // With the PROXY protocol, a connection belongs to the client of its first request.
+        self.proxy_protocol.is_some()
+            || self.requests_per_connection.is_some_and(|max| served >= max)
             || self.lifetime.is_some_and(|max| opened.elapsed() >= max)
     }
 }

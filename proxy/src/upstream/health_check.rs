@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Endpoint, balancer::HealthChanges};
+use super::{Endpoint, balancer::HealthChanges, pool::HttpVersion};
 use crate::{
     config::{ActiveCheck, CheckMethod, Transport},
     probe::{self, Failure, Streak},
@@ -89,7 +89,11 @@ fn threshold(settings: &ActiveCheck, outcome: &Result<(), Failure>) -> u32 {
 }
 
 async fn check(method: &CheckMethod, endpoint: &Endpoint) -> Result<(), Failure> {
-    let connected = endpoint.connect(method.is_http2()).await.map_err(io::Error::other)?;
+    let version = if method.is_http2() { HttpVersion::H2 } else { HttpVersion::H1 };
+    let connected = endpoint
+        .connect((!matches!(method, CheckMethod::Tcp { .. })).then_some(version), None)
+        .await
+        .map_err(io::Error::other)?;
     let scheme =
         if let Transport::Web(_) = endpoint.connector.settings.transport { Scheme::HTTPS } else { Scheme::HTTP };
     probe::run(method, connected.io, scheme).await

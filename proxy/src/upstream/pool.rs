@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
 use super::{
-    Breakers, Cluster, ConnectFailure, Endpoint, Permit, Resource,
+    Breakers, ClientAddresses, Cluster, ConnectFailure, Endpoint, Permit, Resource,
     endpoint::{Busy, ConnectionSettings},
 };
 use crate::{
@@ -182,6 +182,7 @@ impl Endpoint {
         version: HttpVersion,
         breakers: &Arc<Breakers>,
         thresholds: &Thresholds,
+        client: Option<ClientAddresses>,
     ) -> Result<Checkout, CheckoutFailure> {
         let pool = &self.pools[worker];
         let settings = &self.connector.settings;
@@ -205,7 +206,7 @@ impl Endpoint {
                 None => None,
             };
             if let Some(permit) = permit {
-                return self.open(worker, version, permit).await.map_err(CheckoutFailure::Connect);
+                return self.open(worker, version, permit, client).await.map_err(CheckoutFailure::Connect);
             }
             pool.freed.notified().await;
         }
@@ -217,11 +218,12 @@ impl Endpoint {
         worker: usize,
         cluster: &Cluster,
         request: Permit,
+        client: Option<ClientAddresses>,
     ) -> Result<(Wire, Lease, PeerLabelsId), CheckoutFailure> {
         let permit = cluster.breakers.acquire(Resource::Connections, cluster.config.thresholds.connections);
         let open = Open::new(self, worker, permit.ok_or(CheckoutFailure::Overflow)?);
         let busy = self.busy();
-        let connected = cluster.open_stream(self).await.map_err(CheckoutFailure::Connect)?;
+        let connected = cluster.open_stream(self, client).await.map_err(CheckoutFailure::Connect)?;
         let labels = self.labels(connected.peer.map(|peer| peer.to_string()));
         let lease = Lease {
             held: None,
@@ -238,10 +240,11 @@ impl Endpoint {
         worker: usize,
         version: HttpVersion,
         permit: Permit,
+        client: Option<ClientAddresses>,
     ) -> Result<Checkout, ConnectFailure> {
         let open = Open::new(self, worker, permit);
         let settings = &self.connector.settings;
-        let connected = self.connect(version == HttpVersion::H2).await?;
+        let connected = self.connect(Some(version), client).await?;
         let address = self.address;
         let labels = self.labels(connected.peer.map(|peer| peer.to_string()));
         let h2 = version == HttpVersion::H2 || (version == HttpVersion::Negotiated && connected.io.negotiated_h2());

@@ -7,7 +7,7 @@ use hyper::{body::Incoming, upgrade::Upgraded};
 use hyper_util::rt::TokioIo;
 
 use super::{
-    Cluster, ConnectFailure, Endpoint, Lease, Permit,
+    ClientAddresses, Cluster, ConnectFailure, Endpoint, Lease, Permit,
     outlier::RequestResult,
     pool::{Checkout, CheckoutFailure, HttpVersion},
 };
@@ -47,9 +47,10 @@ pub(crate) async fn send(
     worker: usize,
     mut request: Request<RequestBody>,
     permit: Permit,
+    client: Option<ClientAddresses>,
 ) -> Result<Sent, SendFailure> {
     if request.method() == Method::CONNECT {
-        return connect(cluster, endpoint, worker, request, permit).await;
+        return connect(cluster, endpoint, worker, request, permit, client).await;
     }
     let busy = endpoint.busy();
     let version = match endpoint.connector.settings.protocol {
@@ -59,14 +60,15 @@ pub(crate) async fn send(
         Protocol::Downstream | Protocol::Http1 => HttpVersion::H1,
     };
     loop {
-        let mut held = match endpoint.checkout(worker, version, &cluster.breakers, &cluster.config.thresholds).await {
-            Ok(held) => held,
-            Err(CheckoutFailure::Overflow) => return Err(SendFailure::Overflow(request)),
-            Err(CheckoutFailure::Connect(failure)) => {
-                cluster.note(endpoint, RequestResult::NoResponse);
-                return Err(SendFailure::Connect(request, failure));
-            }
-        };
+        let mut held =
+            match endpoint.checkout(worker, version, &cluster.breakers, &cluster.config.thresholds, client).await {
+                Ok(held) => held,
+                Err(CheckoutFailure::Overflow) => return Err(SendFailure::Overflow(request)),
+                Err(CheckoutFailure::Connect(failure)) => {
+                    cluster.note(endpoint, RequestResult::NoResponse);
+                    return Err(SendFailure::Connect(request, failure));
+                }
+            };
         let (reused, labels, address) = (held.is_reused(), held.labels(), held.address());
         match held.exchange(request).await {
             Ok((parts, body)) => {
@@ -87,8 +89,9 @@ async fn connect(
     worker: usize,
     request: Request<RequestBody>,
     permit: Permit,
+    client: Option<ClientAddresses>,
 ) -> Result<Sent, SendFailure> {
-    match endpoint.tunnel(worker, cluster, permit).await {
+    match endpoint.tunnel(worker, cluster, permit, client).await {
         Ok((wire, lease, labels)) => {
             let response = Response::new(ResponseBody::tunnel(wire, lease));
             Ok(Sent { response, labels, address: endpoint.address })

@@ -54,6 +54,8 @@ pub(crate) struct Client {
     open: watch::Sender<BTreeSet<SocketAddr>>,
     /// When to apply the configuration again without a message from the server.
     apply_again: Option<Instant>,
+    /// Whether the log has said that no Service uses a port.
+    was_unserved: bool,
 }
 
 impl Client {
@@ -67,7 +69,19 @@ impl Client {
     ) -> Self {
         let (listeners, resources) = (Listeners::new(shared.clone(), &config), Resources::default());
         let open = watch::Sender::default();
-        Self { config, builder, resources, listeners, workers, shared, trust, ready, open, apply_again: None }
+        Self {
+            config,
+            builder,
+            resources,
+            listeners,
+            workers,
+            shared,
+            trust,
+            ready,
+            open,
+            apply_again: None,
+            was_unserved: false,
+        }
     }
 
     /// The addresses of the open listeners.
@@ -160,7 +174,16 @@ impl Client {
         self.shared.snapshot.store(built.snapshot);
         self.shared.awaited_hosts.snapshot_replaced.notify_waiters();
         let unused = |port| format!("no Service uses inbound port {port}: check its selector, --labels and --inbound");
-        self.shared.telemetry.problems.set(Part::Service, self.builder.unserved_ports().map(unused));
+        let unserved: Vec<_> = self.builder.unserved_ports().collect();
+        // A Service that the server creates comes with the registration.
+        if !unserved.is_empty() && !self.config.asks_for_service() && !std::mem::replace(&mut self.was_unserved, true) {
+            tracing::warn!(
+                port = unserved.join(", "),
+                "no Service sends requests to this port of the workload: a Service needs the workload's labels as its \
+                 selector, and the name or number of an --inbound port as a targetPort"
+            );
+        }
+        self.shared.telemetry.problems.set(Part::Service, unserved.into_iter().map(unused));
         let bind_again = self.listeners.apply(&self.workers, &built.listeners);
         self.apply_again = built.build_again.into_iter().chain(bind_again).min();
         let has_listeners = !built.listeners.is_empty() || !self.config.has_ports();

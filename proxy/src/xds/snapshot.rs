@@ -114,13 +114,6 @@ impl SnapshotBuilder {
     pub(super) fn accept_cluster(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), Refused> {
         let config = ClusterConfig::compile(unpack(any)?)?;
         same_name(name, &config.name)?;
-        if let Some(port) = config.unserved_port() {
-            tracing::warn!(
-                port,
-                "no Service sends requests to this port of the workload: a Service needs the workload's labels as its \
-                 selector, and the name or number of an --inbound port as a targetPort"
-            );
-        }
         self.given_up.remove(&config.name);
         self.clusters.insert(config.name.clone(), (Arc::new(config), now));
         Ok(())

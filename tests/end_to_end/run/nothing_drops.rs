@@ -52,6 +52,7 @@ async fn requests_survive_quick_changes_and_the_end_of_an_endpoint() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_running_service_is_captured_and_its_proxy_upgraded() {
     let Some([mut first, mut second]) = Host::several(User::Root) else { return };
+    first.run("ip route add default via 10.0.0.2").await.unwrap();
     first.start("server", "meshstore server --listen-mesh-addr 0.0.0.0:15012");
     first.serve("orders", "--port 8080 -- python3 web.py").await;
     second.join(&first.run("meshstore invite vm --service-accounts web --server 10.0.0.1:15012").await.unwrap()).await;

@@ -53,7 +53,10 @@ impl Version {
         // A host outside of the mesh may not know HTTP/2, so it needs a rule of its own.
         let by_mesh = destination.snapshot.settings.h2_upgrade_policy == H2UpgradePolicy::Upgrade
             && destination.host.is_service();
-        Self::of_pool(destination.port.protocol, &destination.policy.pool, by_mesh)
+        match (destination.port.protocol, &destination.policy.pool) {
+            (Protocol::Unknown, pool) if destination.caller.is_gateway => Self::of_pool(Protocol::Http, pool, false),
+            (declared, pool) => Self::of_pool(declared, pool, by_mesh),
+        }
     }
 
     /// `by_mesh`: whether HTTP/1.1 is upgraded if the pool says nothing.
@@ -63,6 +66,7 @@ impl Version {
             (protocol, _) if protocol.is_http() && http.use_client_protocol => Self::OfClient,
             (Protocol::Http | Protocol::Unknown, H2Upgrade::Upgrade) => Self::Fixed(Protocol::Http2),
             (Protocol::Http, H2Upgrade::Default) if by_mesh => Self::Fixed(Protocol::Http2),
+            (Protocol::Unknown, _) => Self::OfClient,
             (protocol, _) => Self::Fixed(protocol),
         }
     }
@@ -116,6 +120,7 @@ pub(super) fn name_server_by_request(cluster: &mut Cluster, policy: &Policy) {
 
 fn protocol_options(version: Version, pool: &HttpPool) -> UpstreamProtocolOptions {
     let http2 = Http2ProtocolOptions {
+        allow_connect: true,
         max_concurrent_streams: unless_zero(pool.max_concurrent_streams),
         connection_keepalive: pool.http2_keep_alive.as_ref().map(|pings| KeepaliveSettings {
             interval: span(pings.interval),

@@ -38,8 +38,9 @@ use crate::{
 
 /// Sets mutual TLS for endpoints that support it, unless a destination rule or a `BackendTLSPolicy` says otherwise.
 pub(super) fn set(cluster: &mut Cluster, destination: &Destination<'_>, version: Version) {
-    // As for TCP, there is no ALPN in the settings then. A proxy offers the version that it opens the connection for.
-    let protocol = version.protocol().unwrap_or(Protocol::Tcp);
+    // As for TCP, there is no ALPN in the settings if connections differ. A proxy offers what it opens the connection for.
+    let protocol =
+        version.protocol().filter(|_| destination.port.protocol != Protocol::Unknown).unwrap_or(Protocol::Tcp);
     let Some(settings) = &destination.policy.tls else {
         if let Some(policy) = backend_tls(destination.snapshot, destination.host, destination.port) {
             set_by_policy(cluster, destination, policy, protocol);

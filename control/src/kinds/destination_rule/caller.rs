@@ -10,4 +10,6 @@ pub(crate) struct Caller {
     pub(crate) labels: BTreeMap<String, String>,
     /// Whether it gets the private keys that rules without a `workloadSelector` name. As in Istio, only gateways do.
     pub(crate) gets_keys: bool,
+    /// A gateway's clients choose their version of HTTP without knowing the server.
+    pub(crate) is_gateway: bool,
 }

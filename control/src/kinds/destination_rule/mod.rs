@@ -61,6 +61,7 @@ message! {
         /// Each one replaces the whole policy for its port.
         port_level_settings: Vec<PortPolicy>,
         tunnel: Option<Box<Tunnel>>,
+        proxy_protocol: Option<ProxyProtocol>,
         /// Replaces `maxRetries`.
         retry_budget: Option<RetryBudget>,
     }
@@ -200,6 +201,17 @@ choice! {
     ClientTlsMode { Disable = "DISABLE", IstioMutual = "ISTIO_MUTUAL", Simple = "SIMPLE", Mutual = "MUTUAL", }
 }
 
+message! {
+    /// Each connection to a server without a sidecar begins with the address of its client.
+    ProxyProtocol {
+        version: ProxyProtocolVersion,
+    }
+}
+
+choice! {
+    ProxyProtocolVersion { V1 = "V1", V2 = "V2", }
+}
+
 impl ConfigKind for DestinationRule {
     const NAMES: Names = Names {
         kind: "DestinationRule",
@@ -210,7 +222,6 @@ impl ConfigKind for DestinationRule {
     };
 
     const UNSUPPORTED: &'static [Unsupported] = &[
-        Unsupported::refused("TrafficPolicy", &["proxyProtocol"], "proxies send no PROXY protocol header"),
         Unsupported::refused(
             "LoadBalancer",
             &["zoneAwareLbSetting"],

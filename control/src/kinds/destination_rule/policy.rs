@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::{
     Caller, ClientTls, ConnectionPool, DestinationRule, LOCALITY_LABELS, LoadBalancer, LocalityLbSetting,
-    OutlierDetection, PortPolicy, RetryBudget, Subset, TrafficPolicy, Tunnel,
+    OutlierDetection, PortPolicy, ProxyProtocol, RetryBudget, Subset, TrafficPolicy, Tunnel,
 };
 use crate::{
     kinds::{config_map::MeshConfig, health_check::HealthCheck},
@@ -22,6 +22,7 @@ pub(crate) struct Policy {
     pub(crate) outliers: Option<OutlierDetection>,
     pub(crate) tls: Option<Box<ClientTls>>,
     pub(crate) tunnel: Option<Box<Tunnel>>,
+    pub(crate) proxy_protocol: Option<ProxyProtocol>,
     pub(crate) retry_budget: Option<RetryBudget>,
     pub(crate) health_check: Option<HealthCheck>,
 }
@@ -96,6 +97,7 @@ impl Policy {
     /// Replaces the blocks that `over` sets for `port`.
     fn replace(&mut self, over: &TrafficPolicy, port: u16) {
         self.tunnel = over.tunnel.clone().or(self.tunnel.take());
+        self.proxy_protocol = over.proxy_protocol.clone().or(self.proxy_protocol.take());
         self.retry_budget = over.retry_budget.clone().or(self.retry_budget.take());
         let is_port = |setting: &&PortPolicy| setting.port.as_ref().is_some_and(|on| on.number == u32::from(port));
         if let Some(setting) = over.port_level_settings.iter().find(is_port) {

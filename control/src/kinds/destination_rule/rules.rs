@@ -78,6 +78,7 @@ impl DestinationRules {
         Caller {
             namespace: proxy.namespace.clone(),
             labels: asked.chain(Locality::of_labels(&proxy.labels).labels()).collect(),
+            is_gateway: proxy.role == Role::Gateway,
             gets_keys: proxy.role == Role::Gateway && self.with_certificates.keys().next().is_some(),
         }
     }

@@ -46,7 +46,7 @@ impl Handle for Balance {
         if let Some(spans) = &mut exchange.stats.spans {
             spans.begin(request.headers_mut(), endpoint.address);
         }
-        match send(&cluster, &endpoint, exchange.worker, request, permit).await {
+        match send(&cluster, &endpoint, exchange.worker, request, permit, exchange.client).await {
             Ok(mut sent) => {
                 exchange.stats.labels = Some(sent.labels);
                 exchange.stats.upstream = Some(sent.address);

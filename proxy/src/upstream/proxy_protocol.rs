@@ -1,0 +1,47 @@
+//! Writes the header of the PROXY protocol, which tells an endpoint the client of a connection.
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+};
+
+use proxy_header::{ProxiedAddress, ProxyHeader};
+use tokio::{io::AsyncWriteExt, net::TcpStream};
+
+use crate::config::{ConnectionInfo, ProxyProtocol};
+
+/// The two ends of a client's connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClientAddresses {
+    source: SocketAddr,
+    destination: SocketAddr,
+}
+
+impl From<&ConnectionInfo> for ClientAddresses {
+    fn from(client: &ConnectionInfo) -> Self {
+        Self { source: client.peer_address, destination: client.local_address }
+    }
+}
+
+/// Begins a connection with the header. Without a `client`, the connection is the proxy's own.
+pub(super) async fn write(
+    stream: &mut TcpStream,
+    version: ProxyProtocol,
+    client: Option<ClientAddresses>,
+) -> io::Result<()> {
+    let header = client.map_or_else(ProxyHeader::with_local, |ClientAddresses { source, destination }| {
+        // Both addresses have to be of one family.
+        let alike = |address: SocketAddr| match address.ip() {
+            IpAddr::V4(ip) if source.is_ipv6() || destination.is_ipv6() => (ip.to_ipv6_mapped(), address.port()).into(),
+            _ => address,
+        };
+        ProxyHeader::with_address(ProxiedAddress::stream(alike(source), alike(destination)))
+    });
+    let mut bytes = Vec::new();
+    let encoded = match version {
+        ProxyProtocol::V1 => header.encode_v1(&mut bytes),
+        ProxyProtocol::V2 => header.encode_v2(&mut bytes),
+    };
+    encoded.map_err(io::Error::other)?;
+    stream.write_all(&bytes).await
+}
