@@ -14,6 +14,7 @@ mod empty_values;
 mod etcd;
 mod expiry;
 mod failure;
+mod federation;
 mod file_flags;
 mod help;
 mod host;
@@ -75,6 +76,8 @@ enum Command {
     Mesh(mesh::Mesh),
     #[command(subcommand)]
     Identity(identity::Identity),
+    #[command(subcommand)]
+    Federation(federation::Federation),
     Dashboard(dashboard::DashboardArgs),
     #[command(flatten)]
     Etcd(Box<etcd::Command>),
@@ -174,6 +177,7 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
         Command::Proxy(proxy) => Box::pin(proxy.run()).await,
         Command::Cluster(cluster) => cluster.run(cli.flags).await,
         Command::Mesh(mesh) => mesh.run().await,
+        Command::Federation(federation) => federation.run().await,
         Command::Identity(identity) => identity.run().await,
         Command::Dashboard(dashboard) => dashboard.run().await,
         Command::Etcd(command) => command.run(cli.flags).await,

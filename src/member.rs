@@ -89,11 +89,19 @@ pub(crate) struct ServerLimits {
     issuing: ca::Limits,
     control: control::Limits,
     observe: observe::Limits,
+    federation: federation::Limits,
 }
 
 impl ServerLimits {
-    pub(crate) fn sets(&mut self) -> [&mut dyn types::Limits; 5] {
-        [&mut self.ports, &mut self.requests, &mut self.issuing, &mut self.control, &mut self.observe]
+    pub(crate) fn sets(&mut self) -> [&mut dyn types::Limits; 6] {
+        [
+            &mut self.ports,
+            &mut self.requests,
+            &mut self.issuing,
+            &mut self.control,
+            &mut self.observe,
+            &mut self.federation,
+        ]
     }
 }
 
@@ -216,7 +224,7 @@ fn serve_peers(
     for listener in ports {
         info!(address = %listener.local_addr()?, "peer port is open");
         let security = if proves_members { Security::Mesh(tls.clone()) } else { Security::Web(tls.clone()) };
-        let services = Services { grpc: Some(GrpcService::uncounted(routes.clone())), http: None };
+        let services = Services::new(Some(GrpcService::uncounted(routes.clone())), None);
         let serve = workers::serve_on_this_thread(services, listener, security, CancellationToken::new());
         serving.push(listeners.spawn_on(serve, &raft_thread.runtime));
     }
@@ -250,10 +258,10 @@ fn services_for(member: &Member, services: &GrpcService, settings: &Settings, pu
     };
     let clients = HttpEndpoints::All { gateway: settings.gateway };
     match purpose {
-        Purpose::Clients => Services { grpc: Some(services.clone()), http: http(clients) },
-        Purpose::Grpc => Services { grpc: Some(services.clone()), http: None },
-        Purpose::Http => Services { grpc: None, http: http(clients) },
-        Purpose::Metrics => Services { grpc: None, http: http(HttpEndpoints::HealthAndMetrics) },
+        Purpose::Clients => Services::new(Some(services.clone()), http(clients)),
+        Purpose::Grpc => Services::new(Some(services.clone()), None),
+        Purpose::Http => Services::new(None, http(clients)),
+        Purpose::Metrics => Services::new(None, http(HttpEndpoints::HealthAndMetrics)),
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod identities;
 mod programs;
+mod proofs;
 mod revocation;
 mod rotation;
 mod tokens;
@@ -33,6 +34,7 @@ use tonic::{Request, Response, Status};
 use tracing::info;
 use types::{Namespace, ServiceAccount, SpiffeId};
 
+pub use proofs::proof_service;
 pub use tokens::token_service;
 
 use crate::{

@@ -41,7 +41,7 @@ pub use authority::{
     Authority, AuthorityError, AuthorityKeys, KeyStore, MemberAuthority, SignError, recovery_credential,
 };
 pub use csr::CsrError;
-pub use grpc::{authority_service, certificate_service, token_service};
+pub use grpc::{authority_service, certificate_service, proof_service, token_service};
 pub use issuer::{
     AuthorityStatus, Certificate, Credential, IssueError, Issuer, LaggingProxies, Limits, Revoked, Trust,
     keep_authorities, keep_ledger_time,

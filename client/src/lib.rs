@@ -32,6 +32,7 @@ mod cluster;
 mod config;
 mod election;
 mod error;
+pub mod federation;
 pub mod identity;
 pub mod invitation;
 mod kv;

@@ -71,6 +71,11 @@ impl Directory {
         self.state.borrow().servers.clone()
     }
 
+    /// The addresses of the members. Waits until the first one is listed.
+    pub async fn listed(mut self) -> Vec<String> {
+        self.changed(&BTreeMap::new()).await.into_values().map(|server| server.address).collect()
+    }
+
     /// Whether this member has had a leader within the last seconds.
     pub fn has_leader(&self) -> bool {
         self.state.borrow().has_leader

@@ -18,6 +18,7 @@ mod cipher;
 mod compile;
 mod describe;
 mod directory;
+pub mod federation;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod issuer_keys;
@@ -57,6 +58,7 @@ pub use describe::{
     ServiceDescription, SplitDescription,
 };
 pub use directory::{Directory, OwnServer, ServerEntry};
+use federation::FederationWatch;
 pub use metrics::Metrics;
 pub use peer::{caller, require_admin, require_operator};
 use source::Source;
@@ -153,6 +155,7 @@ pub struct Control {
     directory: Directory,
     registrations: Registrations,
     description: MeshDescription,
+    federation: FederationWatch,
     limits: Limits,
     stop: CancellationToken,
     telemetry: watch::Receiver<Arc<TelemetrySettings>>,
@@ -180,6 +183,7 @@ impl Control {
         Self {
             registrations: Registrations(compiled.clone()),
             description: MeshDescription::new(compiled.clone()),
+            federation: FederationWatch(compiled.clone()),
             connected: ConnectedProxies::new(registry.clone(), compiled.clone()),
             ads: Ads::new(ads::Config {
                 limits: limits.clone(),
@@ -257,6 +261,11 @@ impl Control {
     /// What the configuration says about each service, for people.
     pub fn description(&self) -> MeshDescription {
         self.description.clone()
+    }
+
+    /// The other clusters of the federation, and what is shared with them.
+    pub fn federation(&self) -> FederationWatch {
+        self.federation.clone()
     }
 
     /// The back ends for telemetry and the objectives, as the configuration has them.

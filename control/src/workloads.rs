@@ -55,7 +55,7 @@ use crate::{
     validate::{is_dns_name, validate_workload},
 };
 
-pub(crate) use self::address::kind_without_host;
+pub use self::address::kind_without_host;
 use self::{
     address::{check_address, check_own_address},
     owner::{INSTANCE, check_owner},

@@ -114,6 +114,8 @@ pub struct Config {
     pub directory: Directory,
     /// What the configuration says about the services.
     pub description: MeshDescription,
+    /// The other clusters of the federation.
+    pub peers: federation::Statuses,
     /// The back ends and objectives of the configuration.
     pub settings: watch::Receiver<Arc<TelemetrySettings>>,
     /// Counts the streams of proxies.
@@ -142,6 +144,7 @@ struct Shared {
     connected: ConnectedProxies,
     directory: Directory,
     description: MeshDescription,
+    peers: federation::Statuses,
     settings: watch::Receiver<Arc<TelemetrySettings>>,
     streams: StreamLimiter,
     others: Others,
@@ -162,7 +165,7 @@ struct Shared {
 /// The service `Observe` of a member.
 pub fn service(config: Config) -> ObserveService {
     let Config { own_server, connected, directory, description, settings, streams, credentials, .. } = config;
-    let Config { dashboard, limits, stop, .. } = config;
+    let Config { dashboard, peers, limits, stop, .. } = config;
     let Config { log_streams, envoy_streams, clients, telemetry_folder, .. } = config;
     let capacity =
         Capacity { edges: limits.edges_max, account_edges: limits.account_edges_max, bytes: limits.history_bytes_max };
@@ -182,6 +185,7 @@ pub fn service(config: Config) -> ObserveService {
         connected,
         directory,
         description,
+        peers,
         settings,
         streams,
         dashboard,

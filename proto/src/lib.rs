@@ -60,6 +60,10 @@ mod generated {
     pub mod mesh {
         include!("gen/meshstore.mesh.v1.rs");
     }
+    /// Federation with other clusters.
+    pub mod federation {
+        include!("gen/meshstore.federation.v1.rs");
+    }
     /// Raft between members.
     pub mod peer {
         include!("gen/meshstore.peer.v1.rs");

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, error::Error, fs, path::Path};
 
 use prost::Message;
 
-const FILES: [&str; 14] = [
+const FILES: [&str; 15] = [
     "etcd/auth.proto",
     "etcd/election.proto",
     "etcd/kv.proto",
@@ -13,6 +13,7 @@ const FILES: [&str; 14] = [
     "etcd/rpc.proto",
     "istio/ca.proto",
     "meshstore/ca.proto",
+    "meshstore/federation.proto",
     "meshstore/member.proto",
     "meshstore/mesh.proto",
     "meshstore/observe.proto",

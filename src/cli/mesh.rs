@@ -382,6 +382,35 @@ impl GetArgs {
     }
 }
 
+/// Applies a resource that another command has made, and prints the result.
+pub(super) async fn apply_and_print(client: &Client, resource: &serde_json::Value) -> Result<(), Failure> {
+    let sources = vec![Source { name: String::new(), text: resource.to_string() }];
+    let response = client.mesh_apply(ApplyRequest { sources, ..ApplyRequest::default() }).await.map_err(failed)?;
+    let ApplyResponse { changes, problems, warnings, revision } = response;
+    Outcome { verb: ["apply", "applied"], changes, problems, warnings, revision, dry_run: false }.print(Output::Table)
+}
+
+/// Deletes a resource for another command, and prints the result.
+pub(super) async fn delete_one(
+    administration: Administration,
+    kind: &str,
+    namespace: &str,
+    name: &str,
+) -> Result<(), Failure> {
+    let (names, namespace) = (vec![kind.to_owned(), name.to_owned()], namespace.to_owned());
+    DeleteArgs {
+        names,
+        filenames: Vec::new(),
+        recursive: false,
+        output: Output::Table,
+        dry_run: false,
+        namespace,
+        administration,
+    }
+    .run()
+    .await
+}
+
 /// Adds `metadata.resourceVersion`, by which an edited copy cannot overwrite a later change.
 fn add_version(resource: &mut Resource) {
     let mut document: serde_json::Value = serde_json::from_str(&resource.json).unwrap_or_default();

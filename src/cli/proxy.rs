@@ -10,6 +10,7 @@ use super::{
     token::label,
 };
 use crate::{allocator, host_capture::Rules, upgrade::Upgrades};
+use control::federation::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, GATEWAY_PORT_NAME};
 use proxy::{AccessLogTarget, Config, HealthCheck, InboundPort, JoinToken, Role, ServerAddress, TcpOutbound};
 use std::{
     collections::BTreeMap,
@@ -76,6 +77,36 @@ pub(crate) struct GatewayArgs {
     /// the mesh's settings]
     #[arg(long, value_name = "NUMBER")]
     trusted_proxies: Option<u32>,
+    /// Let federated clusters reach the exported services at this address, 0.0.0.0:15443 if none is given; needs a token for
+    /// istio-system/east-west-gateway
+    #[arg(long, value_name = "IP:PORT", num_args = 0..=1, default_missing_value = "0.0.0.0:15443",
+        conflicts_with_all = ["namespace", "service_account"])]
+    east_west: Option<SocketAddr>,
+}
+
+impl GatewayArgs {
+    fn resolve(self, admission: Config) -> Result<Config, Failure> {
+        let Self { mut proxy, trusted_proxies, east_west } = self;
+        if east_west.is_some() {
+            proxy.namespace = Namespace::parse(GATEWAY_NAMESPACE).ok();
+            proxy.service_account = ServiceAccount::parse(GATEWAY_ACCOUNT).ok();
+        }
+        // The gateway registers this port as a sidecar does. By that, the peers learn its address.
+        let port = |bind: SocketAddr| InboundPort {
+            name: GATEWAY_PORT_NAME.to_owned(),
+            protocol: "tcp".to_owned(),
+            bind,
+            app_port: bind.port(),
+        };
+        let inbound = east_west.map(port).into_iter().collect();
+        Ok(Config {
+            role: Role::Gateway,
+            trusted_proxies,
+            inbound,
+            health: HealthCheck::None,
+            ..proxy.resolve(admission)?
+        })
+    }
 }
 
 #[derive(Debug, clap::Args)]
@@ -144,9 +175,7 @@ impl Proxy {
         let host = if proxy.trust_bundle.is_none() { proxy.host.joined().await? } else { None };
         let admission = Config { handover: upgrades.handover.clone(), ..proxy.admission(host.as_ref())? };
         let (config, rules) = match self {
-            Self::Gateway(GatewayArgs { proxy, trusted_proxies }) => {
-                (Config { role: Role::Gateway, trusted_proxies, ..proxy.resolve(admission)? }, None)
-            }
+            Self::Gateway(gateway) => (gateway.resolve(admission)?, None),
             Self::Sidecar(sidecar) => sidecar.resolve(admission)?,
         };
         let served = signals::until_stopped(|stop| Box::pin(serve(config, rules, upgrades, stop)));

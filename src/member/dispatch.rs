@@ -28,13 +28,25 @@ use super::request_body::{ConnectionBudget, RequestBody};
 pub(super) struct Services {
     pub(super) grpc: Option<GrpcService>,
     pub(super) http: Option<HttpService>,
+    /// For clients of other trust domains, instead of the two above. Those compare service accounts only, and would take a peer's
+    /// server for one of our own.
+    pub(super) federated: Option<GrpcService>,
 }
 
 impl Services {
+    pub(super) fn new(grpc: Option<GrpcService>, http: Option<HttpService>) -> Self {
+        Self { grpc, http, federated: None }
+    }
+
+    /// All that a client of another trust domain reaches.
+    pub(super) fn for_federated(&self) -> Self {
+        Self::new(self.federated.clone(), None)
+    }
+
     /// A copy for one worker thread.
     pub(super) fn for_thread(&self) -> Self {
         let grpc = self.grpc.as_ref().map(GrpcService::for_thread);
-        Self { grpc, http: self.http.as_ref().map(HttpService::for_thread) }
+        Self { grpc, http: self.http.as_ref().map(HttpService::for_thread), federated: self.federated.clone() }
     }
 }
 

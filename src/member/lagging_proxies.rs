@@ -14,6 +14,14 @@ pub(super) fn lagging_proxies(observe: ObserveService) -> LaggingProxies {
     })
 }
 
+/// The same question for the federation, which looks at the roots of peers.
+pub(super) fn all_proxies(observe: ObserveService) -> federation::AllProxies {
+    Box::new(move || {
+        let observe = observe.clone();
+        Box::pin(async move { observe.all_proxies().await })
+    })
+}
+
 /// The names of the connected proxies with older roots than those of a ledger with so many entries.
 fn without(all: ProxiesResponse, entries: u64) -> Result<Vec<String>, String> {
     if let Some(member) = all.members.iter().find(|member| !member.problem.is_empty()) {

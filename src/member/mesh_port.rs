@@ -13,10 +13,11 @@ use anyhow::Context;
 use ca::{Authority, IssueError, Issuer, KeyStore, Labels, Refusal, RegistrationPolicy};
 use client::Client;
 use control::{Cipher, CipherError, Control, LabelPolicy, OwnServer, ServerEntry};
+use federation::Federation;
 use futures_util::future::BoxFuture;
 use observe::DashboardAccess;
 use server::{CONTROL_PLANE_TXN_OPS_MAX, GrpcService, Member, MoreMetrics, workload_ca_keys};
-use tls::{ClientAuth, Credentials, Expect, PeerInfo, Security};
+use tls::{ClientAuth, Credentials, PeerInfo, Security};
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep, timeout},
@@ -29,8 +30,11 @@ use tonic::{
 use tracing::{error, info};
 
 use super::{
-    Http2Config, ServerLimits, Settings, bind, dashboard::DashboardSite, dispatch::Services,
-    lagging_proxies::lagging_proxies, trust, workers,
+    Http2Config, ServerLimits, Settings, bind,
+    dashboard::DashboardSite,
+    dispatch::Services,
+    lagging_proxies::{all_proxies, lagging_proxies},
+    trust, workers,
 };
 
 /// Lifetime of the server's certificate. It is renewed after half of it.
@@ -138,12 +142,13 @@ impl MeshPort {
             ..control::Config::new(identity.issuer.trust_domain()?)
         };
         let control = Control::start(client.clone(), config);
-        let clients = observe::Clients { store: client, mesh: mesh_client(&control, &credentials) };
+        let clients = observe::Clients { store: client.clone(), mesh: mesh_client(&control, &credentials) };
         let observe = observe::service(observe::Config {
             own_server,
             connected: control.connected(),
             directory: control.directory(),
             description: control.description(),
+            peers: federation::Statuses::new(client.clone(), control.federation()),
             settings: control.telemetry(),
             streams: control.stream_limiter(),
             log_streams: control.stream_limiter(),
@@ -156,7 +161,19 @@ impl MeshPort {
             stop: stop.clone(),
         });
         site.open(observe.dashboard());
-        let lagging_proxies = lagging_proxies(observe.clone());
+        let federation = Federation::new(federation::Config {
+            store: client,
+            mesh: mesh_client(&control, &credentials),
+            configuration: control.federation(),
+            directory: control.directory(),
+            issuer: Arc::clone(&identity.issuer),
+            credentials: credentials.clone(),
+            proxies: all_proxies(observe.clone()),
+            streams: control.stream_limiter(),
+            limits: limits.federation.clone(),
+            stop: stop.clone(),
+        });
+        let lagging_proxies = federation.with_lagging_peers(lagging_proxies(observe.clone()));
         let registrations = control.registrations();
         let policy = RegistrationPolicy::new(move |proxy, identity, selectors| {
             registrations.allowing(proxy, identity, selectors)
@@ -166,6 +183,8 @@ impl MeshPort {
         let administration = ca::authority_service(Arc::clone(&identity.issuer), Arc::clone(&lagging_proxies));
         // Everybody with an invitation can join. `membership` finds it in the body, which is short for strangers.
         let routes = membership
+            .add_service(federation.invitations())
+            .add_service(for_callers(are_administrators, federation.administration()))
             .add_service(for_callers(can_prove_themselves, certificates))
             .add_service(for_callers(have_certificates, tokens))
             .add_service(for_callers(are_administrators, administration))
@@ -175,13 +194,15 @@ impl MeshPort {
             .add_service(for_callers(have_certificates, observe.server()))
             .add_service(for_callers(have_certificates, observe.access_logs().server()))
             .add_service(for_callers(have_certificates, observe.spans().server()));
-        let tls = tls::server_config(&credentials, ClientAuth::Optional, Expect::OwnTrustDomain, tls::H2);
+        let tls = tls::server_config(&credentials, ClientAuth::Optional, federation.clients(), tls::H2);
         info!(address = %listener.local_addr()?, trust_domain = %credentials.trust_domain(), "mesh port is open");
         background.spawn(observe.clone().run());
         background.spawn(ca::keep_authorities(Arc::clone(&identity.issuer), custody, lagging_proxies));
         let known = Some(credentials.clone());
         background.spawn(identity.renew(credentials));
-        let services = Services { grpc: Some(GrpcService::uncounted(routes)), http: None };
+        let [grpc, federated] = [routes, federation.routes_for_peers()].map(GrpcService::uncounted).map(Some);
+        let services = Services { grpc, http: None, federated };
+        background.spawn(federation.run());
         let (security, http2) = (Security::Mesh(tls), Http2Config::default());
         let serving = tokio::spawn(workers::serve(services, listener, security, known, http2, limits, stop.clone()));
         stop.cancelled().await;

@@ -167,9 +167,12 @@ impl Worker {
             let budget = self.budget.as_ref().map(|budget| budget.connection(is_client));
             let protocols = if is_client { &for_clients } else { for_strangers.as_ref().unwrap_or(&for_clients) };
             let time_max = self.budget.as_ref().filter(|_| !is_client).map(Budget::stranger_time_max);
-            let dispatcher = Dispatcher::new(self.services.clone(), &connection, secure, budget);
-            let serial = connection.peer().serial;
-            let live = self.credentials.as_ref().zip(serial).map(|(all, serial)| all.live_peer_by(serial));
+            let peer = connection.peer();
+            let proven = self.credentials.as_ref().zip(peer.spiffe_id.as_ref());
+            let is_federated = proven.is_some_and(|(own, id)| *id.trust_domain() != own.trust_domain());
+            let services = if is_federated { self.services.for_federated() } else { self.services.clone() };
+            let dispatcher = Dispatcher::new(services, &connection, secure, budget);
+            let live = proven.map(|(own, id)| own.live_peer_by(id.trust_domain(), peer.serial.unwrap_or_default()));
             let until = Until { time_max, live, stop: self.stop.clone() };
             let serving = serve_connection(connection, dispatcher, protocols.clone(), until);
             connections.spawn(serving);

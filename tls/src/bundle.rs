@@ -9,7 +9,7 @@ use rustls::{
 };
 use types::TrustDomain;
 
-use crate::{CredentialsError, config, peer, pem};
+use crate::{CredentialsError, Revocations, config, peer, pem};
 
 /// The roots of one trust domain: one, or several while one replaces another. A clone shares them.
 #[derive(Clone)]
@@ -19,6 +19,8 @@ pub struct TrustBundle {
     /// The roots as webpki needs them, and its verifier of clients by them.
     pub(crate) anchors: Arc<RootCertStore>,
     pub(crate) clients: Arc<dyn ClientCertVerifier>,
+    /// What another trust domain has revoked. Those of our own are in the credentials, since they change apart from the roots.
+    pub(crate) revocations: Revocations,
 }
 
 impl TrustBundle {
@@ -32,12 +34,24 @@ impl TrustBundle {
         let clients = WebPkiClientVerifier::builder_with_provider(anchors.clone(), config::provider())
             .build()
             .map_err(|error| CredentialsError::Root(error.to_string()))?;
-        Ok(Self { trust_domain, roots, anchors, clients })
+        Ok(Self { trust_domain, roots, anchors, clients, revocations: Revocations::default() })
     }
 
     /// Reads PEM roots. Each root states its trust domain as URI, `spiffe://TRUST_DOMAIN`; it must be the same for all.
     pub fn from_pem(text: &[u8]) -> Result<Self, CredentialsError> {
         Self::of_roots(pem::certificates(text, "trust bundle")?)
+    }
+
+    /// Reads the roots and the revocation lists of a federated trust domain, both PEM. The lists count for that domain only.
+    ///
+    /// # Errors
+    /// [`CredentialsError::TrustDomain`] if a root states another trust domain.
+    pub fn federated(trust_domain: &TrustDomain, roots: &[u8], revocations: &[u8]) -> Result<Self, CredentialsError> {
+        let bundle = Self::from_pem(roots)?;
+        if bundle.trust_domain != *trust_domain {
+            return Err(CredentialsError::TrustDomain { found: bundle.trust_domain, expected: trust_domain.clone() });
+        }
+        Ok(Self { revocations: Revocations::from_pem(revocations)?, ..bundle })
     }
 
     /// Reads a file of PEM roots; see [`TrustBundle::from_pem`].
@@ -99,6 +113,20 @@ impl TrustBundles {
         } else {
             self.others.insert(bundle.trust_domain.clone(), bundle);
         }
+    }
+
+    /// Whether the other trust domains have clones of exactly these bundles.
+    pub(crate) fn has_others(&self, others: &[TrustBundle]) -> bool {
+        let is_known = |other: &TrustBundle| {
+            self.others.get(&other.trust_domain).is_some_and(|known| Arc::ptr_eq(&known.anchors, &other.anchors))
+        };
+        self.others.len() == others.len() && others.iter().all(is_known)
+    }
+
+    /// Replaces the roots of all other trust domains. Those for our own are ignored.
+    pub(crate) fn with_others(&self, others: impl Iterator<Item = TrustBundle>) -> Self {
+        let others = others.filter(|other| other.trust_domain != self.own.trust_domain);
+        Self { own: self.own.clone(), others: others.map(|other| (other.trust_domain.clone(), other)).collect() }
     }
 
     /// The roots of our own trust domain.

@@ -36,6 +36,9 @@ impl TrustBundle {
         }
         let now = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
         match self.clients.verify_client_cert(leaf, others, UnixTime::since_unix_epoch(now)) {
+            Ok(_) if peer::serial(chain).is_some_and(|serial| self.revocations.contains(&serial)) => {
+                Err(CredentialsError::Untrusted("it was revoked".to_owned()))
+            }
             Ok(_) => Ok(id),
             Err(Error::InvalidCertificate(error)) => Err(CredentialsError::Untrusted(reason(&error))),
             Err(error) => Err(CredentialsError::Untrusted(error.to_string())),

@@ -38,6 +38,17 @@ impl State {
         }
         Ok(Self { bundles, svid, revocations })
     }
+
+    /// What the trust domain of `bundle` has revoked.
+    pub(crate) fn revoked_by<'a>(&'a self, bundle: &'a TrustBundle) -> &'a Revocations {
+        if bundle.trust_domain() == self.bundles.own().trust_domain() { &self.revocations } else { &bundle.revocations }
+    }
+
+    /// Whether a certificate is revoked, or its trust domain is not trusted any more. `None` is our own trust domain.
+    pub(crate) fn refuses(&self, federated: Option<&TrustDomain>, serial: &[u8; 16]) -> bool {
+        let bundle = federated.map_or(Some(self.bundles.own()), |trust_domain| self.bundles.get(trust_domain));
+        bundle.is_none_or(|bundle| self.revoked_by(bundle).contains(serial))
+    }
 }
 
 impl Credentials {
@@ -104,20 +115,38 @@ impl Credentials {
     pub fn replace_revocations(&self, revocations: &Revocations) {
         let replace = |state: &State| State::new(state.bundles.clone(), state.svid.clone(), revocations.clone());
         self.change(replace).expect("bundles and certificate are the same");
-        self.0.live.end(revocations);
+        self.0.live.end(&self.state());
+    }
+
+    /// Trusts these other trust domains, and no more. Open connections end if their peers are revoked or not trusted any more.
+    /// A bundle for our own trust domain is ignored. To pass clones of the same bundles again costs nothing.
+    pub fn replace_federated(&self, bundles: &[TrustBundle]) {
+        if self.0.state.load().bundles.has_others(bundles) {
+            return;
+        }
+        let replace = |state: &State| {
+            let bundles = state.bundles.with_others(bundles.iter().cloned());
+            State::new(bundles, state.svid.clone(), state.revocations.clone())
+        };
+        self.change(replace).expect("our own bundle and certificate are the same");
+        self.0.live.end(&self.state());
     }
 
     /// Tells when a peer's certificate is revoked. `chain`: what the peer has shown. `None` if it shows no certificate of the
     /// mesh.
     pub fn live_peer(&self, chain: &[CertificateDer<'_>]) -> Option<LivePeer> {
-        peer::serial(chain).map(|serial| self.live_peer_by(serial))
+        let leaf = peer::parse(chain.first()?).ok()?;
+        // Another trust domain chooses its own serial numbers. Its connections must end with it, whatever their length.
+        let serial = leaf.raw_serial().try_into().unwrap_or_default();
+        Some(self.live_peer_by(peer::leaf_id(&leaf).ok()?.trust_domain(), serial))
     }
 
-    /// The same for the certificate with this serial number.
-    pub fn live_peer_by(&self, serial: [u8; 16]) -> LivePeer {
-        let peer = self.0.live.add(serial);
+    /// The same for the certificate of this trust domain with this serial number.
+    pub fn live_peer_by(&self, trust_domain: &TrustDomain, serial: [u8; 16]) -> LivePeer {
+        let federated = Some(trust_domain).filter(|other| *other != self.0.state.load().bundles.own().trust_domain());
+        let peer = self.0.live.add(federated.cloned(), serial);
         // It may have been revoked since the handshake.
-        if self.0.state.load().revocations.contains(&serial) {
+        if self.0.state.load().refuses(federated, &serial) {
             peer.end();
         }
         peer

@@ -16,8 +16,9 @@ use std::{
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use types::TrustDomain;
 
-use crate::Revocations;
+use crate::credentials;
 
 /// The peer of an open connection. One task waits for its revocation.
 #[derive(Debug)]
@@ -25,6 +26,8 @@ pub struct LivePeer(Arc<State>);
 
 #[derive(Debug)]
 struct State {
+    /// The peer's trust domain, unless it is our own.
+    federated: Option<TrustDomain>,
     serial: [u8; 16],
     revoked: AtomicBool,
     waiting: AtomicWaker,
@@ -65,8 +68,8 @@ impl State {
 pub(crate) struct LivePeers(Mutex<Vec<Weak<State>>>);
 
 impl LivePeers {
-    pub(crate) fn add(&self, serial: [u8; 16]) -> LivePeer {
-        let state = Arc::new(State { serial, revoked: AtomicBool::new(false), waiting: AtomicWaker::new() });
+    pub(crate) fn add(&self, federated: Option<TrustDomain>, serial: [u8; 16]) -> LivePeer {
+        let state = Arc::new(State { federated, serial, revoked: AtomicBool::new(false), waiting: AtomicWaker::new() });
         let mut all = self.0.lock();
         // Before the list grows, it forgets those that are gone.
         if all.len() == all.capacity() {
@@ -77,8 +80,9 @@ impl LivePeers {
     }
 
     /// Ends the connections with revoked certificates.
-    pub(crate) fn end(&self, revocations: &Revocations) {
-        let revoked = |peer: &Weak<State>| peer.upgrade().filter(|peer| revocations.contains(&peer.serial));
+    pub(crate) fn end(&self, trusted: &credentials::State) {
+        let revoked =
+            |peer: &Weak<State>| peer.upgrade().filter(|peer| trusted.refuses(peer.federated.as_ref(), &peer.serial));
         let ended: Vec<_> = self.0.lock().iter().filter_map(revoked).collect();
         let count = ended.iter().filter(|peer| peer.end()).count();
         if count > 0 {
@@ -165,7 +169,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        ClientAuth, Credentials, Expect, H2, client_config, server_config,
+        ClientAuth, Credentials, Expect, H2, Revocations, TrustBundle, client_config, server_config,
         testing::{Authority, handshake},
     };
 
@@ -195,5 +199,26 @@ mod tests {
         assert!(live(&stolen).is_revoked() && !other.is_revoked());
         assert_eq!(connect(&stolen), Err(Error::InvalidCertificate(CertificateError::Revoked)));
         assert_eq!(connect(&honest), Ok(()));
+    }
+
+    #[test]
+    fn another_trust_domain_revokes_only_its_own_certificates() {
+        let (ours, theirs) = (Authority::new("east"), Authority::new("west"));
+        let server = ours.credentials("server");
+        let revoking = |authority: &Authority, serial| {
+            let mut bundle = authority.bundle();
+            bundle.revocations = Revocations::default().with([serial; 16]);
+            bundle
+        };
+        server.replace_federated(&[theirs.bundle()]);
+        let live = |authority: &Authority, serial| server.live_peer_by(authority.bundle().trust_domain(), [serial; 16]);
+        let (own, stolen, honest) = (live(&ours, 1), live(&theirs, 1), live(&theirs, 2));
+
+        server.replace_federated(&[revoking(&theirs, 1), revoking(&Authority::new("east"), 1)]);
+        assert!(stolen.is_revoked() && !own.is_revoked() && !honest.is_revoked());
+        assert_eq!(server.bundle().roots(), ours.bundle().roots());
+        server.replace_federated(&[]);
+        assert!(honest.is_revoked() && !own.is_revoked());
+        assert!(TrustBundle::federated(theirs.bundle().trust_domain(), ours.pem().as_bytes(), b"").is_err());
     }
 }

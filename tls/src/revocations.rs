@@ -1,7 +1,7 @@
 //! Revoked certificates.
 //!
 //! - The lists come from the mesh's servers, as the roots do. So their signatures are not checked again.
-//! - Serial numbers are random and of 16 bytes. So the issuer need not be compared.
+//! - Serial numbers are random and of 16 bytes. So within a trust domain, the issuer need not be compared.
 
 use std::{
     collections::HashMap,
@@ -53,6 +53,13 @@ impl Revocations {
     /// Whether the certificate with this serial number is revoked.
     pub fn contains(&self, serial: &[u8; 16]) -> bool {
         self.0.contains_key(serial)
+    }
+
+    /// All serial numbers, in order.
+    pub fn serials(&self) -> Vec<[u8; 16]> {
+        let mut serials: Vec<_> = self.0.keys().copied().collect();
+        serials.sort_unstable();
+        serials
     }
 
     /// Whether this certificate of a peer is revoked. Logs the first attempt to use it.

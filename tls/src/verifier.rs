@@ -20,7 +20,7 @@ use rustls::{
         danger::{ClientCertVerified, ClientCertVerifier},
     },
 };
-use types::SpiffeId;
+use types::{Namespace, ServiceAccount, SpiffeId};
 
 use crate::{ClientAuth, Credentials, PeerError, TrustBundle, TrustBundles, config, credentials::State, peer};
 
@@ -31,6 +31,8 @@ pub enum Expect {
     OwnTrustDomain,
     /// Any of any trust domain whose roots we have.
     AnyTrustDomain,
+    /// Any of our own trust domain, and this one service account of the others whose roots we have.
+    OwnTrustDomainOr(Namespace, ServiceAccount),
     /// These only; none, if the list is empty.
     OneOf(Vec<SpiffeId>),
 }
@@ -39,10 +41,13 @@ impl Expect {
     fn check(&self, found: SpiffeId, bundles: &TrustBundles) -> Result<(), PeerError> {
         match self {
             Self::OneOf(ids) if !ids.contains(&found) => Err(PeerError::Unexpected(found)),
-            Self::OwnTrustDomain if found.trust_domain() != bundles.own().trust_domain() => {
+            Self::OwnTrustDomainOr(namespace, account) if found.account() == Some((namespace, account)) => Ok(()),
+            Self::OwnTrustDomain | Self::OwnTrustDomainOr(..)
+                if found.trust_domain() != bundles.own().trust_domain() =>
+            {
                 Err(other_trust_domain(&found, bundles))
             }
-            Self::OneOf(_) | Self::OwnTrustDomain | Self::AnyTrustDomain => Ok(()),
+            Self::OneOf(_) | Self::OwnTrustDomain | Self::OwnTrustDomainOr(..) | Self::AnyTrustDomain => Ok(()),
         }
     }
 }
@@ -80,8 +85,8 @@ impl Verifier {
     }
 }
 
-fn check_revocation(leaf: &CertificateDer<'_>, state: &State) -> Result<(), Error> {
-    let is_revoked = state.revocations.refuse(leaf);
+fn check_revocation(leaf: &CertificateDer<'_>, bundle: &TrustBundle, state: &State) -> Result<(), Error> {
+    let is_revoked = state.revoked_by(bundle).refuse(leaf);
     if is_revoked { Err(Error::InvalidCertificate(CertificateError::Revoked)) } else { Ok(()) }
 }
 
@@ -103,10 +108,10 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let state = self.credentials.state();
-        let anchors = &self.roots(leaf, &state.bundles)?.anchors;
+        let bundle = self.roots(leaf, &state.bundles)?;
         let parsed = ParsedCertificate::try_from(leaf)?;
-        verify_server_cert_signed_by_trust_anchor(&parsed, anchors, intermediates, now, self.algorithms.all)?;
-        check_revocation(leaf, &state)?;
+        verify_server_cert_signed_by_trust_anchor(&parsed, &bundle.anchors, intermediates, now, self.algorithms.all)?;
+        check_revocation(leaf, bundle, &state)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -154,8 +159,9 @@ impl ClientCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let state = self.credentials.state();
-        let verified = self.roots(leaf, &state.bundles)?.clients.verify_client_cert(leaf, intermediates, now)?;
-        check_revocation(leaf, &state)?;
+        let bundle = self.roots(leaf, &state.bundles)?;
+        let verified = bundle.clients.verify_client_cert(leaf, intermediates, now)?;
+        check_revocation(leaf, bundle, &state)?;
         Ok(verified)
     }
 

@@ -180,9 +180,25 @@ export interface MeshStatus {
   revision: number;
   trustDomain: string;
   members: { name: string; address: string; problem: string }[];
+  peers: Peer[];
   proxies: Proxy[];
   backends: Backend[];
   objectives: Objective[];
+}
+
+/** Another cluster of the federation. */
+export interface Peer {
+  name: string;
+  trustDomain: string;
+  state: "connected" | "connecting" | "unreachable";
+  /** The age of what this cluster knows of it; null if it has never answered. */
+  lagSeconds: number | null;
+  gateways: string[];
+  reachableGateways: number;
+  imports: string[];
+  exports: string[];
+  ledgerSize: number;
+  problems: string[];
 }
 
 export interface Proxy {

@@ -6,6 +6,7 @@ import { duration, plural, short, size } from "./format";
 import { Command } from "./parts/command";
 import { type Column, Table } from "./parts/table";
 import { Waiting } from "./parts/waiting";
+import { Peers } from "./peers";
 import { Objectives } from "./service/objectives";
 
 export function MeshPage() {
@@ -20,6 +21,7 @@ export function MeshPage() {
         </p>
       </header>
       <Members members={status.members} />
+      {status.peers.length > 0 && <Peers peers={status.peers} />}
       <Proxies proxies={status.proxies} />
       <section>
         <h2>Telemetry back ends</h2>

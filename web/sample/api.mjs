@@ -217,6 +217,7 @@ function status(mesh, until) {
   return {
     revision: 214,
     trustDomain: "cluster.local",
+    peers: [],
     members: [
       { name: "a", address: "https://127.0.0.1:2381", problem: "" },
       { name: "b", address: "https://127.0.0.1:2382", problem: "" },

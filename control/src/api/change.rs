@@ -57,8 +57,12 @@ pub(super) struct Plan {
 impl Plan {
     pub(super) fn new(changes: &[Change], known: &Dependents, cipher: &Cipher) -> Result<Self, Vec<Problem>> {
         let before = &known.mesh.snapshot;
-        let unexpected: Vec<_> =
-            changes.iter().filter_map(|change| missing(change, before).or_else(|| outdated(change, before))).collect();
+        let unexpected: Vec<_> = changes
+            .iter()
+            .filter_map(|change| {
+                learned(change).or_else(|| missing(change, before)).or_else(|| outdated(change, before))
+            })
+            .collect();
         if !unexpected.is_empty() {
             return Err(unexpected);
         }
@@ -142,6 +146,16 @@ impl Plan {
 fn stage(write: &Write, users: &BTreeSet<Id>) -> u8 {
     let stage = if users.contains(&write.id) { 2 } else { u8::from(write.id.kind.has_references()) };
     if write.value.is_some() { stage } else { u8::MAX - stage }
+}
+
+/// The problem of changing a resource that comes from another cluster.
+fn learned(change: &Change) -> Option<Problem> {
+    change.id().kind.is_learned().then(|| Problem {
+        message: "only the servers write this kind, as another cluster sends it".to_owned(),
+        suggestion: "change the ServiceExport there, or the ClusterPeer here".to_owned(),
+        resource: change.id().to_string(),
+        ..Problem::default()
+    })
 }
 
 /// The problem of deleting a resource that does not exist.

@@ -27,10 +27,13 @@ use super::{
     listener::network_filter,
     proxy::Role,
     tokens::{self, claim_matcher},
-    wire::any,
+    wire::{any, starting_with},
 };
 use crate::{
-    kinds::authorization_policy::{Action, Applying, Condition, OfCaller, OfRequest, Port, applying, rule_conditions},
+    kinds::{
+        authorization_policy::{Action, Applying, Condition, OfCaller, OfRequest, Port, applying, rule_conditions},
+        cluster_peer::ClusterPeer,
+    },
     mesh::{Catalog, Protocol, Snapshot},
 };
 
@@ -47,6 +50,8 @@ pub(crate) struct Authorization {
     tokens: Option<HttpFilter>,
     /// The names of the mesh's trust domain.
     trust_domains: Vec<String>,
+    /// The trust domains of peers, unless they are among these names.
+    federated: Vec<String>,
 }
 
 /// The rules of one action: the enforced ones, and those of dry runs.
@@ -67,11 +72,14 @@ impl Authorization {
         role: Role,
     ) -> Self {
         let policies = applying(snapshot, namespace, labels);
+        let trust_domains = snapshot.settings.trust_domains(trust_domain);
+        let peers = snapshot.all::<ClusterPeer>().map(|(_, peer)| peer.trust_domain.clone());
         Self {
             providers: Providers::new(&policies, snapshot, catalog),
             policies,
             tokens: tokens::filter(snapshot, namespace, labels, role == Role::Gateway),
-            trust_domains: snapshot.settings.trust_domains(trust_domain),
+            federated: peers.filter(|peer| !trust_domains.contains(peer)).collect(),
+            trust_domains,
         }
     }
 
@@ -105,7 +113,8 @@ impl Authorization {
                 http_filters::filter(external::HTTP, any(&provider.http(HTTP))),
             ]
         };
-        let port = Port { numbers: ports, is_http: true, trust_domains: &self.trust_domains };
+        let port =
+            Port { numbers: ports, is_http: true, trust_domains: &self.trust_domains, federated: &self.federated };
         let asked =
             self.providers.asking(&self.policies, |applying| rules_of(applying, port)).into_iter().flat_map(ask);
         asked.chain(self.tokens.iter().cloned()).chain(self.rules(port).map(filter)).collect()
@@ -141,10 +150,23 @@ impl Authorization {
             };
             vec![network_filter(NETWORK, any(&marking)), network_filter(external::NETWORK, any(&asking))]
         };
-        let port = Port { numbers: ports, is_http: false, trust_domains: &self.trust_domains };
+        let port =
+            Port { numbers: ports, is_http: false, trust_domains: &self.trust_domains, federated: &self.federated };
         let asked =
             self.providers.asking(&self.policies, |applying| rules_of(applying, port)).into_iter().flat_map(ask);
         asked.chain(self.rules(port).map(filter)).collect()
+    }
+
+    /// The filter that refuses a certificate of the peer with this trust domain if it names another known one, too. Our proxy
+    /// accepts one identity only. Envoy accepts several, and a policy would match any of them.
+    pub(super) fn sole_identity(&self, peer: &TrustDomain) -> Filter {
+        let others = self.trust_domains.iter().chain(&self.federated).filter(|other| *other != peer.as_str());
+        let claims =
+            others.map(|other| Condition::Test(OfCaller::Identity(starting_with(format!("spiffe://{other}/")))));
+        let (permissions, principals) = (vec![permission(Condition::Always(true))], claims.map(principal).collect());
+        let policies = [("second-identity".to_owned(), Policy { permissions, principals, ..Policy::default() })].into();
+        let rules = Some(Rbac { action: rbac::Action::Deny.into(), policies, ..Rbac::default() });
+        network_filter(NETWORK, any(&NetworkRbac { rules, stat_prefix: "peer.".to_owned(), ..NetworkRbac::default() }))
     }
 
     /// In Istio's order: an audited request may still be refused, and those that refuse precede those that allow.

@@ -71,7 +71,7 @@ impl Destination<'_> {
         outbound_cluster(self.port.number, self.subset_name(), &self.host.name)
     }
 
-    fn subset_name(&self) -> &str {
+    pub(super) fn subset_name(&self) -> &str {
         self.subset.map_or("", |subset| &subset.name)
     }
 }
@@ -101,6 +101,8 @@ pub(super) fn outbound(destination: &Destination<'_>) -> Cluster {
     if let Some(setting) = &policy.proxy_protocol {
         super::proxy_protocol::send(&mut cluster, setting.version);
     }
+    let of_peers = super::remote::transports(destination, transport::alpn(destination, version));
+    cluster.transport_socket_matches.splice(..0, of_peers);
     cluster
 }
 
@@ -132,6 +134,14 @@ fn with_pool(name: String, version: Version, policy: &Policy, mesh: &MeshConfig)
         typed_extension_protocol_options: http::options(version, policy),
         upstream_connection_options: limits::keepalive(tcp.tcp_keepalive.as_ref(), mesh.tcp_keepalive.as_ref()),
         ..Default::default()
+    }
+}
+
+/// A cluster for connections that pass through as they are. It has no endpoints yet.
+pub(super) fn for_connections(name: String) -> Cluster {
+    Cluster {
+        lb_policy: LbPolicy::LeastRequest.into(),
+        ..with_pool(name, Version::Fixed(Protocol::Tcp), &Policy::default(), &MeshConfig::default())
     }
 }
 
@@ -200,8 +210,10 @@ fn set_discovery(cluster: &mut Cluster, destination: &Destination<'_>) {
         return;
     }
     // A connection that passes through goes where it would go without the mesh: to the address of the name.
-    let passes_through =
-        policy.load_balancer.simple == SimpleLb::Passthrough && !host.is_service() && !host.name.starts_with('*');
+    let passes_through = policy.load_balancer.simple == SimpleLb::Passthrough
+        && !host.is_service()
+        && !host.is_of_peer()
+        && !host.name.starts_with('*');
     if host.resolution == Resolution::Static && !passes_through {
         cluster.cluster_discovery_type = Some(ClusterDiscoveryType::Type(DiscoveryType::Eds.into()));
         let service_name = cluster.name.clone();

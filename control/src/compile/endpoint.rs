@@ -18,7 +18,7 @@ use super::{
 use crate::{
     kinds::{
         destination_rule::{Distance, Locality},
-        peer_authentication::{MutualTlsMode, mode},
+        peer_authentication::{MutualTlsMode, Policies, mode},
         workload_entry::{WorkloadEntry, app_ports},
     },
     mesh::{Host, Port, Resolution, Target, selects},
@@ -27,9 +27,9 @@ use crate::{
 
 /// A workload with this label has a proxy that supports mutual TLS.
 pub(crate) const TLS_MODE_LABEL: &str = "security.istio.io/tlsMode";
-const TLS_MODE: &str = "istio";
+pub(super) const TLS_MODE: &str = "istio";
 /// The metadata of an endpoint that selects its transport socket.
-const SOCKET_MATCH: &str = "envoy.transport_socket_match";
+pub(super) const SOCKET_MATCH: &str = "envoy.transport_socket_match";
 /// The weight of a locality that gets one percent of the requests. It leaves room to divide a share.
 const PERCENT_WEIGHT: u64 = 100;
 
@@ -57,6 +57,7 @@ pub(super) fn assignment(destination: &Destination<'_>) -> ClusterLoadAssignment
             })
         }));
     }
+    super::remote::add_endpoints(&mut endpoints, destination);
     ClusterLoadAssignment { cluster_name: destination.name(), endpoints, ..Default::default() }
 }
 
@@ -68,8 +69,7 @@ fn by_address<'a>(destination: &Destination<'a>) -> BTreeMap<String, (&'a Worklo
         let serves = subset.is_none_or(|subset| selects(&subset.labels, &workload.labels))
             && (host.resolution != Resolution::Static || workload.has_ip());
         let Some(number) = port.at(workload).filter(|_| serves) else { continue };
-        let accepts_tls = supports_mtls(workload)
-            && mode(policies, &workload.labels, &policy_ports(port, workload, number)) != MutualTlsMode::Disable;
+        let accepts_tls = ends_mtls(policies, port, workload, number);
         let endpoint = endpoint(id, workload, socket(&*workload.address, number), accepts_tls);
         found.entry(format!("{}:{number}", workload.address)).or_insert((workload, endpoint));
     }
@@ -95,6 +95,12 @@ fn locality_weights<'a>(
     weights
 }
 
+/// Whether a proxy ends mutual TLS on the port `number` of a workload.
+pub(super) fn ends_mtls(policies: &Policies, port: &Port, workload: &WorkloadEntry, number: u16) -> bool {
+    supports_mtls(workload)
+        && mode(policies, &workload.labels, &policy_ports(port, workload, number)) != MutualTlsMode::Disable
+}
+
 /// The numbers by which a policy may name a port: that of the workload itself, and `number`, that of its proxy. Proxies
 /// register the former as a label.
 fn policy_ports(port: &Port, workload: &WorkloadEntry, number: u16) -> [u16; 2] {
@@ -114,9 +120,13 @@ fn endpoint(id: Option<&Id>, workload: &WorkloadEntry, address: Address, accepts
     if let Some(id) = id {
         entries.push(("istio", fields([("workload", text(&workload_name(id, workload)))])));
     }
+    LbEndpoint { metadata: (!entries.is_empty()).then(|| metadata(entries)), ..plain(address, workload.weight) }
+}
+
+/// An endpoint without metadata.
+pub(super) fn plain(address: Address, weight: u32) -> LbEndpoint {
     LbEndpoint {
-        metadata: (!entries.is_empty()).then(|| metadata(entries)),
-        load_balancing_weight: number(workload.weight.max(1)),
+        load_balancing_weight: number(weight.max(1)),
         host_identifier: Some(lb_endpoint::HostIdentifier::Endpoint(Endpoint {
             address: Some(address),
             ..Default::default()

@@ -87,7 +87,12 @@ pub(super) fn listeners(
         let accepts = accepts(mode(&policies, &proxy.labels, &ports), protocol);
         detection::inbound((inbound.bind, inbound.port), protocol, accepts, snapshot, serve)
     };
-    proxy.inbound.iter().map(one).collect()
+    let hosts = |inbound| serving(catalog, proxy, inbound).map(|(host, _)| host);
+    proxy
+        .inbound
+        .iter()
+        .map(|inbound| super::east_west::admit_peers(one(inbound), snapshot, authorization, hosts(inbound)))
+        .collect()
 }
 
 /// How a workload's proxy reads the requests of an HTTP port. It has no routes.

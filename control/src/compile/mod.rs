@@ -14,6 +14,7 @@ mod authorization;
 mod canonical;
 mod cluster;
 mod detection;
+pub(crate) mod east_west;
 mod endpoint;
 mod external;
 mod gateway;
@@ -26,6 +27,7 @@ mod outbound;
 pub(crate) mod proxy;
 mod proxy_headers;
 mod proxy_protocol;
+pub(crate) mod remote;
 mod resource;
 mod resource_type;
 mod selection;
@@ -51,6 +53,7 @@ use prost::Name;
 use types::{Revision, TrustDomain};
 
 use crate::{
+    federation::Peer,
     kinds::{
         Kind,
         destination_rule::Caller,
@@ -315,10 +318,13 @@ impl Compiled {
                 if self.mesh.snapshot.settings.expects_proxy_protocol() {
                     listeners.iter_mut().for_each(proxy_protocol::expect);
                 }
-                (gateways.clusters(), listeners, gateways.secrets())
+                let (for_peers, exported) = east_west::gateway(self, proxy).unzip();
+                listeners.extend(for_peers);
+                ([gateways.clusters(), exported.unwrap_or_default()].concat(), listeners, gateways.secrets())
             }
         };
         secrets.extend(cluster::transport::secrets(&self.mesh, proxy));
+        secrets.extend(Peer::all(&self.snapshot).iter().map(tls::peer_roots_secret));
         cluster::tcp::add_to_listeners(&mut listeners, &self.mesh, proxy);
         telemetry::add(&mut listeners, proxy, &self.snapshot, &self.catalog, &self.trust_domain);
         let clusters = self.encode(&clusters, |cluster| &cluster.name, own(ResourceType::Cluster));

@@ -32,7 +32,7 @@ use super::{
     resource::Encoded,
     wire::{edit, exactly, from_ads, starting_with, transport_socket},
 };
-use crate::{kinds::destination_rule::ClientTls, mesh::Protocol};
+use crate::{federation::Peer, kinds::destination_rule::ClientTls, mesh::Protocol};
 
 pub(super) use server::{downstream, edge, istio_mutual};
 
@@ -165,6 +165,34 @@ pub(crate) fn roots_secret(roots: &str, revocations: &str) -> Secret {
     Secret { name: ROOTS.to_owned(), r#type: Some(secret::Type::ValidationContext(context)) }
 }
 
+/// The same for another cluster. It has the name of its trust domain, as in SPIRE.
+pub(super) fn peer_roots_secret(peer: &Peer) -> Secret {
+    let (roots, revocations) = peer.trust();
+    Secret { name: peer_roots_name(peer), ..roots_secret(roots, revocations) }
+}
+
+fn peer_roots_name(peer: &Peer) -> String {
+    format!("spiffe://{}", peer.trust_domain())
+}
+
+/// The same settings of a client or a server, with the roots of `peer` instead of our own.
+pub(super) fn with_roots_of(peer: &Peer, mut socket: TransportSocket) -> TransportSocket {
+    edit_common(&mut socket, |common| {
+        if let Some(ValidationContextType::CombinedValidationContext(combined)) = &mut common.validation_context_type {
+            let roots = SdsSecretConfig { name: peer_roots_name(peer), sds_config: Some(from_ads()) };
+            combined.validation_context_sds_secret_config = Some(roots);
+        }
+    });
+    socket
+}
+
+/// The settings of a server of the mesh, for the clients of `peer` instead of our own.
+pub(super) fn downstream_for(peer: &Peer, mut socket: TransportSocket) -> TransportSocket {
+    let names = vec![san(starting_with(format!("spiffe://{}/", peer.trust_domain())))];
+    edit_common(&mut socket, |own| *own = common(names.clone(), own.alpn_protocols.clone()));
+    with_roots_of(peer, socket)
+}
+
 /// The authorities of clients and their revocation lists, PEM.
 pub(super) fn authorities_secret(secret: &str, authorities: Vec<u8>, revocations: Option<Vec<u8>>) -> Secret {
     let context = CertificateValidationContext {
@@ -225,9 +253,7 @@ pub(crate) fn with_secrets_from(folder: &str, resource: &Encoded) -> Encoded {
 }
 
 fn set_source(socket: &mut TransportSocket, folder: &str) {
-    let Some(transport_socket::ConfigType::TypedConfig(context)) = &mut socket.config_type else { return };
-    let set = |common: &mut Option<CommonTlsContext>| {
-        let Some(common) = common else { return };
+    edit_common(socket, |common| {
         let roots = match &mut common.validation_context_type {
             Some(ValidationContextType::CombinedValidationContext(combined)) => {
                 combined.validation_context_sds_secret_config.as_mut()
@@ -239,9 +265,13 @@ fn set_source(socket: &mut TransportSocket, folder: &str) {
         for secret in all.filter(|secret| secret.sds_config.is_none()) {
             secret.sds_config = Some(file(folder, &secret.name));
         }
-    };
-    edit(context, |context: &mut UpstreamTlsContext| set(&mut context.common_tls_context));
-    edit(context, |context: &mut DownstreamTlsContext| set(&mut context.common_tls_context));
+    });
+}
+
+fn edit_common(socket: &mut TransportSocket, set: impl Fn(&mut CommonTlsContext)) {
+    let Some(transport_socket::ConfigType::TypedConfig(context)) = &mut socket.config_type else { return };
+    edit(context, |context: &mut UpstreamTlsContext| context.common_tls_context.iter_mut().for_each(&set));
+    edit(context, |context: &mut DownstreamTlsContext| context.common_tls_context.iter_mut().for_each(&set));
 }
 
 /// The file `FOLDER/NAME.json`.

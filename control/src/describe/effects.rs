@@ -15,6 +15,7 @@ use crate::{
         peer_authentication::{MutualTlsMode, PeerAuthentication, holds_for},
         policy_scope::Scope,
         request_authentication::RequestAuthentication,
+        service_export::ServiceExport,
         sidecar::{OutboundTrafficMode, Sidecar},
         telemetry::{ProviderRef, Telemetry},
         virtual_service::{HttpRoute, VirtualService},
@@ -43,7 +44,8 @@ impl<'a> Subject<'a> {
     /// `None` if the resource changes nothing here.
     pub(super) fn effect_of(&self, stored: &Arc<Stored>) -> Option<String> {
         match &stored.resource.spec {
-            Spec::Service(_) | Spec::ServiceEntry(_) => self.declaration(stored),
+            Spec::Service(_) | Spec::ServiceEntry(_) | Spec::ServiceImport(_) => self.declaration(stored),
+            Spec::ServiceExport(export) => self.export(stored, export),
             Spec::VirtualService(service) => self.virtual_service(stored, service),
             Spec::HealthCheck(_) => self.health_check(stored),
             Spec::DestinationRule(rule) => self.destination_rule(stored, rule),
@@ -69,6 +71,8 @@ impl<'a> Subject<'a> {
             | Spec::Namespace(_)
             | Spec::Secret(_)
             | Spec::ConfigMap(_)
+            | Spec::ClusterPeer(_)
+            | Spec::PeerState(_)
             | Spec::RegistrationEntry(_)
             | Spec::HostGrant(_)
             | Spec::TelemetryBackend(_)
@@ -81,6 +85,13 @@ impl<'a> Subject<'a> {
         let ports: Vec<_> = self.host.ports.iter().map(|port| port.number.to_string()).collect();
         let ports = if ports.len() == 1 { format!("port {}", ports[0]) } else { format!("ports {}", ports.join(", ")) };
         Arc::ptr_eq(stored, &self.host.stored).then(|| format!("Declares the service with {ports}."))
+    }
+
+    fn export(&self, stored: &Stored, export: &ServiceExport) -> Option<String> {
+        let peers = if export.to.is_empty() { "all other clusters".to_owned() } else { export.to.join(", ") };
+        let merged = if export.merge { ", and lets its callers fail over to theirs" } else { "" };
+        let is_for_host = full_name(&stored.id().name, &stored.id().namespace) == self.host.name;
+        is_for_host.then(|| format!("Exports the service to {peers}{merged}."))
     }
 
     fn virtual_service(&self, stored: &Stored, service: &VirtualService) -> Option<String> {

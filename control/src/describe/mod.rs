@@ -146,7 +146,7 @@ impl MeshDescription {
         match &*known {
             Some((revision, services)) if *revision == compiled.revision() => services.clone(),
             _ => {
-                let mut services: Vec<_> = compiled.catalog.all().map(|host| service(host)).collect();
+                let mut services: Vec<_> = compiled.catalog.all().map(|host| service(host, &compiled)).collect();
                 services.sort_by(|left, right| (&left.namespace, &left.name).cmp(&(&right.namespace, &right.name)));
                 let services = Arc::new(services);
                 *known = Some((compiled.revision(), services.clone()));
@@ -195,7 +195,7 @@ impl MeshDescription {
     }
 }
 
-fn service(host: &Host) -> ServiceDescription {
+fn service(host: &Host, compiled: &Compiled) -> ServiceDescription {
     let port = |port: &Port| PortDescription {
         name: port.name.clone(),
         number: port.number,
@@ -206,7 +206,7 @@ fn service(host: &Host) -> ServiceDescription {
         name: name(host),
         host: host.name.clone(),
         ports: host.ports.iter().map(port).collect(),
-        endpoints: endpoints(host),
+        endpoints: endpoints(host).into_iter().chain(peers(host, compiled)).collect(),
     }
 }
 
@@ -234,6 +234,16 @@ fn endpoints(host: &Host) -> Vec<EndpointDescription> {
         }
     });
     endpoints.collect()
+}
+
+/// One endpoint for each other cluster that has workloads for the host.
+fn peers<'a>(host: &'a Host, compiled: &'a Compiled) -> impl Iterator<Item = EndpointDescription> {
+    let imports = crate::compile::remote::imports(&compiled.snapshot, host).into_iter();
+    imports.filter(|(_, import)| import.has_endpoints()).map(|(peer, _)| EndpointDescription {
+        workload: String::new(),
+        version: format!("cluster {}", peer.name()),
+        addresses: peer.gateways().iter().map(|gateway| gateway.address.clone()).collect(),
+    })
 }
 
 fn address(host: &str, port: u16) -> String {

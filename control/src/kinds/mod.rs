@@ -24,6 +24,7 @@
 //! - Listeners: `compile/inbound.rs`, `compile/outbound.rs` and `compile/gateway.rs`.
 
 pub(crate) mod authorization_policy;
+pub(crate) mod cluster_peer;
 pub(crate) mod config_map;
 pub(crate) mod destination_rule;
 pub(crate) mod endpoints;
@@ -34,12 +35,15 @@ pub(crate) mod host_grant;
 pub(crate) mod namespace;
 pub(crate) mod objective;
 pub(crate) mod peer_authentication;
+pub(crate) mod peer_state;
 pub(crate) mod policy_scope;
 pub(crate) mod registration_entry;
 pub(crate) mod request_authentication;
 pub(crate) mod secret;
 pub(crate) mod service;
 pub(crate) mod service_entry;
+pub(crate) mod service_export;
+pub(crate) mod service_import;
 pub(crate) mod sidecar;
 pub(crate) mod telemetry;
 pub(crate) mod telemetry_backend;
@@ -91,6 +95,9 @@ pub(crate) trait ConfigKind: Typed + Default + Serialize + DeserializeOwned {
     /// Whether resources of this kind refer to others, or others to them. Of a change that takes several transactions,
     /// the other kinds are stored first, so that no service appears before its policies.
     const HAS_REFERENCES: bool = true;
+
+    /// Whether the kind's resources come from other clusters. The mesh API does not change them, and `all` does not list them.
+    const IS_LEARNED: bool = false;
 
     /// Replaces what nobody may read.
     fn hide_secrets(&mut self) {}
@@ -152,4 +159,8 @@ table::kinds! {
     telemetry::Telemetry
     telemetry_backend::TelemetryBackend
     objective::Objective
+    cluster_peer::ClusterPeer
+    service_export::ServiceExport
+    service_import::ServiceImport
+    peer_state::PeerState
 }

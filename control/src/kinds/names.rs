@@ -112,7 +112,7 @@ impl KindFilter {
     }
 
     pub(crate) fn contains(self, kind: Kind) -> bool {
-        self == Self::All || self == Self::One(kind) || self == Self::Named(kind.name())
+        (self == Self::All && !kind.is_learned()) || self == Self::One(kind) || self == Self::Named(kind.name())
     }
 }
 

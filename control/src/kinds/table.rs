@@ -39,6 +39,11 @@ macro_rules! kinds {
                 match self { $(Self::$kind => $kind::HAS_REFERENCES,)* }
             }
 
+            /// See [`ConfigKind::IS_LEARNED`].
+            pub(crate) fn is_learned(self) -> bool {
+                match self { $(Self::$kind => $kind::IS_LEARNED,)* }
+            }
+
             /// See [`ConfigKind::IS_NAMESPACED`].
             pub(crate) fn is_namespaced(self) -> bool {
                 match self { $(Self::$kind => $kind::IS_NAMESPACED,)* }

@@ -139,6 +139,11 @@ impl Host {
         &self.stored.id().namespace
     }
 
+    /// Whether it is a service of another cluster.
+    pub(crate) fn is_of_peer(&self) -> bool {
+        self.stored.id().kind == Kind::ServiceImport
+    }
+
     /// Whether it is a Service, which also has shorter names.
     pub(crate) fn is_service(&self) -> bool {
         self.stored.id().kind == Kind::Service

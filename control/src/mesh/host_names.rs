@@ -101,7 +101,11 @@ fn domains_of(host: String) -> Vec<String> {
     let service = host.strip_suffix(DOMAIN).and_then(|name| name.strip_suffix(".svc.")?.split_once('.'));
     match service {
         Some((_, rest)) => vec![format!("*.{rest}"), format!("*.{rest}.svc"), format!("*.{rest}.svc.{DOMAIN}")],
-        None => vec![host],
+        // The same for the services of another cluster, `SERVICE.NAMESPACE.PEER.mesh`.
+        None => match host.split('.').collect::<Vec<_>>()[..] {
+            [_, namespace, peer, "mesh"] => vec![format!("*.{namespace}.{peer}.mesh")],
+            _ => vec![host],
+        },
     }
 }
 

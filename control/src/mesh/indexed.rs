@@ -7,6 +7,7 @@ use crate::{
     compile::Proxy,
     kinds::{
         destination_rule::{Caller, DestinationRules},
+        service_export::merged_host,
         virtual_service::VirtualServices,
     },
 };
@@ -51,6 +52,9 @@ impl Mesh {
             history.change(Read::Kind(change.key.kind));
             history.change(Read::KindIn(change.key.kind, change.key.namespace.clone()));
             history.change(Read::Resource(change.key.clone()));
+            if let Some(host) = merged_host(&change.key) {
+                history.change(Read::Host(host));
+            }
         }
         attachments::note_changes(&mesh.snapshot, &changed, history);
         Arc::make_mut(&mut mesh.catalog).update(&mesh.snapshot, &changed);

@@ -17,6 +17,7 @@ use crate::{
     kinds::{
         Kind, Typed,
         config_map::{self, MeshConfig},
+        service_export::merged_host,
     },
     model::{Id, Resource},
 };
@@ -98,6 +99,13 @@ impl Snapshot {
 
     pub(crate) fn get(&self, id: &Id) -> Option<&Arc<Stored>> {
         note(|| Read::Resource(id.clone()));
+        self.kinds.get(&id.kind)?.get(id)
+    }
+
+    /// An export or an import. It counts as a part of the Service that it may be merged with, so that one changes one host.
+    pub(crate) fn get_for_merge(&self, id: &Id) -> Option<&Arc<Stored>> {
+        let host = merged_host(id)?;
+        note(|| Read::Host(host));
         self.kinds.get(&id.kind)?.get(id)
     }
 

@@ -47,7 +47,7 @@ pub(super) fn check_own_address(address: &str, peer: Option<SocketAddr>) -> Resu
 const LOOPBACK: &str = "a loopback address";
 
 /// The kind of an address that does not name one certain host.
-pub(crate) fn kind_without_host(ip: IpAddr) -> Option<&'static str> {
+pub fn kind_without_host(ip: IpAddr) -> Option<&'static str> {
     let is_link_local = match ip {
         IpAddr::V4(ip) => ip.is_link_local(),
         IpAddr::V6(ip) => ip.is_unicast_link_local(),

@@ -30,6 +30,7 @@ pub(super) async fn status(shared: &Shared, all: &ProxiesResponse) -> MeshStatus
         revision: all.revisions.last().copied().unwrap_or_default(),
         trust_domain: shared.trust_domain.to_string(),
         members: members.collect(),
+        peers: Box::pin(shared.peers.read()).await.unwrap_or_default().peers.into_iter().map(Into::into).collect(),
         proxies: all.proxies.iter().map(|proxy| describe(proxy, &all.revisions)).collect(),
         backends: all.backends.iter().map(telemetry::backend).collect(),
         objectives: telemetry::objectives(shared, None).await,

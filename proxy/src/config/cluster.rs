@@ -171,9 +171,11 @@ impl ClusterConfig {
         self.service.host.is_empty().then_some(port)
     }
 
-    /// The secret with the certificate that the proxy shows to the endpoints.
-    pub(crate) fn secret_name(&self) -> Option<&Arc<str>> {
-        if let Transport::Web(web) = &self.transport { web.secret.as_ref() } else { None }
+    /// The secret with the certificate that the proxy shows to the endpoints, and those with the roots of other clusters.
+    pub(crate) fn secret_names(&self) -> impl Iterator<Item = &Arc<str>> {
+        let certificate = if let Transport::Web(web) = &self.transport { web.secret.as_ref() } else { None };
+        let transports = self.transport_matches.iter().map(|(_, transport)| transport).chain([&self.transport]);
+        transports.filter_map(Transport::federated_roots).chain(certificate)
     }
 
     /// The transport of an endpoint with these labels.

@@ -251,11 +251,11 @@ impl ListenerConfig {
 
     /// The names of the secrets that its TLS contexts refer to.
     pub(crate) fn secret_names(&self) -> HashSet<Arc<str>> {
-        let named = self.tls_contexts().filter_map(|context| match context {
-            DownstreamTls::Mesh { .. } => None,
-            DownstreamTls::Edge(edge) => Some(edge.secret_names()),
+        let named = self.tls_contexts().flat_map(|context| match context {
+            DownstreamTls::Mesh { peers, .. } => Vec::from_iter(peers.federated_roots()),
+            DownstreamTls::Edge(edge) => edge.secret_names().collect(),
         });
-        named.flatten().cloned().collect()
+        named.cloned().collect()
     }
 
     /// The names of the route tables that it refers to.

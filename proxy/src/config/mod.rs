@@ -75,6 +75,6 @@ pub(crate) use record::{HttpRecord, Record};
 pub(crate) use retry::RetryPolicy;
 pub(crate) use route::{Route, RouteTable, is_grpc, without_port};
 pub(crate) use secret::{MESH_ROOTS, MeshRoots, Secret, SecretContent};
-pub(crate) use tls_context::{DownstreamTls, Peers, Transport, WebTls};
+pub(crate) use tls_context::{DownstreamTls, Transport, WebTls};
 pub(crate) use tracing::{SpanTarget, Tracing};
 pub(crate) use wire::{Invalid, unpack};

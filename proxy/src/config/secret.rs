@@ -5,16 +5,23 @@ use std::{mem, sync::Arc};
 use proto::envoy::extensions::transport_sockets::tls::v3::{
     CertificateValidationContext, Secret as WireSecret, TlsCertificate, secret::Type,
 };
+use tls::TrustBundle;
 use tokio_rustls::rustls::{
     pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, pem::PemObject},
     server::{WebPkiClientVerifier, danger::ClientCertVerifier},
     sign::CertifiedKey,
 };
+use types::TrustDomain;
 
 use super::wire::{Invalid, inline, reject_unread_fields};
 
 /// The secret with the roots of the mesh, which every proxy gets.
 pub(crate) const MESH_ROOTS: &str = "ROOTCA";
+
+/// The trust domain whose roots a secret of this name holds.
+pub(super) fn federated_domain(secret: &str) -> Option<&str> {
+    secret.strip_prefix("spiffe://")
+}
 
 /// The content of the secret [`MESH_ROOTS`], PEM.
 #[derive(Debug, Default)]
@@ -27,7 +34,7 @@ pub(crate) struct MeshRoots {
 impl MeshRoots {
     pub(crate) fn compile(mut wire: WireSecret) -> Result<Self, Invalid> {
         let Some(Type::ValidationContext(mut context)) = wire.r#type.take() else {
-            return Err(Invalid::Unsupported("a secret ROOTCA without a validation context".to_owned()));
+            return Err(Invalid::Unsupported("roots without a validation context".to_owned()));
         };
         let roots = inline("trusted_ca", context.trusted_ca.take())?;
         let revocations = context.crl.take().map(|lists| inline("crl", Some(lists))).transpose()?.unwrap_or_default();
@@ -52,10 +59,19 @@ pub(crate) enum SecretContent {
     Certificate(Arc<CertifiedKey>),
     /// Checks that one of some authorities issued a client's certificate.
     Authorities(Arc<dyn ClientCertVerifier>),
+    /// The roots and revocations of another trust domain.
+    Federated(TrustBundle),
 }
 
 impl Secret {
     pub(crate) fn compile(mut wire: WireSecret) -> Result<Self, Invalid> {
+        if let Some(domain) = federated_domain(&wire.name) {
+            let domain = TrustDomain::parse(domain).map_err(|error| Invalid::bad("name", error))?;
+            let (name, MeshRoots { roots, revocations }) = (wire.name.as_str().into(), MeshRoots::compile(wire)?);
+            let bundle = TrustBundle::federated(&domain, &roots, &revocations)
+                .map_err(|error| Invalid::bad("trusted_ca", error))?;
+            return Ok(Self { name, content: SecretContent::Federated(bundle) });
+        }
         let content = match wire.r#type.take() {
             Some(Type::TlsCertificate(certificate)) => SecretContent::certificate(certificate)?,
             Some(Type::ValidationContext(context)) => SecretContent::authorities(context)?,
@@ -66,6 +82,10 @@ impl Secret {
 }
 
 impl SecretContent {
+    pub(crate) fn federated(&self) -> Option<&TrustBundle> {
+        if let Self::Federated(bundle) = self { Some(bundle) } else { None }
+    }
+
     fn authorities(mut wire: CertificateValidationContext) -> Result<Self, Invalid> {
         let roots = inline("trusted_ca", wire.trusted_ca.take())?;
         let revocations = wire.crl.take().map(|lists| inline("crl", Some(lists))).transpose()?;

@@ -31,7 +31,7 @@ use types::SpiffeId;
 
 use super::{
     EdgeTls,
-    secret::MESH_ROOTS,
+    secret::{MESH_ROOTS, federated_domain},
     wire::{Invalid, flag, inline, reject_unread_fields, unpack},
 };
 
@@ -45,6 +45,13 @@ pub(crate) enum Transport {
     Plain,
     Tls(UpstreamTls),
     Web(WebTls),
+}
+
+impl Transport {
+    /// The secret with the roots of the endpoint's trust domain, if it is in another cluster.
+    pub(crate) fn federated_roots(&self) -> Option<&Arc<str>> {
+        if let Self::Tls(context) = self { context.peers.federated_roots() } else { None }
+    }
 }
 
 /// TLS towards a server outside of the mesh.
@@ -108,6 +115,12 @@ pub(crate) enum Peers {
     OneOf(Vec<SpiffeId>),
     /// SPIFFE IDs with this prefix.
     Under(String),
+    /// Identities of another trust domain.
+    Federated {
+        /// The secret with its roots, `spiffe://TRUST_DOMAIN`.
+        roots: Arc<str>,
+        among: Box<Self>,
+    },
 }
 
 impl Peers {
@@ -116,7 +129,24 @@ impl Peers {
             Self::Any => true,
             Self::OneOf(peers) => peers.contains(peer),
             Self::Under(prefix) => peer.to_string().starts_with(prefix),
+            Self::Federated { roots, among } => {
+                federated_domain(roots) == Some(peer.trust_domain().as_str()) && among.accept(peer)
+            }
         }
+    }
+
+    /// What the handshake demands. [`Self::accept`] decides the rest.
+    pub(crate) fn expect(&self) -> tls::Expect {
+        match self {
+            Self::Any | Self::Under(_) => tls::Expect::OwnTrustDomain,
+            Self::OneOf(peers) => tls::Expect::OneOf(peers.clone()),
+            Self::Federated { .. } => tls::Expect::AnyTrustDomain,
+        }
+    }
+
+    /// The secret with their roots, if they are of another trust domain.
+    pub(crate) fn federated_roots(&self) -> Option<&Arc<str>> {
+        if let Self::Federated { roots, .. } = self { Some(roots) } else { None }
     }
 }
 
@@ -289,6 +319,9 @@ fn common(mut wire: CommonTlsContext) -> Result<Common, Invalid> {
             reject_unread_fields(&combined)?;
             match secret {
                 Validation::Mesh(_) => Some(Validation::Mesh(peers)),
+                Validation::Secret(roots) if federated_domain(&roots).is_some() => {
+                    Some(Validation::Mesh(Peers::Federated { roots, among: Box::new(peers) }))
+                }
                 Validation::Secret(_) if peers == Peers::Any => Some(secret),
                 Validation::Secret(name) => {
                     return Err(Invalid::Unsupported(format!("names of peers together with authorities {name:?}")));

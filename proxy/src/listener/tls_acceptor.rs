@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tls::{ClientAuth, Expect};
+use tls::ClientAuth;
 use tokio_rustls::{
     TlsAcceptor,
     rustls::{
@@ -28,10 +28,10 @@ use crate::{
 /// Accepts TLS as `context` says.
 pub(super) fn tls_acceptor(context: &DownstreamTls, shared: &Arc<Shared>) -> TlsAcceptor {
     let config = match context {
-        DownstreamTls::Mesh { require_client_certificate, alpn, .. } => {
+        DownstreamTls::Mesh { require_client_certificate, alpn, peers } => {
             let auth = if *require_client_certificate { ClientAuth::Required } else { ClientAuth::Optional };
             let alpn: Vec<&[u8]> = alpn.iter().map(Vec::as_slice).collect();
-            tls::server_config(&shared.credentials, auth, Expect::AnyTrustDomain, &alpn)
+            tls::server_config(&shared.credentials, auth, peers.expect(), &alpn)
         }
         DownstreamTls::Edge(edge) => Arc::new(edge_config(edge, shared)),
     };
@@ -69,7 +69,7 @@ impl ResolvesServerCert for Certificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let all = self.0.iter().filter_map(|secret| match secret.content()? {
             SecretContent::Certificate(certificate) => Some(certificate),
-            SecretContent::Authorities(_) => None,
+            SecretContent::Authorities(_) | SecretContent::Federated(_) => None,
         });
         let rank = |certificate: &CertifiedKey| {
             let is_usable = certificate.key.choose_scheme(hello.signature_schemes()).is_some();

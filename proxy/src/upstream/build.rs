@@ -8,7 +8,7 @@ use std::{
     time::Instant,
 };
 
-use tls::{Credentials, Expect};
+use tls::Credentials;
 use tokio::time::timeout;
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 
@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     capture::AppNetwork,
-    config::{ClusterConfig, Discovery, DnsType, EndpointConfig, PeerLabels, Peers, Transport, Workload, hash_of_ip},
+    config::{ClusterConfig, Discovery, DnsType, EndpointConfig, PeerLabels, Transport, Workload, hash_of_ip},
     settings::Limits,
     telemetry::{PeerLabelsId, Telemetry},
 };
@@ -263,12 +263,8 @@ impl ClusterBuilder {
                 tracing::warn!(error, "no connection to a server outside of the mesh is possible");
             }),
             Transport::Tls(context) => {
-                let expect = match &context.peers {
-                    Peers::OneOf(peers) => Expect::OneOf(peers.clone()),
-                    Peers::Any | Peers::Under(_) => Expect::AnyTrustDomain,
-                };
                 let alpn: Vec<&[u8]> = context.alpn.iter().map(Vec::as_slice).collect();
-                let client = tls::client_config(&self.credentials, expect, &alpn);
+                let client = tls::client_config(&self.credentials, context.peers.expect(), &alpn);
                 let name = context.sni.clone().and_then(|sni| ServerName::try_from(sni).ok());
                 // The peer is verified by its SPIFFE ID, not by this name. An IP address is not sent as SNI.
                 let name = name.unwrap_or_else(|| ServerName::from(IpAddr::from([127, 0, 0, 1])));

@@ -171,6 +171,8 @@ impl Client {
     /// Makes the accepted resources serve.
     fn apply(&mut self) {
         let built = self.builder.build(Instant::now());
+        let federated = built.snapshot.secrets.values().filter_map(|secret| secret.federated().cloned());
+        self.shared.credentials.replace_federated(&federated.collect::<Vec<_>>());
         self.shared.snapshot.store(built.snapshot);
         self.shared.awaited_hosts.snapshot_replaced.notify_waiters();
         let unused = |port| format!("no Service uses inbound port {port}: check its selector, --labels and --inbound");

@@ -180,7 +180,7 @@ impl SnapshotBuilder {
     /// The roots of the mesh, and the secrets that accepted listeners and clusters refer to.
     pub(super) fn secret_names(&self) -> HashSet<Arc<str>> {
         let referred = self.listeners.values().flat_map(|(config, _)| config.secret_names());
-        let of_clusters = self.clusters.values().filter_map(|(config, _)| config.secret_name().cloned());
+        let of_clusters = self.clusters.values().flat_map(|(config, _)| config.secret_names().cloned());
         referred.chain(of_clusters).chain([MESH_ROOTS.into()]).collect()
     }
 
@@ -247,9 +247,9 @@ struct Sources<'a> {
 }
 
 impl Sources<'_> {
-    /// The cluster of this configuration; `None` while its endpoints or its certificate are not known.
+    /// The cluster of this configuration; `None` while its endpoints or its secrets are not known.
     fn cluster(&self, config: &Arc<ClusterConfig>, old: Option<&Arc<Cluster>>) -> Option<Arc<Cluster>> {
-        if config.secret_name().is_some_and(|name| !self.builder.certificates.contains(name)) {
+        if config.secret_names().any(|name| !self.builder.certificates.contains(name)) {
             return None;
         }
         let endpoints = match &config.discovery {

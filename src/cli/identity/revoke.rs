@@ -10,13 +10,14 @@ use ca::{JoinToken, TokenId};
 use client::ca::RevocationTarget;
 
 use crate::cli::{
-    failure::Failure,
+    failure::{Exit, Failure},
+    federation::{await_confirmations, has_peers},
     mesh::{Administration, failed},
 };
 
 /// Revokes certificates: all proxies and servers refuse them, and close connections with them
 ///
-/// This takes less than a second. Other workloads do not notice it.
+/// This takes less than a second. Other workloads do not notice it. In a federation, the command waits for all peers.
 #[derive(Debug, clap::Args)]
 #[command(
     group = clap::ArgGroup::new("target").required(true),
@@ -58,9 +59,18 @@ impl RevokeArgs {
         let target = identity.clone().map(RevocationTarget::Identity).or(by_bytes);
         let target = target.ok_or_else(|| Failure::bad_args("say what to revoke".to_owned()))?;
         let client = administration.client().await?;
+        // Asked first, since the administrator may be revoking the certificate of this connection.
+        let is_federated = has_peers(&client).await?;
         let revoked = client.revoke(target, &reason).await.map_err(failed)?;
+        let lagging = if is_federated { await_confirmations(&client, None).await } else { Ok(Vec::new()) };
         let mut out = io::stdout().lock();
         writeln!(out, "Revoked: {}", count(revoked.certificates, revoked.tokens))?;
+        if let lagging @ [_, ..] = &lagging?[..] {
+            let text = format!("the revocation holds here, but not yet in these clusters: {}", lagging.join(", "));
+            let cure =
+                "they get it as soon as their link is back; 'meshstore federation remove' there ends the trust at once";
+            return Err(Failure::new(Exit::Error, text).hint(cure));
+        }
         writeln!(out, "All proxies and servers refuse them now, and close connections with them.")?;
         let account = identity.filter(|text| !text.starts_with("spiffe://"));
         let account = account.as_deref().unwrap_or("NAMESPACE/SERVICE_ACCOUNT");

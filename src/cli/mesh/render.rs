@@ -15,7 +15,7 @@ pub(super) fn problem(problem: &Problem) -> String {
             text.push_str(part);
         }
     };
-    part(":", &if problem.line == 0 { String::new() } else { problem.line.to_string() });
+    part(":", &if problem.line == 0 || problem.source.is_empty() { String::new() } else { problem.line.to_string() });
     part(": ", &problem.field);
     part(": ", &problem.message);
     if !problem.suggestion.is_empty() {

@@ -38,9 +38,7 @@ use crate::{
 
 /// Sets mutual TLS for endpoints that support it, unless a destination rule or a `BackendTLSPolicy` says otherwise.
 pub(super) fn set(cluster: &mut Cluster, destination: &Destination<'_>, version: Version) {
-    // As for TCP, there is no ALPN in the settings if connections differ. A proxy offers what it opens the connection for.
-    let protocol =
-        version.protocol().filter(|_| destination.port.protocol != Protocol::Unknown).unwrap_or(Protocol::Tcp);
+    let protocol = alpn(destination, version);
     let Some(settings) = &destination.policy.tls else {
         if let Some(policy) = backend_tls(destination.snapshot, destination.host, destination.port) {
             set_by_policy(cluster, destination, policy, protocol);
@@ -72,6 +70,11 @@ fn set_by_policy(cluster: &mut Cluster, destination: &Destination<'_>, policy: B
     let settings = ClientTls { sni, subject_alt_names: names, ..ClientTls::default() };
     let credential = Credential { authorities, certificate, ..Credential::default() };
     cluster.transport_socket = Some(tls::web(&settings, credential, &host.name, protocol));
+}
+
+/// The protocol that ALPN names. As for TCP, there is none if connections differ: a proxy offers what it opens each one for.
+pub(super) fn alpn(destination: &Destination<'_>, version: Version) -> Protocol {
+    version.protocol().filter(|_| destination.port.protocol != Protocol::Unknown).unwrap_or(Protocol::Tcp)
 }
 
 fn automatic(mutual_tls: TransportSocket) -> Vec<TransportSocketMatch> {

@@ -41,7 +41,8 @@ impl Router<'_> {
         let (catalog, viewer) = (&self.mesh.catalog, &self.proxy.namespace);
         let names = egress.hosts.iter().filter_map(|entry| Some(entry.split_once('/')?.1));
         let hosts: Vec<_> = if names.clone().any(|name| name.starts_with('*')) {
-            catalog.seen_by(viewer).collect()
+            // Another cluster chooses its names, so it could always be the first.
+            catalog.seen_by(viewer).filter(|host| !host.is_of_peer()).collect()
         } else {
             names.filter_map(|name| catalog.find(name, viewer)).collect()
         };

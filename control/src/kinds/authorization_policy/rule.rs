@@ -26,6 +26,8 @@ pub(crate) struct Port<'a> {
     pub(crate) is_http: bool,
     /// The names of the mesh's trust domain. In principals, `cluster.local` and each of them mean all.
     pub(crate) trust_domains: &'a [String],
+    /// The trust domains of other clusters, unless they are among these names.
+    pub(crate) federated: &'a [String],
 }
 
 /// What the names in a rule depend on.
@@ -44,11 +46,20 @@ pub(crate) fn rule_conditions(rule: &Rule, namespace: &str, port: Port<'_>, allo
     let names = Names { namespace, port };
     let sources = rule.from.iter().flatten().filter_map(|from| from.source.as_ref());
     let operations = rule.to.iter().flatten().filter_map(|to| to.operation.as_ref());
-    let mut callers = vec![sources.map(|source| of_source(source, names)).collect::<Vec<_>>()];
+    let mut callers = vec![
+        sources
+            .clone()
+            .map(|source| names.confine(of_source(source, names), &[source], rule, allows))
+            .collect::<Vec<_>>(),
+    ];
+    let sources: Vec<_> = sources.collect();
+    if sources.is_empty() && allows {
+        callers[0].extend(names.intended(&[], rule).map(|intended| vec![intended]));
+    }
     let mut requests = vec![operations.map(|operation| of_operation(operation, names)).collect::<Vec<_>>()];
     for when in &rule.when {
         match names.condition(when) {
-            Some(Either::Left(caller)) => callers.push(vec![caller]),
+            Some(Either::Left(caller)) => callers.push(vec![names.confine(caller, &sources, rule, allows)]),
             Some(Either::Right(request)) => requests.push(vec![request]),
             // Validation refuses such a key.
             None => return None,
@@ -136,6 +147,48 @@ impl Names<'_> {
                 request(&|value| header(name, value))
             }
         })
+    }
+
+    /// Keeps the callers of other clusters from gaining by conditions that were written for our own: they are not allowed by
+    /// them, and not excepted from a refusal.
+    fn confine(
+        self,
+        mut fields: Vec<Condition<OfCaller>>,
+        sources: &[&Source],
+        rule: &Rule,
+        allows: bool,
+    ) -> Vec<Condition<OfCaller>> {
+        let Some(intended) = self.intended(sources, rule) else { return fields };
+        if allows {
+            fields.push(intended);
+            return fields;
+        }
+        let narrow = |field: Condition<OfCaller>| match field {
+            // A user's token means the same from every cluster.
+            Condition::Not(excepted) if !excepted.is_http() => {
+                Condition::Not(Box::new(Condition::All(vec![*excepted, intended.clone()])))
+            }
+            other => other,
+        };
+        fields.into_iter().map(narrow).collect()
+    }
+
+    /// The callers that the author had in mind: all but those of other clusters whose trust domain is not spelled out. `None`
+    /// without other clusters.
+    fn intended(self, sources: &[&Source], rule: &Rule) -> Option<Condition<OfCaller>> {
+        let of_key = |key| {
+            rule.when.iter().filter(move |when| when.key == key).flat_map(|when| [&when.values, &when.not_values])
+        };
+        let principals = sources.iter().flat_map(|source| [&source.principals, &source.not_principals]);
+        let principals = principals.chain(of_key("source.principal")).flatten();
+        let domains = sources.iter().flat_map(|source| [&source.trust_domains, &source.not_trust_domains]);
+        let domains = domains.chain(of_key("source.trustDomain")).flatten();
+        let is_peer = |name: &str| self.port.federated.iter().any(|peer| peer == name);
+        let principals = principals.filter(|id| id.split_once('/').is_some_and(|(domain, _)| is_peer(domain)));
+        let named = principals.map(|id| self.principal(id));
+        let named = named.chain(domains.filter(|name| is_peer(name)).map(|name| self.trust_domain(name)));
+        let others = Condition::values(&[], self.port.federated, |peer| identity(text(&format!("spiffe://{peer}/*"))));
+        (!others.is_empty()).then(|| Condition::any(others.into_iter().chain(named).collect()))
     }
 
     fn port(self, port: &str) -> Condition<OfRequest> {

@@ -76,7 +76,7 @@ fn holds_for(policy: &Stored, spec: &AuthorizationPolicy, host: &Host, snapshot:
 
 fn refuses_all(rule: &Rule, policy: &Id, port: u16) -> bool {
     let refuses_all = |is_http| {
-        let port = Port { numbers: &[port], is_http, trust_domains: &[] };
+        let port = Port { numbers: &[port], is_http, trust_domains: &[], federated: &[] };
         let conditions = rule_conditions(rule, &policy.namespace, port, false);
         conditions.is_some_and(|both| both.caller.is_always() && both.request.is_always())
     };

@@ -83,8 +83,13 @@ impl Plan {
         let first = hash.map_or_else(|| self.loads.draw(), |hash| self.loads.at(hash));
         let priority = self.priorities.iter().cycle().nth(first + priorities_tried)?;
         let is_new = |endpoint: &Endpoint| !tried.contains(&endpoint.address);
+        let is_promising = |endpoint: &Endpoint| is_new(endpoint) && !endpoint.health.is_unreachable(now);
+        // A service that spans clusters fails over at once, not only when the entries of its dead workloads expire.
+        let is_remote = |slot: &Slot| slot.endpoint.connector.settings.transport.federated_roots().is_some();
+        let of_any_priority = || self.priorities.iter().find_map(|other| other.pick(slots, hash, is_promising));
         priority
-            .pick(slots, hash, |endpoint| is_new(endpoint) && !endpoint.health.is_unreachable(now))
+            .pick(slots, hash, is_promising)
+            .or_else(|| slots.last().is_some_and(is_remote).then(of_any_priority).flatten())
             .or_else(|| priority.pick(slots, hash, is_new))
             .or_else(|| priority.pick(slots, hash, |_| true))
     }

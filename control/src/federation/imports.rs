@@ -1,0 +1,86 @@
+//! The services of a peer in the store.
+
+use client::{Client, ClientError, Get, KeyValue, Op};
+use proto::federation::{ExportedPort, ExportedService, ExportedSubset};
+
+use super::{Peer, key_prefix, peer::resource};
+use crate::{
+    kinds::{
+        Kind, Spec, Typed,
+        service_import::{ImportedPort, ImportedSubset, ServiceImport},
+    },
+    mesh::Snapshot,
+    model::{Id, Resource},
+    validate::validate_workload,
+};
+
+/// The most bytes of one import. It is enough for some hundred subsets.
+const BYTES_MAX: usize = 64 << 10;
+
+/// A stored service of a peer.
+#[derive(Clone, Debug)]
+pub struct Import {
+    id: Id,
+    /// `NAMESPACE/NAME`, as the peer calls it.
+    pub service: String,
+    /// The name by which this cluster's workloads call it.
+    pub host: String,
+    /// The peer's name for its content.
+    pub digest: String,
+}
+
+impl Import {
+    /// `None` unless `resource` is an import from `peer`.
+    fn of(resource: &Resource, peer: &str) -> Option<Self> {
+        let id = &resource.id;
+        let (service, _) = ServiceImport::service_and_peer(id).filter(|(_, from)| *from == peer)?;
+        Some(Self {
+            id: id.clone(),
+            service: format!("{}/{service}", id.namespace),
+            host: ServiceImport::host_name(id)?,
+            digest: ServiceImport::of(&resource.spec)?.digest.clone(),
+        })
+    }
+
+    /// The operation that deletes it.
+    pub fn delete(&self) -> Op {
+        Op::delete(self.id.key())
+    }
+}
+
+pub(super) fn in_snapshot(snapshot: &Snapshot, peer: &str) -> Vec<Import> {
+    snapshot.all::<ServiceImport>().filter_map(|(stored, _)| Import::of(&stored.resource, peer)).collect()
+}
+
+impl Peer {
+    /// Its services in the store, which may be ahead of this member's configuration.
+    pub async fn read_imports(&self, store: &Client) -> Result<Vec<Import>, ClientError> {
+        let all = store.get(Get::prefix(key_prefix(Kind::ServiceImport))).await?;
+        let read =
+            |kv: &KeyValue| Import::of(&Resource::from_json(&Id::of_key(&kv.key)?, &kv.value).ok()?, self.name());
+        Ok(all.kvs.iter().filter_map(read).collect())
+    }
+
+    /// Checks a service that it has sent. Returns its import, and the operation that stores it.
+    ///
+    /// # Errors
+    /// What is wrong with the service.
+    pub fn put_import(&self, service: ExportedService) -> Result<(Import, Op), String> {
+        let ExportedService { namespace, name, digest, service_accounts, ports } = service;
+        let import = ServiceImport { digest, service_accounts, ports: ports.into_iter().map(port).collect() };
+        let import = resource(ServiceImport::id(&namespace, &name, self.name()), Spec::ServiceImport(import));
+        let json = import.to_json();
+        if json.len() > BYTES_MAX {
+            return Err(format!("it takes {} bytes, and the limit is {BYTES_MAX}", json.len()));
+        }
+        if let Some(problem) = validate_workload(&import).into_iter().next() {
+            return Err(problem.message);
+        }
+        Ok((Import::of(&import, self.name()).expect("its name ends with the peer's"), Op::put(import.id.key(), json)))
+    }
+}
+
+fn port(ExportedPort { number, name, protocol, subsets }: ExportedPort) -> ImportedPort {
+    let subset = |ExportedSubset { name, server_name, endpoints }| ImportedSubset { name, server_name, endpoints };
+    ImportedPort { number, name, protocol, subsets: subsets.into_iter().map(subset).collect() }
+}

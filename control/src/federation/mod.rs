@@ -1,0 +1,144 @@
+//! The configuration's part in a federation, for the room that talks to the peers.
+//!
+//! Owns: the translation between the messages of peers and the resources `PeerState` and `ServiceImport`.
+//! In:   each compiled revision.
+//! Out:  the peers, what this cluster exports to each, and operations that store what a peer has sent.
+//!
+//! - Proxies are configured from the local store alone. So nothing waits for a peer, and nothing is lost while one is away.
+
+mod imports;
+mod peer;
+
+use std::{net::SocketAddr, sync::Arc};
+
+use client::{Compare, Op, Txn};
+use proto::federation::{ExportedService, Gateway};
+use tokio::sync::watch;
+use types::Revision;
+
+use crate::{
+    compile::{Compiled, east_west},
+    kinds::{Kind, config_map::DEFAULT_TRUST_DOMAIN, peer_state::PeerState, service_export::ServiceExport},
+    model::{Id, KEY_PREFIX},
+    validate::is_dns_name,
+};
+
+pub use crate::workloads::kind_without_host;
+pub use imports::Import;
+pub use peer::{Learned, Peer};
+
+/// The namespace of `ClusterPeer`s.
+pub const PEERS_NAMESPACE: &str = "meshstore-system";
+/// The namespace of east-west gateways.
+pub const GATEWAY_NAMESPACE: &str = crate::mesh::ROOT_NAMESPACE;
+/// Their service account.
+pub const GATEWAY_ACCOUNT: &str = "east-west-gateway";
+/// The name under which they register their port.
+pub const GATEWAY_PORT_NAME: &str = "east-west";
+/// The most servers, and the most gateways, of one peer.
+pub const ADDRESSES_MAX: usize = 32;
+
+/// Follows the configuration. Each clone remembers which revision it has seen.
+#[derive(Clone, Debug)]
+pub struct FederationWatch(pub(crate) watch::Receiver<Option<Arc<Compiled>>>);
+
+/// Peers, exports and imports at one revision.
+#[derive(Clone, Debug)]
+pub struct FederationView(Arc<Compiled>);
+
+impl FederationWatch {
+    /// The newest configuration. Waits until this member has read one.
+    pub async fn current(&mut self) -> FederationView {
+        self.at_least(Revision::FIRST).await
+    }
+
+    /// The newest configuration, as soon as it has the change of this revision.
+    pub async fn at_least(&mut self, revision: Revision) -> FederationView {
+        loop {
+            let newest = self.0.borrow_and_update().clone();
+            match newest.filter(|compiled| compiled.revision() >= revision) {
+                Some(compiled) => return FederationView(compiled),
+                None => self.changed().await,
+            }
+        }
+    }
+
+    /// Waits for a newer configuration than the last one that was returned.
+    pub async fn changed(&mut self) {
+        if self.0.changed().await.is_err() {
+            // The member is stopping, which also ends the caller.
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+impl FederationView {
+    /// All peers, ordered by name.
+    pub fn peers(&self) -> Vec<Peer> {
+        Peer::all(&self.0.snapshot)
+    }
+
+    /// The peer with this trust domain.
+    pub fn peer_of(&self, trust_domain: &str) -> Option<Peer> {
+        self.peers().into_iter().find(|peer| peer.trust_domain().as_str() == trust_domain)
+    }
+
+    /// Whether policies read this trust domain as a name of our own.
+    pub fn is_alias(&self, trust_domain: &str) -> bool {
+        let aliases = &self.0.snapshot.settings.trust_domain_aliases;
+        trust_domain == DEFAULT_TRUST_DOMAIN || aliases.iter().any(|alias| alias == trust_domain)
+    }
+
+    /// The east-west gateways of this cluster.
+    pub fn gateways(&self) -> Vec<Gateway> {
+        east_west::gateways(&self.0.snapshot)
+    }
+
+    /// The services that `peer` may call, without their digests. Takes time in proportion to their workloads.
+    pub fn exports(&self, peer: &Peer) -> Vec<ExportedService> {
+        east_west::exports(&self.0, peer)
+    }
+
+    /// `NAMESPACE/NAME` of the exports for `peer`.
+    pub fn export_names(&self, peer: &Peer) -> Vec<String> {
+        let all = self.0.snapshot.all::<ServiceExport>().filter(|(_, export)| export.is_for(peer.name()));
+        all.map(|(stored, _)| format!("{}/{}", stored.id().namespace, stored.id().name)).collect()
+    }
+
+    /// The services that `peer` exports to this cluster.
+    pub fn imports(&self, peer: &Peer) -> Vec<Import> {
+        imports::in_snapshot(&self.0.snapshot, peer.name())
+    }
+
+    /// The names of removed peers, each with a transaction that deletes some of what was learned from it. The `PeerState` goes
+    /// last, so a peer is listed until nothing of it is left.
+    pub fn leftovers(&self, ops_max: usize) -> Vec<(String, Txn)> {
+        let snapshot = &self.0.snapshot;
+        let states = snapshot.all::<PeerState>().map(|(stored, _)| stored.id());
+        let forget = |state: &Id| {
+            let is_removed = Compare::version(peer::id(Kind::ClusterPeer, &state.name).key()).equal(0);
+            let imports = imports::in_snapshot(snapshot, &state.name);
+            let ops = imports.iter().map(Import::delete).chain([Op::delete(state.key())]).take(ops_max);
+            (state.name.clone(), ops.fold(Txn::new().when(is_removed), Txn::then))
+        };
+        states.filter(|state| Peer::named(snapshot, &state.name).is_none()).map(forget).collect()
+    }
+}
+
+fn key_prefix(kind: Kind) -> String {
+    format!("{KEY_PREFIX}{}/{}/", kind.key_group(), kind.name())
+}
+
+/// Whether `text` is one label of a DNS name.
+pub fn is_label(text: &str) -> bool {
+    is_dns_name(text) && !text.contains('.')
+}
+
+/// Whether `text` is an IP address or a DNS name, with a port.
+pub fn is_host_port(text: &str) -> bool {
+    let is_named = |(host, port): (&str, &str)| is_dns_name(host) && port.parse::<u16>().is_ok();
+    text.parse::<SocketAddr>().is_ok() || text.split_once(':').is_some_and(is_named)
+}
+
+#[cfg(test)]
+mod tests;

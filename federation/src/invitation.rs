@@ -1,0 +1,186 @@
+//! Invitations, by which two clusters learn each other's first roots.
+//!
+//! - The invited cluster sends the secret only to a server of the authority that the invitation names.
+//! - The store has a hash of the secret, with a lease. The caller that deletes the key has used the invitation.
+//! - An invited cluster names its own trust domain. It gets none that means somebody else in this cluster's policies.
+
+use std::{sync::Arc, time::Duration};
+
+use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+use client::{
+    Delete, Get, Put,
+    mesh::{ApplyRequest, Source},
+};
+use control::federation::{PEERS_NAMESPACE, is_host_port, is_label};
+use prost::Message;
+use proto::federation::{
+    AcceptRequest, Addresses, Introduction, Invitation, InviteRequest, JoinRequest, JoinResponse,
+    invitations_client::InvitationsClient, invitations_server::Invitations,
+};
+use serde_json::json;
+use tls::AuthorityHash;
+use tonic::{Request, Response, Status};
+use tracing::info;
+use types::Revision;
+
+use crate::{Config, KEY_PREFIX, dial, digest, excerpt, status::now, unavailable};
+
+/// The most bytes of an introduction.
+pub(crate) const BYTES_MAX: usize = 32 << 10;
+const LINE_PREFIX: &str = "meshstore-peer-";
+const TTL_MAX: Duration = Duration::from_hours(7 * 24);
+
+/// Creates an invitation, and returns its line.
+pub(crate) async fn invite(config: &Config, request: InviteRequest) -> Result<String, Status> {
+    check_name(&request.name)?;
+    let ttl = Duration::from_secs(request.ttl_seconds.into());
+    if ttl.is_zero() || ttl > TTL_MAX {
+        return Err(Status::invalid_argument("an invitation lasts between a second and 7 days"));
+    }
+    let own = introduction(config, request.own.clone()).await?;
+    let secret: [u8; 32] = rand::random();
+    let invitation = Invitation {
+        servers: own.addresses.unwrap_or_default().servers,
+        trust_domain: own.trust_domain,
+        authority: AuthorityHash::of(&config.issuer.oldest_authority().map_err(unavailable)?.issuing).to_string(),
+        secret: secret.to_vec().into(),
+    };
+    let lease = config.store.lease_grant(ttl, None).await.map_err(unavailable)?.id;
+    // A lease starts again with each new leader, and with a restored backup.
+    let value = [&(now() + ttl.as_secs()).to_be_bytes()[..], &request.encode_to_vec()].concat();
+    let record = Put { lease: Some(lease), ..Put::new(key(&secret), value) };
+    config.store.put(record).await.map_err(unavailable)?;
+    info!(peer = request.name, "another cluster is invited");
+    Ok(format!("{LINE_PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(invitation.encode_to_vec())))
+}
+
+/// Uses the invitation of another cluster.
+pub(crate) async fn join(
+    config: &Config,
+    JoinRequest { line, name, own }: JoinRequest,
+) -> Result<JoinResponse, Status> {
+    let (Invitation { servers, trust_domain, secret, .. }, authority) = parse(&line).ok_or_else(|| {
+        Status::invalid_argument("this is not the whole line that 'meshstore federation invite' has printed")
+    })?;
+    let name =
+        if name.is_empty() { trust_domain.split('.').next().unwrap_or_default().replace('_', "-") } else { name };
+    check_name(&name)?;
+    check_free(config, &name, &trust_domain).await?;
+    let request = AcceptRequest { secret, introduction: Some(introduction(config, own).await?) };
+    let failed = |reason| Status::failed_precondition(format!("cannot join {name}: {reason}"));
+    let channel = dial::inviting(config, servers, authority).await.map_err(failed)?;
+    let mut inviting = InvitationsClient::new(channel).max_decoding_message_size(BYTES_MAX);
+    let other = dial::answer(inviting.accept(request)).await.map_err(failed)?;
+    if other.trust_domain != trust_domain {
+        return Err(failed("it has another trust domain than its invitation says".to_owned()));
+    }
+    add_peer(config, &name, &other).await?;
+    Ok(JoinResponse { name, trust_domain })
+}
+
+pub(crate) struct Service(pub(crate) Arc<Config>);
+
+#[tonic::async_trait]
+impl Invitations for Service {
+    async fn accept(&self, request: Request<AcceptRequest>) -> Result<Response<Introduction>, Status> {
+        let (config, request) = (&*self.0, request.into_inner());
+        let (key, other) = (key(&request.secret), request.introduction.unwrap_or_default());
+        let unknown = || Status::permission_denied("the invitation was used or has expired: ask for another");
+        let found = config.store.get(Get::key(key.clone())).await.map_err(unavailable)?;
+        let invited = found.kvs.first().and_then(|kv| unexpired(&kv.value)).ok_or_else(unknown)?;
+        // A refusal does not use the invitation up.
+        check_free(config, &invited.name, &other.trust_domain).await?;
+        apply(config, ApplyRequest { dry_run: true, ..cluster_peer(&invited.name, &other) }).await?;
+        let own = introduction(config, invited.own).await?;
+        if config.store.delete(Delete::key(key)).await.map_err(unavailable)?.deleted == 0 {
+            return Err(unknown());
+        }
+        add_peer(config, &invited.name, &other).await?;
+        Ok(Response::new(own))
+    }
+}
+
+fn key(secret: &[u8]) -> String {
+    format!("{KEY_PREFIX}invitations/{}", digest(secret))
+}
+
+/// Reads a stored invitation: its end in Unix seconds, and the administrator's request.
+fn unexpired(value: &[u8]) -> Option<InviteRequest> {
+    let (end, request) = value.split_first_chunk()?;
+    InviteRequest::decode(request).ok().filter(|_| now() <= u64::from_be_bytes(*end))
+}
+
+fn parse(line: &str) -> Option<(Invitation, AuthorityHash)> {
+    let bytes = BASE64_URL_SAFE_NO_PAD.decode(line.trim().strip_prefix(LINE_PREFIX)?).ok()?;
+    let invitation = Invitation::decode(&*bytes).ok().filter(|invitation| !invitation.secret.is_empty())?;
+    AuthorityHash::parse(&invitation.authority).map(|authority| (invitation, authority))
+}
+
+/// What this cluster tells a new peer. `given`: the addresses that the administrator has named.
+async fn introduction(config: &Config, given: Option<Addresses>) -> Result<Introduction, Status> {
+    let trust_domain = config.credentials.trust_domain().to_string();
+    if trust_domain == "cluster.local" {
+        return Err(Status::failed_precondition(
+            "this cluster's trust domain is cluster.local, which every peer's policies read as the peer's own: only a cluster \
+             that was bootstrapped with another --trust-domain can be federated",
+        ));
+    }
+    let mut addresses = given.unwrap_or_default();
+    if addresses.servers.is_empty() {
+        addresses.servers = config.directory.clone().listed().await;
+    }
+    if let Some(wrong) = addresses.servers.iter().chain(&addresses.gateways).find(|address| !is_host_port(address)) {
+        return Err(Status::invalid_argument(format!("{wrong:?} is not HOST:PORT")));
+    }
+    Ok(Introduction { trust_domain, roots: config.own_trust().await?.roots, addresses: Some(addresses) })
+}
+
+fn check_name(name: &str) -> Result<(), Status> {
+    let invalid = || Status::invalid_argument(format!("{name:?} cannot be the name of a peer: use a-z, 0-9 and '-'"));
+    is_label(name).then_some(()).ok_or_else(invalid)
+}
+
+/// Checks that neither name nor trust domain is taken. A present peer may be introduced again, with other roots.
+async fn check_free(config: &Config, name: &str, trust_domain: &str) -> Result<(), Status> {
+    let view = config.configuration.clone().current().await;
+    let is_own = trust_domain == config.credentials.trust_domain().as_str();
+    let conflict = match view.peer_of(trust_domain) {
+        Some(peer) if peer.name() == name => return Ok(()),
+        Some(peer) => format!("the trust domain {trust_domain} is that of the peer {} already", peer.name()),
+        None if is_own => format!("both sides have the trust domain {trust_domain}: is this the inviting cluster?"),
+        None if view.is_alias(trust_domain) => format!("{trust_domain} is in trustDomainAliases: add it after joining"),
+        None if view.peers().iter().any(|peer| peer.name() == name) => {
+            format!("another cluster is called {name} already: remove it, or choose another name")
+        }
+        None => return Ok(()),
+    };
+    Err(Status::already_exists(conflict))
+}
+
+async fn add_peer(config: &Config, name: &str, other: &Introduction) -> Result<(), Status> {
+    if let Some(revision) = apply(config, cluster_peer(name, other)).await? {
+        config.configuration.clone().at_least(revision).await;
+    }
+    info!(peer = name, trust_domain = other.trust_domain, "federated with another cluster");
+    Ok(())
+}
+
+fn cluster_peer(name: &str, other: &Introduction) -> ApplyRequest {
+    let Addresses { servers, gateways } = other.addresses.clone().unwrap_or_default();
+    let document = json!({
+        "apiVersion": "meshstore.io/v1",
+        "kind": "ClusterPeer",
+        "metadata": { "name": name, "namespace": PEERS_NAMESPACE },
+        "spec": { "trustDomain": other.trust_domain, "roots": other.roots, "servers": servers, "gateways": gateways },
+    });
+    ApplyRequest { sources: vec![Source { name: name.to_owned(), text: document.to_string() }], ..Default::default() }
+}
+
+/// Returns the revision, if something was stored.
+async fn apply(config: &Config, request: ApplyRequest) -> Result<Option<Revision>, Status> {
+    let applied = config.mesh.mesh_apply(request).await.map_err(unavailable)?;
+    match applied.problems.first() {
+        Some(problem) => Err(Status::invalid_argument(excerpt(&format!("{}: {}", problem.field, problem.message)))),
+        None => Ok(Revision::new(applied.revision)),
+    }
+}

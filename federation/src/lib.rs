@@ -1,0 +1,192 @@
+//! Federation: clusters that share services, each with its own log, certificate authority and trust domain.
+//!
+//! Owns: invitations, the stream to and from each peer, and the keys below `/mesh/federation/`.
+//! In:   the configuration's peers and exports; the own ledger; what peers send.
+//! Out:  the resources `PeerState` and `ServiceImport` in the local store, from which the control plane configures the proxies.
+//!
+//! - Only the peer's own word or an administrator removes something that was learned. A broken link removes nothing.
+//! - A peer speaks for itself only. Nothing that it sends is passed on, so trust is not transitive.
+//! - Everything from a peer is checked and bounded before it is stored.
+
+mod administration;
+mod confirmation;
+mod dial;
+mod feed;
+mod invitation;
+mod ledger;
+mod link;
+mod peering;
+mod status;
+mod supervisor;
+
+use std::{fmt::Display, sync::Arc, time::Duration};
+
+use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+use ca::{AuthorityPhase, Issuer, LaggingProxies, Time};
+use client::{Client, Get};
+use control::{Directory, StreamLimiter, federation::FederationWatch};
+use futures_util::future::BoxFuture;
+use proto::{
+    federation::{
+        Trust,
+        federation_server::{self, FederationServer},
+        invitations_server::{Invitations, InvitationsServer},
+    },
+    mesh::ProxiesResponse,
+};
+use sha2::{Digest, Sha256};
+use tls::{Credentials, Expect, Revocations};
+use tokio_util::sync::CancellationToken;
+use tonic::{Status, service::Routes};
+
+pub use status::{PeerDescription, Statuses};
+
+/// The prefix of this room's own keys in the store.
+const KEY_PREFIX: &str = "/mesh/federation/";
+/// The longest time between two updates of a stream.
+const HEARTBEAT: Duration = Duration::from_secs(1);
+/// The most bytes of a message between peers.
+const MESSAGE_BYTES_MAX: usize = 16 << 20;
+/// The most operations in one transaction.
+const TXN_OPS_MAX: usize = 100;
+
+types::limits! {
+    /// The limits for federated clusters.
+    #[derive(Clone, Debug)]
+    pub struct Limits {
+        /// Services that one federated cluster exports to this one; more are ignored.
+        pub peer_services_max: usize = 5000,
+        /// Bytes of a federated cluster's roots and revocation lists.
+        pub peer_trust_bytes_max: usize = 1 << 20,
+        /// Bytes that the updates of one federated cluster write to the store in an hour; further updates wait.
+        pub peer_written_bytes_max: u64 = 64 << 20,
+        /// Calls of one federated cluster in a minute.
+        pub peer_calls_max: u64 = 1200,
+        /// A new certificate authority waits this long for federated clusters that have not confirmed its root.
+        pub peer_rotation_wait: Duration = Duration::from_hours(7 * 24),
+    }
+}
+
+/// Lists the proxies of all members.
+pub type AllProxies = Box<dyn Fn() -> BoxFuture<'static, ProxiesResponse> + Send + Sync>;
+
+/// What the federation needs of its member.
+pub struct Config {
+    /// The local store.
+    pub store: Client,
+    /// The local mesh API, as an administrator.
+    pub mesh: Client,
+    /// The peers and the exports.
+    pub configuration: FederationWatch,
+    /// The mesh ports of this cluster.
+    pub directory: Directory,
+    /// This cluster's certificate authority.
+    pub issuer: Arc<Issuer>,
+    /// The server's certificate. The federation adds the roots of the peers.
+    pub credentials: Credentials,
+    /// Tells whether a peer's revocations are in force.
+    pub proxies: AllProxies,
+    /// Counts the streams of peers.
+    pub streams: StreamLimiter,
+    /// See [`Limits`].
+    pub limits: Limits,
+    /// Ends the streams of peers.
+    pub stop: CancellationToken,
+}
+
+/// One member's part in the federation. Clones share it.
+#[derive(Clone)]
+pub struct Federation(Arc<Config>);
+
+impl Federation {
+    /// Starts nothing: see [`Self::run`].
+    pub fn new(config: Config) -> Self {
+        Self(Arc::new(config))
+    }
+
+    /// Follows the peers until it is dropped. Without peers, it neither writes nor connects.
+    pub async fn run(self) {
+        tokio::join!(supervisor::trust_peers(&self.0), supervisor::keep_links(&self.0));
+    }
+
+    /// The clients that the mesh port accepts: everybody of this cluster, and the servers of peers.
+    pub fn clients(&self) -> Expect {
+        let (namespace, account) = dial::server_account(&self.0);
+        Expect::OwnTrustDomainOr(namespace, account)
+    }
+
+    /// All services for clients of other trust domains. The mesh port must offer them no others.
+    pub fn routes_for_peers(&self) -> Routes {
+        peering::routes(&self.0)
+    }
+
+    /// The service for administrators.
+    pub fn administration(&self) -> FederationServer<impl federation_server::Federation + use<>> {
+        FederationServer::new(administration::Service(self.0.clone()))
+    }
+
+    /// The service for invited clusters. They have no certificate that this cluster could check.
+    pub fn invitations(&self) -> InvitationsServer<impl Invitations + use<>> {
+        InvitationsServer::new(invitation::Service(self.0.clone())).max_decoding_message_size(invitation::BYTES_MAX)
+    }
+
+    /// Lets a new certificate authority wait for the proxies of the peers, beside the `own` ones.
+    pub fn with_lagging_peers(&self, own: LaggingProxies) -> LaggingProxies {
+        let config = self.0.clone();
+        Arc::new(move |entries| {
+            let (config, own) = (config.clone(), own(entries));
+            Box::pin(async move {
+                let mut lagging = own.await?;
+                if !config.has_waited_for_peers() {
+                    let peers = confirmation::lagging(&config).await.map_err(|status| status.message().to_owned())?;
+                    lagging.extend(peers.lagging.iter().map(|peer| format!("cluster {} ({})", peer.name, peer.reason)));
+                }
+                Ok(lagging)
+            })
+        })
+    }
+}
+
+impl Config {
+    /// Waits until this member has applied all that the cluster has committed. Fails without a leader.
+    async fn catch_up(&self) -> Result<(), Status> {
+        self.store.get(Get::key(KEY_PREFIX)).await.map(drop).map_err(unavailable)
+    }
+
+    /// This cluster's roots and revocations.
+    async fn own_trust(&self) -> Result<Trust, Status> {
+        let issuer = self.issuer.clone();
+        let read = tokio::task::spawn_blocking(move || issuer.trust()).await.map_err(unavailable)?;
+        let ca::Trust { roots, revocations, .. } = read.map_err(unavailable)?;
+        // Each member signs lists of its own, so their bytes differ.
+        let serials = Revocations::from_pem(revocations.as_bytes()).map_err(unavailable)?.serials();
+        Ok(Trust { digest: digest(&[roots.as_bytes(), serials.as_flattened()].concat()), roots, revocations })
+    }
+
+    fn own_servers(&self) -> Vec<String> {
+        self.directory.servers().into_values().map(|server| server.address).collect()
+    }
+
+    /// Whether the next authority has waited long enough. A lost peer must not let the present one expire.
+    fn has_waited_for_peers(&self) -> bool {
+        let authorities = self.issuer.ledger().authorities().unwrap_or_default();
+        let mut published = authorities.iter().filter(|one| one.phase == AuthorityPhase::Published);
+        published.any(|one| Time::now().since(one.since) >= self.limits.peer_rotation_wait)
+    }
+}
+
+/// The first half of SHA-256, as text.
+fn digest(content: &[u8]) -> String {
+    BASE64_URL_SAFE_NO_PAD.encode(&Sha256::digest(content)[..16])
+}
+
+/// A failure of this member, after which the caller may try again.
+fn unavailable(error: impl Display) -> Status {
+    Status::unavailable(error.to_string())
+}
+
+/// A text with words of a peer, fit for the store and for terminals.
+fn excerpt(text: &str) -> String {
+    const CHARS_MAX: usize = 400;
+    types::printable(text).chars().take(CHARS_MAX).collect()
+}

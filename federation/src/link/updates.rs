@@ -1,0 +1,180 @@
+//! Receives the updates of a peer.
+//!
+//! - A part that is refused is reported, and does not hold back the others. So a bad service never delays a revocation.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
+    time::Duration,
+};
+
+use client::Op;
+use control::federation::{ADDRESSES_MAX, Import, is_host_port};
+use prost::Message;
+use proto::federation::{ExportedService, FollowRequest, Topology, Trust, Update, peering_client::PeeringClient};
+use tls::TrustBundle;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Streaming;
+use tracing::{info, warn};
+
+use super::{Link, LinkError, change};
+use crate::{HEARTBEAT, MESSAGE_BYTES_MAX, dial, excerpt, status::now};
+
+/// A stream without an update for this time is broken.
+const SILENCE_MAX: Duration = HEARTBEAT.saturating_mul(4);
+/// The first and the longest wait before the next connection.
+const BACK_OFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
+/// While a peer is away, a new reason is stored at most this often. Each of its servers has another.
+const REASON_INTERVAL: Duration = Duration::from_secs(30);
+/// The most refused parts that are remembered.
+const REFUSALS_MAX: usize = 16;
+
+struct Receiver<'a> {
+    link: &'a Link<'a>,
+    /// By `NAMESPACE/NAME`.
+    imports: BTreeMap<String, Import>,
+    /// The parts that were refused on this stream, each with the reason.
+    refused: BTreeMap<String, String>,
+}
+
+/// Follows the peer, and connects again whenever the stream ends.
+pub(super) async fn follow(link: &Link<'_>) -> Result<Infallible, LinkError> {
+    let imports = link.peer.read_imports(&link.config.store).await?;
+    let imports = imports.into_iter().map(|import| (import.service.clone(), import)).collect();
+    let mut receiver = Receiver { link, imports, refused: BTreeMap::new() };
+    let (mut wait, mut next_reason) = (BACK_OFF.0, Instant::now());
+    loop {
+        let reason = receiver.receive().await?;
+        if link.record.borrow().connected {
+            warn!(peer = link.peer.name(), reason, "lost the link to another cluster, keeping what it has sent");
+            wait = BACK_OFF.0;
+        }
+        // The first attempts tell more than the end of the stream does.
+        if wait < BACK_OFF.1 || next_reason <= Instant::now() {
+            next_reason = Instant::now() + REASON_INTERVAL;
+            change(&link.record, |record| (record.connected, record.problem) = (false, reason));
+        }
+        sleep(wait).await;
+        wait = (wait * 2).min(BACK_OFF.1);
+    }
+}
+
+impl Receiver<'_> {
+    /// Reads one stream. Returns why it has ended.
+    async fn receive(&mut self) -> Result<String, LinkError> {
+        let mut updates = match self.open().await {
+            Ok(updates) => updates,
+            Err(reason) => return Ok(reason),
+        };
+        self.refused.clear();
+        loop {
+            match timeout(SILENCE_MAX, updates.message()).await {
+                Ok(Ok(Some(update))) => self.apply(update).await?,
+                Ok(Ok(None)) => return Ok("the peer has closed the stream".to_owned()),
+                Ok(Err(status)) => return Ok(dial::reason(&status)),
+                Err(_) => return Ok(format!("no heartbeat within {SILENCE_MAX:?}")),
+            }
+        }
+    }
+
+    async fn open(&self) -> Result<Streaming<Update>, String> {
+        let mut client = PeeringClient::new(self.link.connect().await?).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let trust = self.link.learned.borrow().trust.digest.clone();
+        let services = self.imports.iter().map(|(name, import)| (name.clone(), import.digest.clone())).collect();
+        dial::answer(client.follow(FollowRequest { trust, services })).await
+    }
+
+    async fn apply(
+        &mut self,
+        Update { trust, topology, services, removed, ledger_size }: Update,
+    ) -> Result<(), LinkError> {
+        let link = self.link;
+        if !link.record.borrow().connected {
+            info!(
+                peer = link.peer.name(),
+                changed_services = services.len() + removed.len(),
+                "linked to another cluster"
+            );
+        }
+        if let Some(trust) = trust {
+            let outcome = self.take_trust(trust);
+            self.note("roots", outcome);
+        }
+        if let Some(topology) = topology {
+            self.take_topology(topology);
+        }
+        link.write(&self.remove_services(&removed)).await?;
+        link.write(&self.take_services(services)).await?;
+        change(&link.ledger_size, |size| *size = ledger_size);
+        // The time is stored with the next change only.
+        link.record.send_if_modified(|record| {
+            record.heard_at = Some(now());
+            false
+        });
+        let problem = self.refused.first_key_value().map(|(part, reason)| format!("refused its {part}: {reason}"));
+        change(&link.record, |record| (record.connected, record.problem) = (true, problem.unwrap_or_default()));
+        Ok(())
+    }
+
+    fn take_trust(&self, trust: Trust) -> Result<(), String> {
+        let Link { config, peer, learned, .. } = self.link;
+        if trust.encoded_len() > config.limits.peer_trust_bytes_max {
+            return Err("they exceed the limit peer-trust-bytes-max".to_owned());
+        }
+        let bundle = TrustBundle::federated(peer.trust_domain(), trust.roots.as_bytes(), trust.revocations.as_bytes());
+        // Proxies get only the certificates that were checked, without any text around them.
+        let roots = bundle.map_err(|error| error.to_string())?.to_pem();
+        change(learned, |learned| learned.trust = Trust { roots, ..trust });
+        Ok(())
+    }
+
+    fn take_topology(&self, Topology { servers, gateways }: Topology) {
+        let servers: Vec<_> = servers.into_iter().filter(|server| is_host_port(server)).take(ADDRESSES_MAX).collect();
+        // A member that has just started does not know the servers yet.
+        if !servers.is_empty() {
+            change(&self.link.learned, |learned| learned.servers = servers);
+        }
+        let gateways = gateways.into_iter().filter(|gateway| is_host_port(&gateway.address)).take(ADDRESSES_MAX);
+        change(&self.link.offered, |offered| *offered = gateways.collect());
+    }
+
+    fn remove_services(&mut self, names: &[String]) -> Vec<Op> {
+        let remove = |name: &String| {
+            self.note(&format!("service {name}"), Ok(()));
+            self.imports.remove(name).as_ref().map(Import::delete)
+        };
+        names.iter().filter_map(remove).collect()
+    }
+
+    fn take_services(&mut self, services: Vec<ExportedService>) -> Vec<Op> {
+        let (mut ops, mut seen) = (Vec::new(), BTreeSet::new());
+        for service in services {
+            let name = format!("{}/{}", service.namespace, service.name);
+            // A transaction must not write a key twice.
+            if seen.insert(name.clone()) {
+                let outcome = self.take_service(&name, service).map(|op| ops.push(op));
+                self.note(&format!("service {name}"), outcome);
+            }
+        }
+        ops
+    }
+
+    fn take_service(&mut self, name: &str, service: ExportedService) -> Result<Op, String> {
+        if !self.imports.contains_key(name) && self.imports.len() >= self.link.config.limits.peer_services_max {
+            return Err("it exceeds the limit peer-services-max".to_owned());
+        }
+        let (import, op) = self.link.peer.put_import(service)?;
+        self.imports.insert(import.service.clone(), import);
+        Ok(op)
+    }
+
+    fn note(&mut self, part: &str, outcome: Result<(), String>) {
+        let part = excerpt(part);
+        self.refused.remove(&part);
+        if let Err(reason) = outcome
+            && self.refused.len() < REFUSALS_MAX
+        {
+            self.refused.insert(part, excerpt(&reason));
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! The services for the servers of peers.
+//!
+//! - The caller's certificate alone says which peer it is.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use ca::Issuer;
+use control::federation::{FederationView, Peer};
+use futures_util::stream::{self, BoxStream};
+use parking_lot::Mutex;
+use proto::federation::{
+    ConfirmTrustRequest, ConfirmTrustResponse, FollowRequest, Update,
+    peering_server::{Peering, PeeringServer},
+};
+use tonic::{
+    Request, Response, Status,
+    service::{Routes, interceptor::InterceptedService},
+};
+use types::{RateLimiter, SpiffeId};
+
+use crate::{Config, confirmation, feed::Feed};
+
+/// The peers whose calls are counted.
+const COUNTED_MAX: usize = 1024;
+
+pub(crate) fn routes(config: &Arc<Config>) -> Routes {
+    let calls =
+        Arc::new(Mutex::new(RateLimiter::new(config.limits.peer_calls_max, Duration::from_mins(1), COUNTED_MAX)));
+    let admit = move |request: Request<()>| {
+        let caller = control::caller(&request)?;
+        if caller != Issuer::server_id(caller.trust_domain()) {
+            return Err(Status::permission_denied(format!("{caller} is no server")));
+        }
+        let counted = calls.lock().take(&caller, 1, Instant::now());
+        counted.map(|()| request).map_err(|_| Status::resource_exhausted("too many calls of this cluster"))
+    };
+    Routes::new(InterceptedService::new(PeeringServer::new(Service(config.clone())), admit.clone()))
+        .add_service(InterceptedService::new(ca::proof_service(config.issuer.clone()), admit))
+}
+
+/// The peer that `caller` belongs to.
+pub(crate) fn peer_of(view: &FederationView, caller: &SpiffeId) -> Result<Peer, Status> {
+    let peer = view.peer_of(caller.trust_domain().as_str());
+    peer.ok_or_else(|| Status::permission_denied("the other side has removed this cluster from its peers"))
+}
+
+struct Service(Arc<Config>);
+
+#[tonic::async_trait]
+impl Peering for Service {
+    type FollowStream = BoxStream<'static, Result<Update, Status>>;
+
+    async fn follow(&self, request: Request<FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
+        let open = self.0.streams.open(&request)?;
+        let feed = Feed::new(self.0.clone(), open.account().clone(), request.into_inner());
+        let updates = stream::try_unfold((feed, open, self.0.stop.clone()), |(mut feed, open, stop)| async {
+            let update = tokio::select! {
+                update = feed.next() => update?,
+                replaced = open.replaced() => return Err(replaced),
+                () = stop.cancelled() => return Err(Status::unavailable("the server is stopping")),
+            };
+            Ok(Some((update, (feed, open, stop))))
+        });
+        Ok(Response::new(Box::pin(updates)))
+    }
+
+    async fn confirm_trust(
+        &self,
+        request: Request<ConfirmTrustRequest>,
+    ) -> Result<Response<ConfirmTrustResponse>, Status> {
+        let peer = peer_of(&self.0.configuration.clone().current().await, &control::caller(&request)?)?;
+        let in_force = confirmation::have_secrets(&(self.0.proxies)().await, peer.changed_at());
+        Ok(Response::new(ConfirmTrustResponse { digest: peer.learned().trust.digest, in_force }))
+    }
+}

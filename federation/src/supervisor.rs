@@ -1,0 +1,85 @@
+//! Follows the list of peers: every member trusts their roots, and one member runs the links to them.
+//!
+//! - That member holds a lock in the store. Each write of a link depends on it, so a former holder changes nothing.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use client::{ClientError, Lock, Op};
+use control::federation::{FederationView, Peer};
+use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::{info, warn};
+
+use crate::{Config, KEY_PREFIX, TXN_OPS_MAX, link, status::Record};
+
+/// Another member takes over this long after the holder of the lock is gone.
+const LOCK_TTL: Duration = Duration::from_secs(3);
+/// The pause after a failure of the store.
+pub(crate) const RETRY: Duration = Duration::from_millis(500);
+
+/// Keeps the roots and revocations of the peers in the server's credentials.
+pub(crate) async fn trust_peers(config: &Config) {
+    let (mut configuration, mut trusted) = (config.configuration.clone(), Vec::new());
+    loop {
+        let peers = configuration.current().await.peers();
+        let versions: Vec<_> = peers.iter().map(Peer::changed_at).collect();
+        if versions != trusted {
+            let usable = |peer: &Peer| {
+                peer.bundle().inspect_err(|error| warn!(peer = peer.name(), %error, "cannot use a peer's roots")).ok()
+            };
+            config.credentials.replace_federated(&peers.iter().filter_map(usable).collect::<Vec<_>>());
+            trusted = versions;
+        }
+        configuration.changed().await;
+    }
+}
+
+/// Competes for the lock while there are peers, and runs their links while it holds the lock.
+pub(crate) async fn keep_links(config: &Arc<Config>) {
+    let mut configuration = config.configuration.clone();
+    loop {
+        if !has_work(&configuration.current().await) {
+            configuration.changed().await;
+        } else if let Err(error) = take_turn(config).await {
+            warn!(%error, "cannot run the links to other clusters, will try again");
+            sleep(RETRY).await;
+        }
+    }
+}
+
+fn has_work(view: &FederationView) -> bool {
+    !view.peers().is_empty() || !view.leftovers(TXN_OPS_MAX).is_empty()
+}
+
+async fn take_turn(config: &Arc<Config>) -> Result<(), ClientError> {
+    let mut session = config.store.session(LOCK_TTL).await?;
+    let lock = session.lock(format!("{KEY_PREFIX}lock")).await?;
+    info!("this member runs the links to other clusters");
+    tokio::select! {
+        ended = run_links(config, &lock) => ended?,
+        _ = session.lost() => return Ok(()),
+    }
+    session.close().await
+}
+
+/// Runs one link for each peer, until nothing of any peer is left.
+async fn run_links(config: &Arc<Config>, lock: &Lock) -> Result<(), ClientError> {
+    let (mut configuration, mut links) = (config.configuration.clone(), BTreeMap::new());
+    loop {
+        let view = configuration.current().await;
+        if !has_work(&view) {
+            return Ok(());
+        }
+        let keep_or_start = |peer: Peer| {
+            let version = (peer.name().to_owned(), peer.declared_at());
+            let start = || AbortOnDropHandle::new(tokio::spawn(link::run(config.clone(), peer, lock.is_held())));
+            let link = links.remove(&version).unwrap_or_else(start);
+            (version, link)
+        };
+        links = view.peers().into_iter().map(keep_or_start).collect();
+        for (peer, forget) in view.leftovers(TXN_OPS_MAX) {
+            config.store.txn(forget.then(Op::delete(Record::key(&peer)))).await?;
+        }
+        configuration.changed().await;
+    }
+}

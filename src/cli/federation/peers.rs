@@ -1,0 +1,165 @@
+//! Commands about the trust between clusters.
+
+use std::{
+    io::{self, Write},
+    path::PathBuf,
+    time::{Duration, Instant},
+};
+
+use client::{
+    Client, ClientError, Code,
+    federation::{Addresses, InviteRequest, JoinRequest, JoinResponse, VerifyRequest, VerifyResponse},
+};
+use control::federation::PEERS_NAMESPACE;
+use tokio::time::sleep;
+
+use crate::cli::{
+    duration,
+    failure::{Exit, Failure},
+    mesh::{Administration, delete_one, failed},
+};
+
+/// How long a command waits for other clusters, and how often it asks meanwhile.
+const PATIENCE: Duration = Duration::from_secs(10);
+const INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Debug, clap::Args)]
+struct OwnAddresses {
+    /// Where the other cluster reaches this one's mesh ports [default: what the members advertise]
+    #[arg(long = "server", value_name = "HOST:PORT,…", value_delimiter = ',')]
+    servers: Vec<String>,
+    /// Where it reaches this one's east-west gateways, if they are behind a load balancer or NAT [default: their own addresses]
+    #[arg(long = "gateway", value_name = "HOST:PORT,…", value_delimiter = ',')]
+    gateways: Vec<String>,
+}
+
+impl From<OwnAddresses> for Addresses {
+    fn from(OwnAddresses { servers, gateways }: OwnAddresses) -> Self {
+        Self { servers, gateways }
+    }
+}
+
+/// Invites another cluster: prints the secret line for 'federation join', which can be used once
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  meshstore federation invite west --server mesh.east.example:15012")]
+pub(crate) struct InviteArgs {
+    /// What this cluster will call the other one, as in reviews.default.NAME.mesh
+    name: String,
+    /// Time until the invitation expires
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration::parse)]
+    ttl: Duration,
+    #[command(flatten)]
+    own: OwnAddresses,
+    #[command(flatten)]
+    administration: Administration,
+}
+
+impl InviteArgs {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let ttl_seconds = u32::try_from(self.ttl.as_secs()).unwrap_or(u32::MAX);
+        let request = InviteRequest { name: self.name.clone(), ttl_seconds, own: Some(self.own.into()) };
+        let line = self.administration.client().await?.federation_invite(request).await.map_err(failed)?;
+        writeln!(io::stderr(), "In the cluster {}, run 'meshstore federation join' with this secret line:", self.name)?;
+        Ok(writeln!(io::stdout(), "{line}")?)
+    }
+}
+
+/// Uses the invitation of another cluster: afterwards, each knows the other's roots, servers and gateways
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  meshstore federation join meshstore-peer-… --name east")]
+pub(crate) struct JoinArgs {
+    /// The line that 'federation invite' has printed; - for standard input
+    line: String,
+    /// What this cluster will call the other one [default: the first label of its trust domain]
+    #[arg(long)]
+    name: Option<String>,
+    #[command(flatten)]
+    own: OwnAddresses,
+    #[command(flatten)]
+    administration: Administration,
+}
+
+impl JoinArgs {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let line = if self.line == "-" { io::read_to_string(io::stdin())? } else { self.line };
+        let request = JoinRequest { line, name: self.name.unwrap_or_default(), own: Some(self.own.into()) };
+        let client = self.administration.client().await?;
+        let JoinResponse { name, trust_domain } = client.federation_join(request).await.map_err(failed)?;
+        writeln!(io::stdout(), "Joined {name}, whose trust domain is {trust_domain}.")?;
+        // The other side confirms our roots only if it reaches our servers, too.
+        if let Some(lagging) = await_confirmations(&client, Some(&name)).await?.first() {
+            let cure = "Does it reach this cluster's mesh port? 'meshstore federation status' says so there.";
+            writeln!(io::stderr(), "warning: no confirmation from {lagging}. {cure}")?;
+        }
+        writeln!(io::stdout(), "What it exports is SERVICE.NAMESPACE.{name}.mesh here.")?;
+        let peers = client.federation_peers().await.map_err(failed)?.peers;
+        match peers.iter().find(|peer| peer.name == name && !peer.exports.is_empty()) {
+            Some(peer) => writeln!(io::stdout(), "It may call {}.", peer.exports.join(", "))?,
+            None => {
+                writeln!(io::stdout(), "It may call nothing yet: 'meshstore federation export SERVICE' allows that.")?
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether the cluster is federated with any other.
+pub(crate) async fn has_peers(client: &Client) -> Result<bool, Failure> {
+    match client.federation_peers().await {
+        // A server of an earlier release.
+        Err(ClientError::Refused { code: Code::Unimplemented, .. }) => Ok(false),
+        answer => Ok(!answer.map_err(failed)?.peers.is_empty()),
+    }
+}
+
+/// Waits until all peers, or `only` one, have this cluster's roots and revocations. Returns those that have not confirmed it in
+/// time, each with the reason.
+pub(crate) async fn await_confirmations(client: &Client, only: Option<&str>) -> Result<Vec<String>, Failure> {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let mut lagging = client.federation_lagging().await.map_err(failed)?.lagging;
+        lagging.retain(|peer| only.is_none_or(|name| peer.name == name));
+        if lagging.is_empty() || Instant::now() > deadline {
+            return Ok(lagging.iter().map(|peer| format!("{} ({})", peer.name, peer.reason)).collect());
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+/// Ends the trust in a peer and forgets its services; the peer need not answer
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  meshstore federation remove west")]
+pub(crate) struct RemoveArgs {
+    /// Name of the peer
+    name: String,
+    #[command(flatten)]
+    administration: Administration,
+}
+
+impl RemoveArgs {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        delete_one(self.administration, "ClusterPeer", PEERS_NAMESPACE, &self.name).await
+    }
+}
+
+/// Verifies that a peer's certificate is valid, and that the ledger which the peer has shown so far contains it
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  meshstore federation verify tls.crt")]
+pub(crate) struct VerifyArgs {
+    /// The certificate, followed by its issuing certificate, PEM
+    certificate: PathBuf,
+    #[command(flatten)]
+    administration: Administration,
+}
+
+impl VerifyArgs {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let chain =
+            tls::certificates_in_file(&self.certificate).map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
+        let request = VerifyRequest { chain: chain.iter().map(|der| der.to_vec().into()).collect() };
+        let verified = self.administration.client().await?.federation_verify(request).await.map_err(failed)?;
+        let VerifyResponse { peer, spiffe_id, entry_number, ledger_size } = verified;
+        writeln!(io::stdout(), "valid      {spiffe_id}")?;
+        Ok(writeln!(io::stdout(), "recorded   entry {entry_number} of the ledger of {peer}, which has {ledger_size}")?)
+    }
+}

@@ -1,0 +1,47 @@
+// The other clusters of a federation, and the link to each.
+import type { Peer } from "./api";
+import { duration } from "./format";
+import { type Column, Table } from "./parts/table";
+
+const tones = { connected: "healthy", connecting: "idle", unreachable: "failing" };
+
+const columns: Column<Peer>[] = [
+  {
+    title: "Cluster",
+    cell: (one) => (
+      <>
+        {one.name} <span class="soft">{one.trustDomain}</span>
+      </>
+    ),
+    order: (one) => one.name,
+  },
+  {
+    title: "State",
+    cell: (one) => (
+      <>
+        <span class={`pill ${tones[one.state]}`}>{one.state}</span>
+        {one.problems.map((problem) => (
+          <p class="problem">{problem}</p>
+        ))}
+      </>
+    ),
+  },
+  {
+    title: "Lag",
+    cell: ({ lagSeconds }) => (lagSeconds === null ? "–" : lagSeconds === 0 ? "none" : duration(lagSeconds)),
+    order: (one) => one.lagSeconds ?? Infinity,
+    isNumber: true,
+  },
+  { title: "Gateways", cell: (one) => `${one.reachableGateways} of ${one.gateways.length}`, isNumber: true },
+  { title: "Imports", cell: (one) => one.imports.length, isNumber: true, isMinor: true },
+  { title: "Exports", cell: (one) => one.exports.length, isNumber: true, isMinor: true },
+];
+
+export function Peers({ peers }: { peers: Peer[] }) {
+  return (
+    <section>
+      <h2>Other clusters</h2>
+      <Table label="Other clusters" columns={columns} rows={peers} rowKey={(one) => one.name} empty="None." />
+    </section>
+  );
+}
