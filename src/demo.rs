@@ -21,6 +21,7 @@ mod command_lines;
 mod ports;
 mod process;
 mod tour;
+mod two_clusters;
 
 use std::{
     fs,
@@ -38,9 +39,12 @@ use crate::browser;
 /// Runs a demo mesh on this machine: a server, a gateway, and Istio's Bookinfo services with their sidecars
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
-#[command(after_help = "Examples: serve the page until Ctrl-C; run the tour and exit
+#[command(
+    after_help = "Examples: serve the page until Ctrl-C; run the tour and exit; let one cluster fail over to another
   meshstore demo
-  meshstore demo --tour --port 0")]
+  meshstore demo --tour --port 0
+  meshstore demo --clusters 2"
+)]
 pub(crate) struct Args {
     #[command(subcommand)]
     part: Option<Part>,
@@ -50,6 +54,9 @@ pub(crate) struct Args {
     /// Send traffic through the steps of the tour, print the results, and exit; exit code 1 if a step failed
     #[arg(long)]
     tour: bool,
+    /// With 2: federate two clusters, and kill the reviews of one under traffic
+    #[arg(long, value_name = "1|2", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=2))]
+    clusters: u8,
     /// Do not open the dashboard in a browser
     #[arg(long)]
     no_open: bool,
@@ -85,19 +92,24 @@ async fn demo(args: Args) -> anyhow::Result<()> {
     let folder = Folder::open(args.dir.clone())?;
     terminal.heading("meshstore demo: Bookinfo on loopback");
     terminal.line(&format!("  files in {}", folder.path().display()));
+    let result = match args.clusters {
+        1 => one_cluster(folder.path(), terminal, &args).await,
+        _ => two_clusters::run(folder.path(), terminal, &args).await,
+    };
+    result.inspect_err(|_| folder.keep(terminal))
+}
+
+async fn one_cluster(root: &Path, terminal: Terminal, args: &Args) -> anyhow::Result<()> {
     let page = SocketAddr::from((Ipv4Addr::LOCALHOST, args.port));
-    let mut bookinfo = Bookinfo::prepare(folder.path(), page).await?;
+    let mut bookinfo = Bookinfo::prepare(root, page, None).await?;
 
     let result = tokio::select! {
-        result = show(&mut bookinfo, terminal, &args) => result,
+        result = show(&mut bookinfo, terminal, args) => result,
         result = stop_signal() => result,
     };
     let since = Instant::now();
     let stopped = bookinfo.stop().await;
     terminal.done("all processes stopped", since);
-    if result.is_err() {
-        folder.keep(terminal);
-    }
     result.and(stopped)
 }
 

@@ -8,9 +8,8 @@ use client::{
     mesh::{ApplyRequest, GetRequest, Problem, Source},
 };
 use tls::{Credentials, Expect, H2};
-use types::SpiffeId;
 
-use super::topology::{NAMESPACE, TRUST_DOMAIN};
+use super::topology::NAMESPACE;
 
 /// A client of the mesh API with the administrator's certificate.
 #[derive(Clone, Debug)]
@@ -24,7 +23,7 @@ impl AdminClient {
         let file = |name| credentials.join(name);
         let credentials = Credentials::from_files(&file("admin.crt"), &file("admin.key"), &file("ca.crt"))
             .context("cannot read the administrator's certificate")?;
-        let server = SpiffeId::parse(&format!("spiffe://{TRUST_DOMAIN}/ns/meshstore-system/sa/server"))?;
+        let server = ca::Issuer::server_id(&credentials.trust_domain());
         let tls = tls::client_config(&credentials, Expect::OneOf(vec![server]), H2);
         let config = Config { tls: Some(tls), ..Config::new([format!("https://{mesh}")]) };
         Ok(Self { client: Client::connect(&config)? })

@@ -9,16 +9,19 @@ use std::{
 };
 
 use anyhow::{Context, bail};
+use control::federation::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE};
 use http::{HeaderMap, StatusCode};
 use serde_json::Value;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::{
     admin_client::AdminClient,
+    apps::App,
     command_lines::{self, DemoDir},
     examples::{self, Example, Folder},
     http::{Call, Client, HttpError, HttpResponse},
     ports::Ports,
+    process::CommandLine,
     processes::Processes,
     terminal::Terminal,
     topology::Topology,
@@ -42,29 +45,29 @@ pub(crate) struct Bookinfo {
     client: Client,
     processes: Processes,
     /// Reserves the ports.
-    _ports: Ports,
+    ports: Ports,
 }
 
 impl Bookinfo {
     /// Writes the files below `root` and picks the ports. Starts nothing yet.
     ///
-    /// `page`: address of the web page; port 0 for any free port.
-    pub(crate) async fn prepare(root: &Path, page: SocketAddr) -> anyhow::Result<Self> {
+    /// `page`: address of the web page; port 0 for any free port. `cluster`: its name, if there are several.
+    pub(crate) async fn prepare(root: &Path, page: SocketAddr, cluster: Option<&'static str>) -> anyhow::Result<Self> {
         let mut ports = Ports::default();
         let page = if page.port() == 0 { ports.next()? } else { page };
         let taken = || format!("{page} is taken by another process: stop it, or give another --port");
         TcpListener::bind(page).await.with_context(taken)?;
-        let topology = Topology::pick(page, &mut ports)?;
+        let topology = Topology::pick(cluster, page, &mut ports)?;
         let dir = DemoDir::create(root)?;
         let examples = Folder::write(&dir.examples(), page)?;
         let processes = Processes::new(dir.logs());
-        Ok(Self { topology, dir, examples, admin: None, client: Client::new(), processes, _ports: ports })
+        Ok(Self { topology, dir, examples, admin: None, client: Client::new(), processes, ports })
     }
 
     /// Starts all processes, and waits until the page is complete.
     pub(crate) async fn start(&mut self, terminal: Terminal) -> anyhow::Result<()> {
         let since = Instant::now();
-        command_lines::bootstrap(&self.dir).run().await?;
+        command_lines::bootstrap(&self.dir, &self.topology).run().await?;
         self.admin = Some(AdminClient::new(&self.dir.credentials(), self.topology.mesh)?);
         terminal.done("cluster bootstrapped: trust domain, administrator, join tokens", since);
 
@@ -98,7 +101,7 @@ impl Bookinfo {
 
     fn start_pods(&mut self) -> anyhow::Result<()> {
         for pod in &self.topology.pods {
-            self.processes.start(&command_lines::app(pod))?;
+            self.processes.start(&command_lines::app(&self.topology, pod))?;
             self.processes.start(&command_lines::sidecar(&self.dir, &self.topology, pod)?)?;
         }
         self.processes.start(&command_lines::gateway(&self.dir, &self.topology)?)
@@ -140,6 +143,34 @@ impl Bookinfo {
         let output = command_lines::administration(&self.dir, &self.topology, words).run().await?;
         self.admin = Some(AdminClient::new(&self.dir.credentials(), self.topology.mesh)?);
         Ok(output)
+    }
+
+    /// Starts the gateway for the callers of another cluster.
+    pub(crate) async fn start_east_west_gateway(&mut self) -> anyhow::Result<()> {
+        let token =
+            self.command(&["cluster", "token", "create", &format!("{GATEWAY_NAMESPACE}/{GATEWAY_ACCOUNT}")]).await?;
+        let file = self.dir.credentials().join("tokens").join(GATEWAY_ACCOUNT);
+        tls::write_private(&file, token.as_bytes())?;
+        let addresses = [self.ports.next()?, self.ports.next()?];
+        self.processes.start(&command_lines::east_west_gateway(&self.dir, &self.topology, &file, addresses))
+    }
+
+    /// Kills the sidecars of all versions of an app with SIGKILL.
+    pub(crate) async fn kill_sidecars(&mut self, app: App) -> anyhow::Result<()> {
+        for sidecar in self.sidecars(app)? {
+            self.processes.kill(&sidecar.name).await?;
+        }
+        Ok(())
+    }
+
+    /// Starts the killed sidecars again.
+    pub(crate) fn restart_sidecars(&mut self, app: App) -> anyhow::Result<()> {
+        self.sidecars(app)?.iter().try_for_each(|sidecar| self.processes.start(sidecar))
+    }
+
+    fn sidecars(&self, app: App) -> anyhow::Result<Vec<CommandLine>> {
+        let pods = self.topology.pods.iter().filter(|pod| pod.workload.app == app);
+        pods.map(|pod| command_lines::sidecar(&self.dir, &self.topology, pod)).collect()
     }
 
     /// Kills the server with SIGKILL, like a crash.

@@ -4,6 +4,7 @@ use std::{
     collections::BTreeMap,
     ffi::OsString,
     fs,
+    net::SocketAddr,
     path::{Path, PathBuf},
 };
 
@@ -11,7 +12,7 @@ use anyhow::Context;
 
 use super::{
     process::CommandLine,
-    topology::{GATEWAY, GATEWAY_LABELS, NAMESPACE, Pod, TRUST_DOMAIN, Topology, WORKLOADS},
+    topology::{GATEWAY, GATEWAY_LABELS, NAMESPACE, Pod, Topology, WORKLOADS},
 };
 
 /// The demo's folder: `data/` of the server, `credentials/` of the administrator, `state/` of the proxies, `logs/`, and
@@ -91,10 +92,10 @@ impl Builder {
 }
 
 /// Creates the trust domain, the administrator's certificate, and a join token for every proxy.
-pub(crate) fn bootstrap(dir: &DemoDir) -> CommandLine {
+pub(crate) fn bootstrap(dir: &DemoDir, topology: &Topology) -> CommandLine {
     let line = Builder::words(&["cluster", "bootstrap"])
         .flag("data-dir", dir.data())
-        .flag("trust-domain", TRUST_DOMAIN)
+        .flag("trust-domain", topology.trust_domain())
         .flag("credentials-dir", dir.credentials())
         .flag("join-token", format!("{NAMESPACE}/{GATEWAY}"));
     let mut proxies = BTreeMap::new();
@@ -125,11 +126,11 @@ pub(crate) fn administration(dir: &DemoDir, topology: &Topology, words: &[&str])
 }
 
 /// The app of a workload.
-pub(crate) fn app(pod: &Pod) -> CommandLine {
+pub(crate) fn app(topology: &Topology, pod: &Pod) -> CommandLine {
     let name = pod.workload.name();
     Builder::words(&["demo", "app", pod.workload.app.name()])
         .flag("version", pod.workload.version.name())
-        .flag("pod", &name)
+        .flag("pod", pod.workload.name_in(topology.cluster))
         .flag("listen", pod.app.to_string())
         .flag("outbound", pod.outbound.to_string())
         .build(format!("{name}-app"))
@@ -163,12 +164,25 @@ pub(crate) fn gateway(dir: &DemoDir, topology: &Topology) -> anyhow::Result<Comm
     Ok(line.build("gateway"))
 }
 
+/// The gateway for the callers of the other cluster.
+pub(crate) fn east_west_gateway(
+    dir: &DemoDir,
+    topology: &Topology,
+    token: &Path,
+    [listen, admin]: [SocketAddr; 2],
+) -> CommandLine {
+    proxy(dir, topology, "gateway", "east-west")
+        .flag("east-west", listen.to_string())
+        .flag("token-file", token)
+        .flag("admin", admin.to_string())
+        .build("east-west-gateway")
+}
+
 fn proxy(dir: &DemoDir, topology: &Topology, mode: &str, name: &str) -> Builder {
     Builder::words(&["proxy", mode])
         .flag("server", topology.mesh.to_string())
         .flag("trust-bundle", dir.credentials().join("ca.crt"))
         .flag("name", name)
-        .flag("namespace", NAMESPACE)
         .flag("state-dir", dir.state().join(name))
         .flag("access-log", dir.access_log(name))
 }

@@ -43,6 +43,8 @@ pub(crate) const RATINGS_DELAY: Example = example!("routes/ratings-delay.yaml");
 pub(crate) const RATINGS_ABORT: Example = example!("routes/ratings-abort.yaml");
 /// All requests for reviews to v3.
 pub(crate) const REVIEWS_V3: Example = example!("routes/reviews-v3.yaml");
+/// Two clusters stand in for each other's reviews.
+pub(crate) const SHARED_REVIEWS: Example = example!("federation/reviews.yaml");
 
 const ROUTES: [Example; 6] = [ALL_V1, REVIEWS_90_10, REVIEWS_JASON_V2, RATINGS_DELAY, RATINGS_ABORT, REVIEWS_V3];
 /// The port in `gateway.yaml`.
@@ -57,7 +59,7 @@ pub(crate) struct Folder {
 impl Folder {
     /// Writes all examples below `root`, with the port of `page` in the Gateway.
     pub(crate) fn write(root: &Path, page: SocketAddr) -> anyhow::Result<Self> {
-        for example in BASE.iter().chain(&ROUTES) {
+        for example in BASE.iter().chain(&ROUTES).chain([&SHARED_REVIEWS]) {
             let path = root.join(example.name);
             let folder = path.parent().context("an example has a folder")?;
             let text = example.text.replace(GATEWAY_PORT, &format!("number: {}", page.port()));

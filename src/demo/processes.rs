@@ -73,6 +73,12 @@ impl Processes {
         anyhow!("{} stopped unexpectedly ({status}). The end of its log:\n{}", process.name(), process.log_tail())
     }
 
+    /// Kills a process with SIGKILL, and forgets it.
+    pub(crate) async fn kill(&mut self, name: &str) -> anyhow::Result<()> {
+        let index = self.processes.iter().position(|process| process.name() == name);
+        self.processes.remove(index.with_context(|| format!("{name} is not running"))?).kill().await
+    }
+
     /// Kills the first process with SIGKILL, like a crash.
     pub(crate) async fn kill_first(&mut self) -> anyhow::Result<()> {
         self.processes.first_mut().context("no process is running")?.kill().await

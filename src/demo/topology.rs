@@ -9,8 +9,8 @@ use super::{
 
 /// Namespace of everything in the demo.
 pub(crate) const NAMESPACE: &str = "default";
-/// Trust domain of the demo.
-pub(crate) const TRUST_DOMAIN: &str = "cluster.local";
+/// Trust domain of the demo with one cluster.
+const TRUST_DOMAIN: &str = "cluster.local";
 /// The gateway's workload name and service account.
 pub(crate) const GATEWAY: &str = "bookinfo-gateway";
 /// The gateway's label, which the Gateway resource selects.
@@ -37,6 +37,11 @@ impl Workload {
     /// For example `reviews-v2`.
     pub(crate) fn name(self) -> String {
         format!("{}-{}", self.app.name(), self.version.name())
+    }
+
+    /// The name on the page, which has that of the cluster if there are several.
+    pub(crate) fn name_in(self, cluster: Option<&str>) -> String {
+        cluster.map_or_else(|| self.name(), |cluster| format!("{}-{cluster}", self.name()))
     }
 
     /// All versions of an app share a service account, as in Istio's sample.
@@ -67,6 +72,8 @@ pub(crate) struct Pod {
 /// All addresses of the demo.
 #[derive(Clone, Debug)]
 pub(crate) struct Topology {
+    /// The name of the cluster, if there are several.
+    pub(crate) cluster: Option<&'static str>,
     /// The gateway's port for the web page.
     pub(crate) page: SocketAddr,
     /// The gateway's port for HTTPS, which the tour opens.
@@ -83,14 +90,18 @@ pub(crate) struct Topology {
 
 impl Topology {
     /// Picks free ports for everything except the page.
-    pub(crate) fn pick(page: SocketAddr, ports: &mut Ports) -> anyhow::Result<Self> {
+    pub(crate) fn pick(cluster: Option<&'static str>, page: SocketAddr, ports: &mut Ports) -> anyhow::Result<Self> {
         let mut pods = Vec::with_capacity(WORKLOADS.len());
         for workload in WORKLOADS {
             let (app, inbound) = (ports.next()?, ports.next()?);
             pods.push(Pod { workload, app, inbound, outbound: ports.next()?, admin: ports.next()? });
         }
         let (etcd, mesh) = (ports.next()?, ports.next()?);
-        Ok(Self { page, secure_page: ports.next()?, gateway_admin: ports.next()?, etcd, mesh, pods })
+        Ok(Self { cluster, page, secure_page: ports.next()?, gateway_admin: ports.next()?, etcd, mesh, pods })
+    }
+
+    pub(crate) fn trust_domain(&self) -> String {
+        self.cluster.map_or_else(|| TRUST_DOMAIN.to_owned(), |cluster| format!("{cluster}.example"))
     }
 
     /// The pod of a workload.

@@ -5,6 +5,7 @@
 
 mod authorization;
 mod edge;
+mod failover;
 mod metrics;
 mod mutual_tls;
 mod propagation;
@@ -44,7 +45,24 @@ pub(crate) async fn run(bookinfo: &mut Bookinfo, terminal: Terminal) -> anyhow::
     report.add(rotation::under_traffic(bookinfo, &visitors).await?);
     report.add(revocation::under_traffic(bookinfo, &visitors).await?);
     report.add(restart::under_traffic(bookinfo, &visitors).await?);
+    conclude(&report)
+}
 
+/// The tour of two clusters, as visitors of the east see it.
+///
+/// # Errors
+/// As for [`run`].
+pub(crate) async fn fail_over(east: &mut Bookinfo, terminal: Terminal) -> anyhow::Result<()> {
+    terminal.heading("Failover");
+    let visitors = Visitors::new(east.topology.page);
+    let mut report = Report::new(terminal);
+    report.add(failover::local_first(&visitors).await);
+    report.add(failover::killed(east, &visitors).await?);
+    report.add(failover::back(east, &visitors).await?);
+    conclude(&report)
+}
+
+fn conclude(report: &Report) -> anyhow::Result<()> {
     report.print();
     match report.failures() {
         0 => Ok(()),
