@@ -18,8 +18,20 @@ const CHILDREN: usize = 14;
 
 #[tokio::test]
 async fn every_step_of_the_tour_succeeds() {
+    tour("1").await;
+}
+
+#[tokio::test]
+async fn one_cluster_fails_over_to_another_without_a_failed_request() {
+    tour("2").await;
+}
+
+async fn tour(clusters: &str) {
     let mut command = tokio::process::Command::new(MESHSTORE);
-    command.args(["demo", "--tour", "--no-open", "--port", "0"]).stdin(Stdio::null()).kill_on_drop(true);
+    command
+        .args(["demo", "--tour", "--no-open", "--port", "0", "--clusters", clusters])
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
     let output = tokio::time::timeout(TOUR_DEADLINE, command.output()).await.expect("the tour ends in time").unwrap();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));

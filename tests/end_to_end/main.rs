@@ -25,6 +25,7 @@ mod differential;
 mod disk;
 mod envoy;
 mod etcdctl;
+mod federation;
 mod files;
 #[path = "../harness/mod.rs"]
 #[expect(dead_code, reason = "other test programs use the rest")]

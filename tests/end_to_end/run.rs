@@ -2,7 +2,7 @@
 //!
 //! Each test has a host of its own, without a link to others, on which default ports are free.
 
-mod host;
+pub(crate) mod host;
 mod killed;
 mod languages;
 mod nothing_drops;

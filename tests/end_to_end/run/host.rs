@@ -13,18 +13,18 @@ use crate::{
 
 /// Who runs the commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum User {
+pub(crate) enum User {
     Root,
     Nobody,
 }
 
-pub(super) const USERS: [User; 2] = [User::Root, User::Nobody];
+pub(crate) const USERS: [User; 2] = [User::Root, User::Nobody];
 
 /// The number of the user `nobody`.
 const NOBODY: u32 = 65_534;
 
 impl User {
-    pub(super) fn id(self) -> &'static str {
+    pub(crate) fn id(self) -> &'static str {
         match self {
             Self::Root => "0",
             Self::Nobody => "65534",
@@ -32,7 +32,7 @@ impl User {
     }
 }
 
-pub(super) struct Host {
+pub(crate) struct Host {
     user: User,
     processes: BTreeMap<String, Process>,
     folder: TempDir,
@@ -44,12 +44,12 @@ pub(super) struct Host {
 
 impl Host {
     /// `None` if the machine does not allow it; this is reported.
-    pub(super) fn new(user: User) -> Option<Self> {
+    pub(crate) fn new(user: User) -> Option<Self> {
         Self::several(user).map(|[host]| host)
     }
 
     /// Hosts with the addresses 10.0.0.1, 10.0.0.2 and so on.
-    pub(super) fn several<const COUNT: usize>(user: User) -> Option<[Self; COUNT]> {
+    pub(crate) fn several<const COUNT: usize>(user: User) -> Option<[Self; COUNT]> {
         let addresses: Vec<_> = (1..).map(|last| Ipv4Addr::new(10, 0, 0, last)).take(COUNT).collect();
         let network = Arc::new(Namespaces::isolated(&addresses)?);
         Some(std::array::from_fn(|index| Self::at(network.clone(), index, user)))
@@ -74,31 +74,31 @@ impl Host {
     }
 
     /// Runs the command of an invitation. The host's identity stays in the user's folder.
-    pub(super) async fn join(&mut self, command: &str) {
+    pub(crate) async fn join(&mut self, command: &str) {
         self.environment.push("MESHSTORE_HOST_DIR=host".to_owned());
         self.run(command).await.unwrap();
     }
 
     /// Starts `meshstore run` for a service, and waits until the program is registered.
-    pub(super) async fn serve(&mut self, service: &str, arguments: &str) {
+    pub(crate) async fn serve(&mut self, service: &str, arguments: &str) {
         eventually("the server", || async { self.run("meshstore mesh get services").await.ok() }).await;
         self.start(service, &format!("meshstore run --service {service} {arguments}"));
         self.registered(service).await;
     }
 
     /// Waits for a workload whose name starts like this.
-    pub(super) async fn registered(&self, name: &str) {
+    pub(crate) async fn registered(&self, name: &str) {
         self.expect(&format!("meshstore mesh get workloadentries | grep -qw {name} && echo yes"), "yes").await;
     }
 
-    pub(super) async fn apply(&self, yaml: &str) {
+    pub(crate) async fn apply(&self, yaml: &str) {
         self.write("applied.yaml", yaml);
         self.run("meshstore mesh apply -f applied.yaml").await.unwrap();
     }
 
     /// Repeats a command until it prints this text.
     #[expect(clippy::print_stdout, reason = "a failed test shows what came instead")]
-    pub(super) async fn expect(&self, command: &str, expected: &str) {
+    pub(crate) async fn expect(&self, command: &str, expected: &str) {
         let prints = || async {
             let output = self.run(command).await;
             if output.as_ref().is_ok_and(|output| output.trim() == expected) {
@@ -112,7 +112,7 @@ impl Host {
     }
 
     /// Writes a file to the user's folder.
-    pub(super) fn write(&self, name: &str, text: &str) {
+    pub(crate) fn write(&self, name: &str, text: &str) {
         fs::write(self.folder.path().join(name), text).unwrap();
     }
 
@@ -125,14 +125,14 @@ impl Host {
     }
 
     /// Starts a command in the background. It replaces its shell.
-    pub(super) fn start(&mut self, name: &str, command: &str) {
+    pub(crate) fn start(&mut self, name: &str, command: &str) {
         let words = self.words(&format!("exec {command}"));
         let process = Process::start(name, &words[0], &words[1..], Path::new(self.folder.path()));
         self.processes.insert(name.to_owned(), process);
     }
 
     /// Runs a command, and returns its output, or its error output if it fails.
-    pub(super) async fn run(&self, command: &str) -> Result<String, String> {
+    pub(crate) async fn run(&self, command: &str) -> Result<String, String> {
         let words = self.words(command);
         let output = Command::new(&words[0]).args(&words[1..]).kill_on_drop(true).output().await.unwrap();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -140,29 +140,29 @@ impl Host {
     }
 
     /// A process that [`start`](Self::start) has started.
-    pub(super) fn process(&mut self, name: &str) -> &mut Process {
+    pub(crate) fn process(&mut self, name: &str) -> &mut Process {
         self.processes.get_mut(name).unwrap()
     }
 
     /// The output of a process so far.
-    pub(super) fn log(&self, name: &str) -> String {
+    pub(crate) fn log(&self, name: &str) -> String {
         self.processes[name].log()
     }
 
     /// SIGTERM. Waits until it has ended.
-    pub(super) async fn terminate(&mut self, name: &str) {
+    pub(crate) async fn terminate(&mut self, name: &str) {
         self.process(name).terminate();
         let mut process = self.processes.remove(name).unwrap();
         tokio::task::spawn_blocking(move || process.wait()).await.unwrap();
     }
 
     /// The processes that a process has started.
-    pub(super) fn children(&mut self, name: &str) -> Vec<u32> {
+    pub(crate) fn children(&mut self, name: &str) -> Vec<u32> {
         children_of(self.process(name).id())
     }
 
     /// Waits until only the server runs on the host, and no other network is left there.
-    pub(super) async fn assert_alone(&mut self) {
+    pub(crate) async fn assert_alone(&mut self) {
         let server = self.process("server").id();
         let folder = self.folder.path().to_owned();
         let alone = || async {
@@ -191,10 +191,10 @@ fn running(folder: &Path) -> Vec<u32> {
 }
 
 /// SIGKILL.
-pub(super) fn kill(process: u32) {
+pub(crate) fn kill(process: u32) {
     signal(process, Signal::KILL);
 }
 
-pub(super) fn signal(process: u32, signal: Signal) {
+pub(crate) fn signal(process: u32, signal: Signal) {
     kill_process(Pid::from_raw(process.try_into().unwrap()).unwrap(), signal).unwrap();
 }

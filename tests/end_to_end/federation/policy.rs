@@ -1,0 +1,169 @@
+//! What a peer reaches, and what it does not.
+
+use std::{path::Path, sync::Arc};
+
+use client::{Client, ClientError, Code, Config, mesh::GetRequest};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType};
+use serde_json::json;
+use tls::{Credentials, Expect, Svid, TrustBundle};
+use tokio_rustls::rustls::ClientConfig;
+
+use super::{
+    blocks,
+    site::{OF_EAST, Site},
+};
+use crate::harness::{Mesh, eventually};
+
+const LOCAL_CALLERS: &str = "
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: {name: local}
+spec: {rules: [{from: [{source: {namespaces: [default]}}, {source: {principals: ['*']}}, {source: {ipBlocks: [0.0.0.0/0]}}]}]}
+";
+
+const TO_SUBSET: &str = "
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: reviews}
+spec: {hosts: [reviews], http: [{route: [{destination: {host: reviews, subset: v1}}]}]}
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_peer_needs_an_export_and_a_policy_that_names_it() {
+    exports_and_policies(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn envoys_federate_in_the_same_way() {
+    exports_and_policies(true).await;
+}
+
+async fn exports_and_policies(uses_envoy: bool) {
+    let Some([mut east, mut west]) = Site::several([1, 1]).await else { return };
+    (east.uses_envoy, west.uses_envoy) = (uses_envoy, uses_envoy);
+    east.federate(&west).await;
+    tokio::join!(east.offer_reviews("--to nobody"), west.start_shop());
+    // A peer that knows the workload's address, and the server name, gets no further than one that asks the gateway.
+    west.ask("identity issue default/batch --out batch").await;
+    let direct = |name: &str| {
+        let client = "curl -skf -m 5 --cert batch/tls.crt --key batch/tls.key";
+        format!("{client} --connect-to ::{}:19080 https://{name}/ || echo refused", east.address)
+    };
+    let as_peer = direct("80.reviews.default.west.peer");
+    assert_eq!(west.run(&as_peer).await.unwrap().trim(), "refused");
+    east.ask("federation export reviews --to west").await;
+    west.gets(OF_EAST, "east").await;
+    west.expect(&as_peer, "east").await;
+    assert_eq!(west.run(&direct("reviews")).await.unwrap().trim(), "refused", "the chain for local callers");
+
+    assert_eq!(west.call("reviews").await, "503", "only the west itself merges its service");
+    west.apply(TO_SUBSET).await;
+    west.ask("federation export reviews --merge").await;
+    west.gets("reviews", "east").await;
+
+    east.apply(LOCAL_CALLERS).await;
+    west.gets(OF_EAST, "403").await;
+    east.apply(blocks("yaml")[0]).await;
+    west.gets(OF_EAST, "east").await;
+    assert_eq!(west.run(&as_peer).await.unwrap().trim(), "refused", "the policy names the shop only");
+
+    east.ask("mesh delete authorizationpolicy local reviews-for-west").await;
+    west.expect(&as_peer, "east").await;
+    west.ask("identity revoke default/batch --reason stolen").await;
+    assert_eq!(west.run(&as_peer).await.unwrap().trim(), "refused");
+    west.gets(OF_EAST, "east").await;
+    forged_identities(&east).await;
+    east.ask("federation unexport reviews").await;
+    west.gets("reviews", "503").await;
+}
+
+/// A peer that may call the service still cannot do so in the name of another cluster.
+async fn forged_identities(east: &Site) {
+    let (hostile, peer) = Hostile::new();
+    east.apply(&peer).await;
+    east.ask("federation export reviews").await;
+    let [own, local, third] =
+        ["hostile", "east", "west"].map(|name| format!("spiffe://{name}.example/ns/default/sa/shop"));
+    let call = |peer: &str, ids: &[&str]| {
+        east.write("hostile.pem", &hostile.issue(ids).concat());
+        let url = format!("https://80.reviews.default.{peer}.peer/");
+        format!("curl -skf -m 5 --cert hostile.pem --connect-to ::127.0.0.1:15443 {url} || echo refused")
+    };
+    east.expect(&call("hostile", &[&own]), "east").await;
+    let forgeries: [(_, &[&str]); 6] = [
+        ("hostile", &[&local]),
+        ("hostile", &[&third]),
+        ("hostile", &[&local, &own]),
+        ("hostile", &[&own, &third]),
+        ("west", &[&own]),
+        ("west", &[&third]),
+    ];
+    for (peer, ids) in forgeries {
+        assert_eq!(east.run(&call(peer, ids)).await.unwrap().trim(), "refused", "{ids:?} as {peer}");
+    }
+    east.ask("federation remove hostile").await;
+    east.expect(&call("hostile", &[&own]), "refused").await;
+}
+
+/// The authority of a peer that signs whatever it likes.
+struct Hostile(Issuer<'static, KeyPair>);
+
+impl Hostile {
+    /// Returns it with its `ClusterPeer`.
+    fn new() -> (Self, String) {
+        let (mut params, key) = (named(&["spiffe://hostile.example"]), KeyPair::generate().unwrap());
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let roots = params.self_signed(&key).unwrap().pem();
+        let peer = json!({
+            "apiVersion": "meshstore.io/v1", "kind": "ClusterPeer", "metadata": { "name": "hostile", "namespace": "meshstore-system" },
+            "spec": { "trustDomain": "hostile.example", "roots": roots, "servers": ["127.0.0.1:1"] },
+        });
+        (Self(Issuer::new(params, key)), peer.to_string())
+    }
+
+    /// A certificate with these identities, and its key, PEM.
+    fn issue(&self, ids: &[&str]) -> [String; 2] {
+        let (mut params, key) = (named(ids), KeyPair::generate().unwrap());
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.distinguished_name.push(DnType::CommonName, "workload");
+        [params.signed_by(&key, &self.0).unwrap().pem(), key.serialize_pem()]
+    }
+
+    /// The TLS settings of a client with this identity, towards servers with these roots.
+    fn client(&self, id: &str, roots: &Path) -> Arc<ClientConfig> {
+        let [chain, key] = self.issue(&[id]);
+        let svid = Svid::from_pem(chain.as_bytes(), key.as_bytes()).unwrap();
+        let servers = TrustBundle::from_file(roots).unwrap();
+        let own = TrustBundle::new(svid.id().trust_domain().clone(), servers.roots().to_vec()).unwrap();
+        let credentials = Credentials::new(own, Some(svid)).unwrap();
+        credentials.replace_federated(&[servers]);
+        tls::client_config(&credentials, Expect::AnyTrustDomain, tls::H2)
+    }
+}
+
+fn named(uris: &[&str]) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.subject_alt_names = uris.iter().map(|uri| SanType::URI((*uri).try_into().unwrap())).collect();
+    params
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hostile_peer_reaches_none_of_our_apis() {
+    let (mesh, (hostile, peer)) = (Mesh::start(&[]).await, Hostile::new());
+    mesh.apply_text("peer.json", &peer).await;
+    let client = |domain: &str, account: &str| {
+        let tls = hostile.client(&format!("spiffe://{domain}/ns/meshstore-system/sa/{account}"), &mesh.roots());
+        Client::connect(&Config { tls: Some(tls), ..Config::new([format!("https://{}", mesh.address())]) }).unwrap()
+    };
+    // Our own servers may make both calls. For the peer's, the handshake succeeds and the services do not exist.
+    let server = client("hostile.example", "server");
+    let is_unknown = |error: &ClientError| matches!(error, ClientError::Refused { code: Code::Unimplemented, .. });
+    eventually("the peer's roots", || async { server.mesh_proxies().await.err().filter(is_unknown) }).await;
+    assert!(is_unknown(&server.trust_bundle().await.unwrap_err()));
+
+    let read = async |domain| {
+        client(domain, "admin").mesh_get(GetRequest { kind: "all".to_owned(), ..Default::default() }).await
+    };
+    let (theirs, forged) = tokio::join!(read("hostile.example"), read("cluster.local"));
+    assert!(theirs.is_err() && forged.is_err(), "{theirs:?} {forged:?}");
+}

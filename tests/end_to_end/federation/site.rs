@@ -1,0 +1,175 @@
+//! A cluster on one host. Its `reviews` answers with the cluster's name, and its `shop` calls others.
+
+use std::ops::{Deref, DerefMut};
+
+use futures_util::future::join_all;
+use serde_json::Value;
+
+use crate::{
+    harness::{eventually, tools},
+    run::host::{Host, User},
+};
+
+const REVIEWS: &str = "
+apiVersion: v1
+kind: Service
+metadata: {name: reviews}
+spec: {selector: {app: reviews}, ports: [{name: http, port: 80}]}
+---
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: {name: reviews}
+spec: {host: reviews, subsets: [{name: v1, labels: {version: v1}}]}
+";
+
+/// The reviews of the first cluster, as its peers call them.
+pub(super) const OF_EAST: &str = "reviews.default.east.mesh";
+
+pub(super) struct Site {
+    host: Host,
+    pub(super) name: &'static str,
+    pub(super) address: String,
+    pub(super) members: usize,
+    /// Whether proxies that start from now on are Envoys.
+    pub(super) uses_envoy: bool,
+}
+
+impl Deref for Site {
+    type Target = Host;
+
+    fn deref(&self) -> &Host {
+        &self.host
+    }
+}
+
+impl DerefMut for Site {
+    fn deref_mut(&mut self) -> &mut Host {
+        &mut self.host
+    }
+}
+
+impl Site {
+    /// The clusters east, west and north, with so many members each. `None` if the machine does not allow it.
+    pub(super) async fn several<const COUNT: usize>(members: [usize; COUNT]) -> Option<[Self; COUNT]> {
+        let mut places = ["east", "west", "north"].into_iter().zip(members).zip(1..);
+        let mut sites = Host::several::<COUNT>(User::Root)?.map(|host| {
+            let ((name, members), last) = places.next().unwrap();
+            Self { host, name, address: format!("10.0.0.{last}"), members, uses_envoy: false }
+        });
+        join_all(sites.iter_mut().map(Self::bootstrap)).await;
+        Some(sites)
+    }
+
+    async fn bootstrap(&mut self) {
+        let own = |at| format!("--data-dir data-{at} --initial-advertise-peer-urls https://127.0.0.1:{}", 3380 + at);
+        self.ask(&format!("cluster bootstrap --name m0 --trust-domain {}.example {}", self.name, own(0))).await;
+        self.start_member(0);
+        eventually("the mesh API", || async { self.try_ask("mesh status").await.ok() }).await;
+        for at in 1..self.members {
+            let join = self.ask(&format!("cluster add m{at}")).await;
+            self.run(&format!("{} {}", join.trim(), own(at))).await.unwrap();
+            self.start_member(at);
+            let voters = "meshstore member list --endpoints 127.0.0.1:3370 | grep -c 'false$'";
+            self.expect(voters, &(at + 1).to_string()).await;
+        }
+        self.apply(REVIEWS).await;
+    }
+
+    pub(super) fn start_member(&mut self, at: usize) {
+        let (clients, mesh) = (format!("http://127.0.0.1:{}", 3370 + at), 15012 + at);
+        let command = format!(
+            "meshstore server --data-dir data-{at} --initial-cluster-state existing --open-dashboard --listen-client-urls {clients} \
+             --advertise-client-urls {clients} --listen-mesh-addr 0.0.0.0:{mesh} --advertise-mesh-addr {}:{mesh}",
+            self.address
+        );
+        self.start(&format!("member-{at}"), &command);
+    }
+
+    /// Runs `meshstore` as the administrator.
+    pub(super) async fn try_ask(&self, words: &str) -> Result<String, String> {
+        let servers: Vec<_> = (0..self.members).map(|at| format!("127.0.0.1:{}", 15012 + at)).collect();
+        self.run(&format!("MESHSTORE_MESH_ENDPOINT={} meshstore {words}", servers.join(","))).await
+    }
+
+    pub(super) async fn ask(&self, words: &str) -> String {
+        self.try_ask(words).await.unwrap_or_else(|error| panic!("{}: {words}: {error}", self.name))
+    }
+
+    pub(super) async fn federate(&self, other: &Self) {
+        let line = self.ask(&format!("federation invite {}", other.name)).await;
+        other.ask(&format!("federation join {line}")).await;
+    }
+
+    /// Starts a proxy. `port` tells it from the others.
+    async fn start_proxy(&mut self, name: &str, account: &str, port: u16, flags: &str) {
+        self.ask(&format!("cluster token create {account} > {name}.token")).await;
+        let envoy =
+            if self.uses_envoy { format!("--envoy {}", tools().join("envoy").display()) } else { String::new() };
+        let admin = format!("127.0.0.1:{}", port + 1000);
+        let command = format!(
+            "meshstore proxy {flags} --name {name} --trust-bundle credentials/ca.crt --token-file {name}.token --admin {admin} \
+             --address {} {envoy}",
+            self.address
+        );
+        self.start(name, &command);
+        self.expect(&format!("curl -sf -o /dev/null {admin}/ready && echo ready"), "ready").await;
+    }
+
+    pub(super) async fn start_gateway(&mut self, port: u16) {
+        let flags = format!("gateway --east-west 0.0.0.0:{port}");
+        self.start_proxy(&format!("gateway-{port}"), "istio-system/east-west-gateway", port, &flags).await;
+    }
+
+    pub(super) async fn start_reviews(&mut self) {
+        self.write("index.html", self.name);
+        self.start("app", "python3 -m http.server --bind 127.0.0.1 9080");
+        let flags =
+            "sidecar --service-account reviews --labels app=reviews,version=v1 --inbound http=0.0.0.0:19080:9080";
+        self.start_proxy("reviews", "default/reviews", 19080, flags).await;
+    }
+
+    pub(super) async fn start_shop(&mut self) {
+        self.start_proxy("shop", "default/shop", 15001, "sidecar --service-account shop --http-outbound 15001").await;
+    }
+
+    /// Starts reviews and a gateway, and exports the service.
+    pub(super) async fn offer_reviews(&mut self, flags: &str) {
+        self.start_reviews().await;
+        self.start_gateway(15443).await;
+        self.ask(&format!("federation export reviews {flags}")).await;
+    }
+
+    /// One request of the shop. Returns the cluster that has answered, or the status of a failure.
+    pub(super) async fn call(&self, host: &str) -> String {
+        self.run(&request(host)).await.unwrap()
+    }
+
+    /// Repeats [`call`](Self::call) until it has this result.
+    pub(super) async fn gets(&self, host: &str, expected: &str) {
+        self.expect(&request(host), expected).await;
+    }
+
+    /// Waits until the status of a peer fits.
+    pub(super) async fn sees(&self, peer: &str, what: &str, fits: impl Fn(&Value) -> bool) {
+        let status = || async {
+            let all: Value = serde_json::from_str(&self.try_ask("federation status -o json").await.ok()?).unwrap();
+            all["peers"].as_array()?.iter().any(|one| one["name"] == peer && fits(one)).then_some(())
+        };
+        eventually(&format!("{} sees of {peer}: {what}", self.name), status).await;
+    }
+
+    /// Silently drops all packets from and to other hosts.
+    pub(super) async fn cut_off(&self) {
+        let rules = "table inet cut { chain in { type filter hook input priority 0; iifname eth0 drop; }; \
+                     chain out { type filter hook output priority 0; oifname eth0 drop; }; }";
+        self.run(&format!("nft '{rules}'")).await.unwrap();
+    }
+
+    pub(super) async fn reconnect(&self) {
+        self.run("nft delete table inet cut").await.unwrap();
+    }
+}
+
+fn request(host: &str) -> String {
+    format!("curl -sf -m 5 -w '%{{onerror}}%{{http_code}}' -x 127.0.0.1:15001 http://{host}/ || true")
+}
