@@ -148,7 +148,7 @@ impl Link<'_> {
                     change(&self.record, |record| record.ledger = ledger);
                 }
                 Err(error) if self.record.borrow().connected => {
-                    warn!(peer = self.peer.name(), error, "cannot check a peer's ledger")
+                    warn!(peer = self.peer.name(), error, "cannot check a peer's ledger");
                 }
                 Err(error) => debug!(peer = self.peer.name(), error, "cannot check a peer's ledger"),
             }

@@ -96,7 +96,7 @@ impl JoinArgs {
         match peers.iter().find(|peer| peer.name == name && !peer.exports.is_empty()) {
             Some(peer) => writeln!(io::stdout(), "It may call {}.", peer.exports.join(", "))?,
             None => {
-                writeln!(io::stdout(), "It may call nothing yet: 'meshstore federation export SERVICE' allows that.")?
+                writeln!(io::stdout(), "It may call nothing yet: 'meshstore federation export SERVICE' allows that.")?;
             }
         }
         Ok(())
