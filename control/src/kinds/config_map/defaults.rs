@@ -2,8 +2,6 @@
 //!
 //! `DestinationRule`, `VirtualService` and `Sidecar` have precedence over them. Where they count is in the code of those kinds.
 
-use serde_json::Value;
-
 use super::{MESH, MeshConfig};
 use crate::{
     model::field::{choice, message},
@@ -40,15 +38,8 @@ choice! {
     TlsVersion { Auto = "TLS_AUTO", V1_2 = "TLSV1_2", V1_3 = "TLSV1_3", }
 }
 
-/// Settings that are read, but that no part of the mesh uses yet.
-const WITHOUT_EFFECT: &[&str] = &["protocolDetectionTimeout"];
-
 pub(super) fn validate(settings: &MeshConfig, check: &mut Check) {
     let field = |name: &str| format!("data.{MESH}.{name}");
-    let written = serde_json::to_value(settings).unwrap_or(Value::Null);
-    for name in WITHOUT_EFFECT.iter().filter(|name| written.get(name).is_some()) {
-        check.warn(field(name), "this setting has no effect here", "");
-    }
     check.span(field("connectTimeout"), settings.connect_timeout);
     check.span(field("dnsRefreshRate"), settings.dns_refresh_rate);
     if settings.dns_refresh_rate.is_some_and(|rate| rate.0.as_millis() == 1) {
