@@ -9,15 +9,15 @@ requests:
 - GET egress.test/plain/originated => 200 secure
 - GET egress.test/mutual/originated => 200 secure
 - GET egress.test/restricted => 503 asked:none
-- gateway:7100 GET other.test/ => 404
-- gateway:7101 GET https://egress.test/ => closed
+- gateway:7200 GET other.test/ => 404
+- gateway:7201 GET https://egress.test/ => closed
 # AUTO_PASSTHROUGH leads only to endpoints that check their callers themselves.
-- gateway:7102 GET https://inner.test/ sni:outbound_.443_._.inner.test => 200 secure cert:secure
-- gateway:7102 GET https://inner.test/ sni:outbound_.443_.v1_.inner.test => 200 secure
-- gateway:7102 GET https://inner.test/ sni:outbound_.443_.v2_.inner.test => closed
-- gateway:7102 GET https://inner.test/ sni:outbound_.443_._.unlisted.test => closed
-- gateway:7102 GET https://inner.test/ sni:outbound_.443_._.egress.test => closed
-- gateway:7102 GET https://inner.test/ => closed
+- gateway:7202 GET https://inner.test/ sni:outbound_.443_._.inner.test => 200 secure cert:secure
+- gateway:7202 GET https://inner.test/ sni:outbound_.443_.v1_.inner.test => 200 secure
+- gateway:7202 GET https://inner.test/ sni:outbound_.443_.v2_.inner.test => closed
+- gateway:7202 GET https://inner.test/ sni:outbound_.443_._.unlisted.test => closed
+- gateway:7202 GET https://inner.test/ sni:outbound_.443_._.egress.test => closed
+- gateway:7202 GET https://inner.test/ => closed
 ---
 apiVersion: v1
 kind: Service
@@ -25,8 +25,8 @@ metadata: {name: egress-{proxy}}
 spec:
   selector: {proxy: {proxy}}
   ports:
-  - {name: http2, port: 80, targetPort: {port:7100}}
-  - {name: https, port: 443, targetPort: {port:7101}}
+  - {name: http2, port: 80, targetPort: {port:7200}}
+  - {name: https, port: 443, targetPort: {port:7201}}
 ---
 apiVersion: networking.istio.io/v1
 kind: Gateway
@@ -40,7 +40,7 @@ spec:
     bind: 127.0.0.1
     hosts: [restricted.test]
     tls: {mode: ISTIO_MUTUAL, subjectAltNames: ["spiffe://cluster.local/ns/default/sa/admin"]}
-  - port: {number: {port:7102}, protocol: TLS}
+  - port: {number: {port:7202}, protocol: TLS}
     bind: 127.0.0.1
     hosts: [inner.test, egress.test]
     tls: {mode: AUTO_PASSTHROUGH}
