@@ -121,6 +121,11 @@ impl References {
         });
     }
 
+    /// Notes that `field` of resource `id` names something that is not there, where its standard allows that.
+    pub(crate) fn warn_of_missing(&mut self, id: &Id, field: impl Display, message: String) {
+        self.warnings.push(Issue { code: Some(Code::NotFound), ..Issue::new(id, field, message, "") });
+    }
+
     /// Notes that `field` of resource `id` is accepted, but has no effect, or another one than it seems.
     pub(crate) fn warn(
         &mut self,

@@ -41,7 +41,9 @@ impl PruneArgs {
         let declared = control::declared_resources(sources.to_vec(), namespace);
         let kept: BTreeSet<_> = declared.iter().map(name).collect();
         let mut documents = Vec::new();
-        for namespace in declared.iter().map(|resource| &resource.namespace).collect::<BTreeSet<_>>() {
+        // The other resources without a namespace belong to other people.
+        let namespaced = declared.iter().filter(|resource| !["Namespace", "GatewayClass"].contains(&&*resource.kind));
+        for namespace in namespaced.map(|resource| &resource.namespace).collect::<BTreeSet<_>>() {
             let request = GetRequest { namespace: namespace.clone(), ..GetRequest::default() };
             let stored = client.mesh_get(request).await.map_err(failed)?.resources;
             let gone =

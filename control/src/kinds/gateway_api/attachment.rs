@@ -20,7 +20,7 @@ use crate::{
 
 const NO_PARENT: &str = "NoMatchingParent";
 const NOT_ALLOWED: &str = "NotAllowedByListeners";
-const NO_BACKEND: &str = "BackendNotFound";
+pub(super) const NO_BACKEND: &str = "BackendNotFound";
 /// The kinds that declare hosts of the mesh.
 pub(super) const SERVICES: [Kind; 2] = [Kind::Service, Kind::ServiceEntry];
 

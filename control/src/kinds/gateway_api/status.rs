@@ -27,7 +27,12 @@ pub(super) fn warn(stored: &Stored, mesh: &MeshIndex<'_>, references: &mut Refer
     let mut report = Report { resolver, stored, faults: Vec::new() };
     report.status();
     for (field, Fault { reason, message }) in report.faults {
-        references.warn(stored.id(), field, format!("{reason}: {message}"), "");
+        let message = format!("{reason}: {message}");
+        if reason == super::attachment::NO_BACKEND {
+            references.warn_of_missing(stored.id(), field, message);
+        } else {
+            references.warn(stored.id(), field, message, "");
+        }
     }
 }
 

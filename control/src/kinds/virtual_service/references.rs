@@ -117,6 +117,10 @@ impl Checker<'_> {
         };
         self.references.uses(self.id, host.stored.id());
         let host = mesh.catalog.resolve(&name, &self.id.namespace).unwrap_or(host);
+        if host.resolution == Resolution::Requested && field.contains(".mirror") {
+            let message = format!("{} gets no copies: it has no endpoints of its own", host.name);
+            self.references.warn(self.id, format_args!("{field}.host"), message, "use a host with the resolution DNS");
+        }
         let is_at_gateway = self.service.gateways.iter().any(|gateway| gateway != MESH);
         if is_at_gateway && host.resolution == Resolution::Requested && !field.starts_with("spec.http") {
             let message =
