@@ -6,6 +6,7 @@ mod browser;
 mod cli;
 mod demo;
 mod fd_passing;
+mod host_address;
 mod host_capture;
 mod member;
 mod open_files;

@@ -164,7 +164,7 @@ impl HostDir {
     pub(super) async fn joined(&self) -> Result<Option<JoinedHost>, Failure> {
         let file = self.path().join(FILE);
         let saved = match fs::read(&file) {
-            Err(_) if self.host_dir.is_none() && !file.exists() => return Ok(None),
+            Err(_) if !file.exists() => return Ok(None),
             saved => saved.map_err(|error| unreadable("--host-dir", &file, &error).hint(INVITE_AGAIN))?,
         };
         let config = serde_json::from_slice::<Membership>(&saved).ok().and_then(|saved| saved.config(self.path()));

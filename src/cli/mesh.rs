@@ -79,9 +79,7 @@ impl Administration {
     /// The same as other hosts reach them. A server on loopback may also listen on this host's own address.
     pub(crate) async fn outward_servers(&self) -> Result<Vec<proxy::ServerAddress>, Failure> {
         let local = self.mesh_endpoint.parse::<SocketAddr>().ok().filter(|local| local.ip().is_loopback());
-        // Reserved for documentation, so the default route leads there. Nothing is sent.
-        let outside = SocketAddr::from(([198, 51, 100, 1], 9));
-        if let (Some(local), Ok(own)) = (local, tls::own_address(outside)) {
+        if let (Some(local), Some(own)) = (local, crate::host_address::find()) {
             let outward = SocketAddr::new(own, local.port());
             let connecting = tokio::net::TcpStream::connect(outward);
             if let Ok(Ok(_)) = tokio::time::timeout(Duration::from_secs(1), connecting).await {

@@ -6,7 +6,6 @@ use crate::harness::eventually;
 #[tokio::test(flavor = "multi_thread")]
 async fn programs_of_all_kinds_call_each_other_across_hosts() {
     let Some([mut first, mut second]) = Host::several(User::Root) else { return };
-    first.run("ip route add default via 10.0.0.2").await.unwrap();
     first.start("server", "meshstore server --listen-mesh-addr 0.0.0.0:15012");
     let invite = "meshstore invite second --service-accounts go,java";
     let join = eventually("an invitation", || async { first.run(invite).await.ok() }).await;
