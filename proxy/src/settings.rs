@@ -299,7 +299,7 @@ types::limits! {
         /// An idle connection to an endpoint is closed after this time.
         pub upstream_idle_timeout: Duration = Duration::from_mins(1),
         /// Idle HTTP/1.1 connections that each worker keeps for each endpoint.
-        pub upstream_idle_max: usize = 64,
+        pub upstream_idle_max: usize = 1_024,
         /// Streams on one HTTP/2 connection to an endpoint before another connection is opened.
         pub upstream_h2_streams_max: u32 = 100,
         /// Bytes of a request body that are kept for a retry. A request with a longer body is not retried.
