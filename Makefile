@@ -31,10 +31,10 @@ test test-long bench: SETUP := test
 setup:
 	@scripts/setup.sh $(SETUP)
 
-# The bundle of the dashboard, which web/build.rs embeds in the binary.
-dashboard := web/dist/index.html
-$(dashboard): $(shell find web/app -type f) web/bundle.mjs web/package-lock.json | setup
-	node web/bundle.mjs
+# The bundle of the dashboard, which control/dashboard/build.rs embeds in the binary.
+dashboard := control/dashboard/dist/index.html
+$(dashboard): $(shell find control/dashboard/app -type f) control/dashboard/bundle.mjs control/dashboard/package-lock.json | setup
+	node control/dashboard/bundle.mjs
 
 demo: build ## Installs what is missing, builds, runs Bookinfo at http://127.0.0.1:8080/productpage
 	@$(BINARY) demo $(DEMO_ARGS)
@@ -51,7 +51,7 @@ install: setup $(dashboard) ## Builds the optimized binary and puts it into PREF
 	$$as_root strip -S $$bin/meshstore && echo "Installed $$bin/meshstore"
 
 test: setup $(dashboard) ## Installs what is missing, builds, runs all tests, end to end ones too
-	node web/test.mjs
+	node control/dashboard/test.mjs
 	cargo test $(CARGO_FLAGS)
 
 test-long: export MESHSTORE_TEST_LONG := 1
@@ -64,17 +64,17 @@ bench: setup $(dashboard) ## Runs the benchmarks beside etcd and Envoy; one alon
 	cargo bench $(CARGO_FLAGS) $(if $(BENCH),--bench $(BENCH)) $(if $(BENCH_ARGS),-- $(BENCH_ARGS))
 
 FUZZ_SECONDS ?= 60
-FUZZ_TARGETS ?= $(patsubst fuzz/fuzz_targets/%.rs,%,$(wildcard fuzz/fuzz_targets/*.rs))
+FUZZ_TARGETS ?= $(patsubst tests/fuzz/fuzz_targets/%.rs,%,$(wildcard tests/fuzz/fuzz_targets/*.rs))
 
-fuzz: ## Runs each of FUZZ_TARGETS, all of them, for FUZZ_SECONDS, a minute (see fuzz/README.md)
+fuzz: ## Runs each of FUZZ_TARGETS, all of them, for FUZZ_SECONDS, a minute (see tests/fuzz/README.md)
 	@for target in $(FUZZ_TARGETS); do \
-	  echo "== $$target"; fuzz/run $$target -max_total_time=$(FUZZ_SECONDS) -verbosity=0 -print_final_stats=1 || exit; done
+	  echo "== $$target"; tests/fuzz/run $$target -max_total_time=$(FUZZ_SECONDS) -verbosity=0 -print_final_stats=1 || exit; done
 
 fmt: ## Formats all code
 	cargo fmt --all
 
 lint: setup $(dashboard) ## Format, clippy and the types of the dashboard, warnings are errors
-	web/node_modules/.bin/tsc --project web
+	control/dashboard/node_modules/.bin/tsc --project control/dashboard
 	cargo fmt --all --check
 	cargo clippy $(CARGO_FLAGS) --all-targets -- -D warnings
 

@@ -1,4 +1,4 @@
-//! What the fuzz targets in `fuzz/` call, and the tests too.
+//! What the fuzz targets in `tests/fuzz/` call, and the tests too.
 //!
 //! - Whatever the bytes are, nothing panics unless what reads them is wrong.
 

@@ -1,4 +1,4 @@
-//! Functions for the fuzz targets in `fuzz/` and for tests.
+//! Functions for the fuzz targets in `tests/fuzz/` and for tests.
 //!
 //! - No input causes a panic, unless the control plane has a bug.
 

@@ -1,4 +1,4 @@
-//! Entry points of the fuzz targets in `fuzz/`, also used by tests.
+//! Entry points of the fuzz targets in `tests/fuzz/`, also used by tests.
 //!
 //! - A panic means a bug in the code under test, whatever the bytes are.
 

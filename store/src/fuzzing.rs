@@ -1,4 +1,4 @@
-//! Entry points for the fuzz targets in `fuzz/` and for tests.
+//! Entry points for the fuzz targets in `tests/fuzz/` and for tests.
 //!
 //! - Arbitrary bytes must not cause panics, unless the store has a bug.
 
@@ -220,7 +220,7 @@ mod tests {
 
     /// The seed files of a fuzz target. Random bytes are hardly ever valid commands.
     fn seeds(target: &str) -> Vec<(String, Vec<u8>)> {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/seeds").join(target);
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fuzz/seeds").join(target);
         let files = fs::read_dir(folder).expect("a folder").map(|file| file.expect("readable").path());
         files.map(|file| (file.display().to_string(), fs::read(&file).expect("readable"))).collect()
     }

@@ -1,4 +1,4 @@
-//! Entry points for the fuzz targets in `fuzz/`, which tests call as well.
+//! Entry points for the fuzz targets in `tests/fuzz/`, which tests call as well.
 //!
 //! - No input may cause a panic. A panic is a bug in the code that reads the input.
 

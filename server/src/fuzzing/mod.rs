@@ -1,4 +1,4 @@
-//! Functions for the fuzz targets in `fuzz/`. The tests call them, too.
+//! Functions for the fuzz targets in `tests/fuzz/`. The tests call them, too.
 //!
 //! - They panic only if they find a bug.
 

@@ -1,4 +1,4 @@
-//! Entry points for the fuzz targets in `fuzz/` and for tests.
+//! Entry points for the fuzz targets in `tests/fuzz/` and for tests.
 //!
 //! - Arbitrary bytes must neither panic nor loop forever.
 

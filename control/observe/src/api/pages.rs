@@ -38,7 +38,7 @@ pub(super) async fn file(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let file =
-        web::file(&path).ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, "the dashboard has no such file"))?;
+        dashboard::file(&path).ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, "the dashboard has no such file"))?;
     // Browsers ask each time whether the file has changed.
     let caching = [(header::ETAG, file.etag), (header::CACHE_CONTROL, "no-cache"), (header::VARY, "accept-encoding")];
     let known = headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|value| value.to_str().ok());

@@ -1,4 +1,4 @@
-//! What the fuzz targets in `fuzz/` call, and the tests too.
+//! What the fuzz targets in `tests/fuzz/` call, and the tests too.
 //!
 //! - Whatever the bytes are, nothing panics unless a range means something else than `key` and `range_end` say.
 

@@ -1,4 +1,4 @@
-// The JSON API of a member, as the dashboard uses it. `observe/src/api` has the same types in Rust.
+// The JSON API of a member, as the dashboard uses it. `control/observe/src/api` has the same types in Rust.
 //
 // All times are seconds of Unix time. All requests need the session cookie that `POST /v1/session` sets; without it the
 // answer is 401. A refused request has the body { "error": string }. Every answer covers the whole cluster.

@@ -20,7 +20,7 @@ mod directory;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing {
-    //! Entry points for the fuzz targets in `fuzz/` and for tests.
+    //! Entry points for the fuzz targets in `tests/fuzz/` and for tests.
     pub use crate::journal::fuzzing::journal;
 }
 mod checkpoint;

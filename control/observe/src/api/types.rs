@@ -1,4 +1,4 @@
-//! The documents of the JSON API. `web/app/api.ts` describes each field.
+//! The documents of the JSON API. `control/dashboard/app/api.ts` describes each field.
 
 use serde::Serialize;
 
