@@ -5,8 +5,7 @@
 
 use crate::{
     Client, ClientError, Header,
-    backoff::Backoff,
-    transport::{Link, MESSAGE_BYTES_MAX, Retry},
+    transport::{Link, MESSAGE_BYTES_MAX, RETRY, Retry},
 };
 use bytes::Bytes;
 use proto::etcdserverpb::{self as pb, lease_client::LeaseClient};
@@ -265,7 +264,7 @@ async fn renew_within(
     id: LeaseId,
     deadline: Instant,
 ) -> Result<(Instant, KeepAliveResponse), LeaseLost> {
-    let mut backoff = Backoff::default();
+    let mut backoff = RETRY;
     let mut last = ClientError::Unavailable { text: "no response".to_owned() };
     loop {
         let sent = Instant::now();
@@ -276,7 +275,7 @@ async fn renew_within(
             Some(Err(error)) => return Err(LeaseLost::Refused(error)),
             None => return Err(LeaseLost::Unconfirmed(last)),
         }
-        sleep_until((Instant::now() + backoff.wait()).min(deadline)).await;
+        sleep_until((Instant::now() + backoff.next_delay()).min(deadline)).await;
     }
 }
 

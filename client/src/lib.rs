@@ -26,7 +26,6 @@
 //! ```
 
 mod auth;
-mod backoff;
 pub mod ca;
 mod cluster;
 mod config;

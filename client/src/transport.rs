@@ -8,7 +8,6 @@
 
 use crate::{
     ClientError, Config,
-    backoff::Backoff,
     error::Failure,
     login::{self, Login, Used},
 };
@@ -23,6 +22,7 @@ use std::{
     task::{Context, Poll},
     time::Duration,
 };
+use tasks::Backoff;
 use tls::Connector;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tonic::{
@@ -34,6 +34,8 @@ use tonic::{
 };
 use tower::{Service, ServiceExt};
 
+/// The delays between attempts to reach a member.
+pub(crate) const RETRY: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_secs(1));
 /// HTTP/2 flow control window of a stream.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// HTTP/2 flow control window of a connection. With the maximum, about two thousand streams can have unread data before
@@ -155,7 +157,7 @@ impl Transport {
         F: Future<Output = Result<tonic::Response<T>, Status>>,
     {
         let deadline = Instant::now() + self.shared.request_timeout;
-        let mut backoff = Backoff::default();
+        let mut backoff = RETRY;
         let (mut attempts, mut renewed) = (0_usize, false);
         loop {
             let preferred = self.preferred();
@@ -173,7 +175,7 @@ impl Transport {
             };
             attempts += 1;
             let round_is_over = attempts.is_multiple_of(self.shared.endpoints.len());
-            let wait = if round_is_over { backoff.wait() } else { Duration::ZERO };
+            let wait = if round_is_over { backoff.next_delay() } else { Duration::ZERO };
             let next = Instant::now() + wait;
             if next >= deadline {
                 return Err(error);

@@ -10,9 +10,8 @@
 
 use crate::{
     Client, ClientError, Header, KeyValue,
-    backoff::{self, Backoff},
     error::{COMPACTED, Failure},
-    transport::{MESSAGE_BYTES_MAX, Transport},
+    transport::{MESSAGE_BYTES_MAX, RETRY, Transport},
 };
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
@@ -32,6 +31,7 @@ use std::{
     },
     task::{Context, Poll},
 };
+use tasks::Backoff;
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep, timeout},
@@ -216,7 +216,7 @@ impl Client {
             range,
             options,
             progress: Progress::default(),
-            backoff: Backoff::default(),
+            backoff: RETRY,
         };
         let progress = cursor.progress.clone();
         let deadline = Instant::now() + self.transport.request_timeout();
@@ -284,12 +284,10 @@ impl Cursor {
 
     /// Waits before the next connection. The wait is short if this connection worked for a while.
     async fn back_off(&mut self, connection: &Connection, status: &Status) {
-        if connection.opened.elapsed() > backoff::LONGEST {
-            self.backoff.reset();
-        }
+        self.backoff.reset_if_stable(connection.opened.elapsed());
         tracing::debug!(next = ?self.next, error = %status, "watch lost its connection");
         self.transport.preferred().move_on();
-        sleep(self.backoff.wait()).await;
+        sleep(self.backoff.next_delay()).await;
     }
 
     /// Opens the watch on any endpoint, with retries until `deadline` or for ever. Returns its first revision.
@@ -313,7 +311,7 @@ impl Cursor {
                 Err(Broken::Connection(status)) => ClientError::unavailable(preferred.name(), &status),
             };
             preferred.move_on();
-            let wait = self.backoff.wait();
+            let wait = self.backoff.next_delay();
             if deadline.is_some_and(|deadline| Instant::now() + wait >= deadline) {
                 return Err(error);
             }

@@ -7,6 +7,8 @@
 
 use std::{fmt, str::FromStr};
 
+/// The namespace of the cluster's own identities: servers, members and administrators.
+pub const SYSTEM_NAMESPACE: &str = "meshstore-system";
 /// The namespace of the identities of hosts that have joined the mesh.
 pub const HOSTS_NAMESPACE: &str = "meshstore-hosts";
 
@@ -91,6 +93,20 @@ name_type!(
     IdentityError::ServiceAccount
 );
 
+impl Namespace {
+    /// [`SYSTEM_NAMESPACE`].
+    pub fn system() -> Self {
+        Self(SYSTEM_NAMESPACE.to_owned())
+    }
+}
+
+impl ServiceAccount {
+    /// The account of all servers, in [`SYSTEM_NAMESPACE`].
+    pub fn server() -> Self {
+        Self("server".to_owned())
+    }
+}
+
 /// A workload's identity, `spiffe://TRUST_DOMAIN/PATH`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SpiffeId {
@@ -142,6 +158,11 @@ impl SpiffeId {
         }
     }
 
+    /// The identity that all servers of a mesh show to proxies and administrators.
+    pub fn server(trust_domain: TrustDomain) -> Self {
+        Self::new(trust_domain, Namespace::system(), ServiceAccount::server())
+    }
+
     /// The name of the host, if this is the identity of one.
     pub fn host(&self) -> Option<&str> {
         let (namespace, name) = self.account()?;
@@ -152,8 +173,7 @@ impl SpiffeId {
     pub fn is_administrator(&self) -> bool {
         self.account().is_some_and(|(namespace, account)| {
             let name = account.as_str().strip_prefix("admin");
-            namespace.as_str() == "meshstore-system"
-                && name.is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
+            namespace.as_str() == SYSTEM_NAMESPACE && name.is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
         })
     }
 

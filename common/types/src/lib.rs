@@ -13,6 +13,7 @@ pub mod fuzzing;
 mod identity;
 mod key_range;
 mod limits;
+pub mod names;
 mod network;
 mod printable;
 pub mod prometheus;
@@ -25,7 +26,9 @@ pub use bug::Bug;
 pub use date::DateTime;
 pub use duration::parse_duration;
 pub use durations::{Durations, DurationsCounted};
-pub use identity::{HOSTS_NAMESPACE, IdentityError, Namespace, ServiceAccount, SpiffeId, TrustDomain};
+pub use identity::{
+    HOSTS_NAMESPACE, IdentityError, Namespace, SYSTEM_NAMESPACE, ServiceAccount, SpiffeId, TrustDomain,
+};
 pub use key_range::KeyRange;
 pub use limits::{Limit, LimitValue, Limits, limit_name};
 pub use network::host_network;

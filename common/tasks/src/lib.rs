@@ -1,0 +1,13 @@
+//! Long-running tasks: their supervision, and the backoff between their attempts.
+//!
+//! Owns: the [`Supervisor`] of a process, which knows each task by name.
+//! Out:  the first fatal [`TaskFailure`], the tasks that are down for `/health`, and metrics.
+//!
+//! - A task that panics or returns early is restarted, or ends the process. It never just disappears.
+//! - Tasks of one connection or one request are not supervised: their owner closes what they served.
+
+mod backoff;
+mod supervisor;
+
+pub use backoff::Backoff;
+pub use supervisor::{Supervisor, TaskFailure, TaskGroup};

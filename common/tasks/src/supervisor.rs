@@ -1,0 +1,234 @@
+//! Notices when a long-running task panics or returns early.
+
+use std::{any::Any, collections::BTreeMap, panic::AssertUnwindSafe, sync::Arc, time::Duration};
+
+use futures_util::FutureExt;
+use parking_lot::Mutex;
+use tokio::{sync::SetOnce, task::JoinHandle, time::Instant};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use types::prometheus::Page;
+
+use crate::Backoff;
+
+/// The delays before a task is restarted.
+const RESTART: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
+
+/// A task has ended although its group was not stopped.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TaskFailure {
+    /// It panicked.
+    #[error("task {task} panicked: {message}")]
+    Panicked {
+        /// The name of the task.
+        task: &'static str,
+        /// The message of the panic.
+        message: String,
+    },
+    /// It returned.
+    #[error("task {0} exited early")]
+    Exited(&'static str),
+}
+
+/// The long-running tasks of one process. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct Supervisor {
+    /// By name. Names are constants, so this table and the metrics are bounded.
+    tasks: Arc<Mutex<BTreeMap<&'static str, TaskStatus>>>,
+    fatal: Arc<SetOnce<TaskFailure>>,
+}
+
+/// The state of all tasks with one name.
+#[derive(Debug, Default)]
+struct TaskStatus {
+    failures: u64,
+    /// Those that have failed, and have not been restarted.
+    down: usize,
+}
+
+impl Supervisor {
+    /// Tasks that run until `stop` is cancelled.
+    pub fn group(&self, stop: CancellationToken) -> TaskGroup {
+        TaskGroup { supervisor: self.clone(), stop, tracker: TaskTracker::new() }
+    }
+
+    /// Waits until a task has failed that cannot be restarted. The caller then shuts the process down, with this error.
+    pub async fn fatal(&self) -> TaskFailure {
+        self.fatal.wait().await.clone()
+    }
+
+    /// The names of the tasks that have failed and are not running again yet. The process is healthy only without any.
+    pub fn down(&self) -> Vec<&'static str> {
+        self.tasks.lock().iter().filter(|(_, status)| status.down > 0).map(|(name, _)| *name).collect()
+    }
+
+    /// Writes `meshstore_task_up` and `meshstore_task_failures_total`.
+    pub fn write_metrics(&self, page: &mut Page) {
+        let tasks = self.tasks.lock();
+        let mut up = page.gauge("meshstore_task_up", "0 while a long-running task is down after a failure, else 1.");
+        for (name, status) in tasks.iter() {
+            up.with(&[("task", name)], u8::from(status.down == 0));
+        }
+        let help = "Times that a long-running task panicked or exited early.";
+        let mut failures = page.counter("meshstore_task_failures_total", help);
+        for (name, status) in tasks.iter() {
+            failures.with(&[("task", name)], status.failures);
+        }
+    }
+
+    fn update(&self, name: &'static str, change: impl FnOnce(&mut TaskStatus)) {
+        change(self.tasks.lock().entry(name).or_default());
+    }
+}
+
+/// Supervised tasks that stop together. Clones share them. All `spawn` methods must be called in a tokio runtime.
+#[derive(Clone, Debug)]
+pub struct TaskGroup {
+    supervisor: Supervisor,
+    stop: CancellationToken,
+    tracker: TaskTracker,
+}
+
+impl TaskGroup {
+    /// Is cancelled when the group's tasks have to stop.
+    pub fn stop_token(&self) -> &CancellationToken {
+        &self.stop
+    }
+
+    /// Runs a task without which the process must not go on: its failure is [fatal](Supervisor::fatal). It is dropped when the
+    /// group stops.
+    pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_graceful(name, self.stop.clone().run_until_cancelled_owned(task));
+    }
+
+    /// The same for a task that has work to finish: it watches the [stop token](Self::stop_token) itself, and is never dropped.
+    /// The handle yields its output, or `None` after a panic.
+    pub fn spawn_graceful<T: Send + 'static>(
+        &self,
+        name: &'static str,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<Option<T>> {
+        let group = self.clone();
+        self.supervisor.update(name, |_| ());
+        self.tracker.spawn(async move {
+            let (output, failure) = group.run(name, task).await;
+            if let Some(failure) = failure {
+                // Later failures usually follow from the first.
+                let _first_wins = group.supervisor.fatal.set(failure);
+            }
+            output
+        })
+    }
+
+    /// Runs the future that `start` makes, and a new one after each failure, with backoff. For tasks whose state survives a
+    /// panic, and whose absence for a while harms no traffic. The task is dropped when the group stops.
+    pub fn spawn_restarting<F>(&self, name: &'static str, mut start: impl FnMut() -> F + Send + 'static)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let group = self.clone();
+        self.spawn(name, async move {
+            let mut backoff = RESTART;
+            loop {
+                let started = Instant::now();
+                let (_, Some(failure)) = group.run(name, start()).await else { return };
+                backoff.reset_if_stable(started.elapsed());
+                let delay = backoff.next_delay();
+                tracing::error!(task = name, error = %failure, delay_ms = delay.as_millis(), "restarting a failed task");
+                tokio::time::sleep(delay).await;
+                group.supervisor.update(name, |status| status.down -= 1);
+            }
+        });
+    }
+
+    /// Stops the group, and waits for its tasks.
+    pub async fn shutdown(&self) {
+        self.stop.cancel();
+        self.tracker.close();
+        self.tracker.wait().await;
+    }
+
+    /// Runs a task once, and records its failure.
+    async fn run<T>(&self, name: &'static str, task: impl Future<Output = T>) -> (Option<T>, Option<TaskFailure>) {
+        let (output, failure) = match AssertUnwindSafe(task).catch_unwind().await {
+            Ok(output) if self.stop.is_cancelled() => return (Some(output), None),
+            Ok(output) => (Some(output), TaskFailure::Exited(name)),
+            Err(panic) => (None, TaskFailure::Panicked { task: name, message: panic_message(&*panic) }),
+        };
+        self.supervisor.update(name, |status| {
+            status.failures += 1;
+            status.down += 1;
+        });
+        (output, Some(failure))
+    }
+}
+
+fn panic_message(panic: &(dyn Any + Send)) -> String {
+    let formatted = panic.downcast_ref::<String>().map(String::as_str);
+    formatted.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message").to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use tokio::sync::mpsc;
+
+    use super::*;
+
+    fn metrics(supervisor: &Supervisor) -> String {
+        let mut page = Page::default();
+        supervisor.write_metrics(&mut page);
+        page.into_text()
+    }
+
+    #[tokio::test]
+    async fn a_panic_is_fatal_and_names_the_task() {
+        let supervisor = Supervisor::default();
+        supervisor.group(CancellationToken::new()).spawn("renewal", async { panic!("{} is odd", 7) });
+        assert_eq!(supervisor.fatal().await.to_string(), "task renewal panicked: 7 is odd");
+        assert_eq!(supervisor.down(), ["renewal"]);
+        assert!(metrics(&supervisor).contains("meshstore_task_up{task=\"renewal\"} 0\n"));
+    }
+
+    #[tokio::test]
+    async fn an_early_return_is_fatal_and_keeps_its_output() {
+        let supervisor = Supervisor::default();
+        let task = supervisor.group(CancellationToken::new()).spawn_graceful("registration", async { "refused" });
+        assert_eq!(task.await.unwrap(), Some("refused"));
+        assert_eq!(supervisor.fatal().await, TaskFailure::Exited("registration"));
+    }
+
+    #[tokio::test]
+    async fn stopping_is_no_failure_and_waits_for_graceful_tasks() {
+        let supervisor = Supervisor::default();
+        let group = supervisor.group(CancellationToken::new());
+        group.spawn("watch", pending());
+        group.spawn_restarting("export", pending);
+        let stop = group.stop_token().clone();
+        let graceful = group.spawn_graceful("drain", async move {
+            stop.cancelled().await;
+            tokio::task::yield_now().await;
+        });
+        group.shutdown().await;
+        assert_eq!(graceful.now_or_never().map(Result::unwrap), Some(Some(())));
+        assert!(supervisor.down().is_empty() && supervisor.fatal().now_or_never().is_none());
+    }
+
+    #[tokio::test]
+    async fn a_restarting_task_is_down_until_it_runs_again() {
+        let supervisor = Supervisor::default();
+        let (started, mut starts) = mpsc::channel(2);
+        let mut attempts = 0;
+        supervisor.group(CancellationToken::new()).spawn_restarting("export", move || {
+            attempts += 1;
+            started.try_send(()).unwrap();
+            async move { if attempts == 1 { panic!("first attempt") } else { pending().await } }
+        });
+        // The runtime has one thread, so the task has failed before this one goes on.
+        starts.recv().await;
+        assert_eq!(supervisor.down(), ["export"]);
+        starts.recv().await;
+        assert!(supervisor.down().is_empty() && supervisor.fatal().now_or_never().is_none());
+        assert!(metrics(&supervisor).contains("meshstore_task_failures_total{task=\"export\"} 1\n"));
+    }
+}

@@ -1,0 +1,83 @@
+//! The names on which the control plane and the data plane must agree. They are Istio's, because its tools and dashboards
+//! expect them.
+
+use std::fmt;
+
+/// The route table of the outbound HTTP proxy.
+pub const HTTP_PROXY_ROUTES: &str = "http_proxy";
+/// The route for hosts that the mesh does not know, if it lets requests to them pass.
+pub const ALLOW_ANY_ROUTE: &str = "allow_any";
+/// The route for hosts that the mesh does not know, under `REGISTRY_ONLY`.
+pub const BLOCK_ALL_ROUTE: &str = "block_all";
+/// The xDS cluster of hosts that the mesh does not know.
+pub const PASSTHROUGH_CLUSTER: &str = "PassthroughCluster";
+/// The xDS cluster that reports name for requests that `REGISTRY_ONLY` blocks.
+pub const BLACK_HOLE_CLUSTER: &str = "BlackHoleCluster";
+/// The SDS secret with the roots of the mesh and the revocation lists.
+pub const ROOTS_SECRET: &str = "ROOTCA";
+/// The prefix of the dynamic metadata by which shadow rules select requests for external authorization.
+pub const EXT_AUTHZ_PREFIX: &str = "istio_ext_authz_";
+/// The label by which a workload asks for a Service with the name of its service account.
+pub const CREATE_SERVICE_LABEL: &str = "meshstore.io/create-service";
+
+/// The name of an xDS cluster of a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClusterName<'a> {
+    /// `outbound|9080|v1|reviews.default.svc.cluster.local`
+    Outbound {
+        /// The port of the service.
+        port: u16,
+        /// Empty for all endpoints.
+        subset: &'a str,
+        /// The full host name.
+        host: &'a str,
+    },
+    /// `inbound|9080||`, with the port of the workload.
+    Inbound(u16),
+}
+
+impl<'a> ClusterName<'a> {
+    /// `None` for the name of any other cluster, such as [`PASSTHROUGH_CLUSTER`].
+    pub fn parse(name: &'a str) -> Option<Self> {
+        let mut parts = name.splitn(4, '|');
+        let direction = parts.next()?;
+        let port = parts.next()?.parse().ok()?;
+        match direction {
+            "outbound" => Some(Self::Outbound { port, subset: parts.next()?, host: parts.next()? }),
+            "inbound" => Some(Self::Inbound(port)),
+            _ => None,
+        }
+    }
+
+    /// The host of an outbound cluster.
+    pub fn host(self) -> Option<&'a str> {
+        if let Self::Outbound { host, .. } = self { Some(host) } else { None }
+    }
+}
+
+impl fmt::Display for ClusterName<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Outbound { port, subset, host } => write!(f, "outbound|{port}|{subset}|{host}"),
+            Self::Inbound(port) => write!(f, "inbound|{port}||"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cluster_names_are_read_as_they_are_written() {
+        let outbound = ClusterName::Outbound { port: 9080, subset: "v1", host: "reviews.example" };
+        for (text, name) in [("outbound|9080|v1|reviews.example", outbound), ("inbound|80||", ClusterName::Inbound(80))]
+        {
+            assert_eq!(ClusterName::parse(text), Some(name));
+            assert_eq!(name.to_string(), text);
+        }
+        for other in [PASSTHROUGH_CLUSTER, "", "outbound|80|", "outbound|x||a", "sideways|80||a"] {
+            assert_eq!(ClusterName::parse(other), None, "{other}");
+        }
+    }
+}
