@@ -13,13 +13,8 @@ mod dashboard;
 mod dispatch;
 mod lagging_proxies;
 mod mesh_port;
-mod preface_timeout;
 mod raft_thread;
-mod request_body;
 mod trust;
-mod workers;
-
-pub(crate) use workers::Http2Config;
 
 use std::{
     collections::BTreeSet,
@@ -32,9 +27,11 @@ use std::{
 use anyhow::{Context, anyhow, bail};
 use dashboard::DashboardSite;
 use dispatch::Services;
+use futures_util::TryFutureExt;
+use net::{Http2Config, HttpServer, RequestLimits, Security};
 use sd_notify::NotifyState;
 use server::{GrpcService, HttpAccess, HttpEndpoints, Member, PeerPort, member_ca_keys};
-use tls::{Policy, Security, web::ServerFiles};
+use tls::{Policy, web::ServerFiles};
 use tokio::{
     task::{AbortHandle, JoinSet},
     time::timeout,
@@ -42,7 +39,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use self::{mesh_port::MeshPort, raft_thread::RaftThread, request_body::RequestLimits};
+use self::{mesh_port::MeshPort, raft_thread::RaftThread};
 
 /// How long requests and streams may take to finish at a shutdown.
 const DRAIN: Duration = Duration::from_secs(5);
@@ -84,7 +81,7 @@ pub(crate) struct Settings {
 /// All limits of a server that have no flag of their own.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ServerLimits {
-    ports: tls::Limits,
+    ports: net::Limits,
     requests: RequestLimits,
     issuing: ca::Limits,
     control: control::Limits,
@@ -93,6 +90,11 @@ pub(crate) struct ServerLimits {
 }
 
 impl ServerLimits {
+    /// A port with these limits.
+    fn http_server(&self, security: Security) -> HttpServer {
+        HttpServer { limits: self.ports, request_limits: Some(self.requests), ..HttpServer::new(security) }
+    }
+
     pub(crate) fn sets(&mut self) -> [&mut dyn types::Limits; 6] {
         [
             &mut self.ports,
@@ -160,15 +162,8 @@ pub(crate) async fn run(settings: Settings, stop: CancellationToken) -> anyhow::
                 None => http,
             }
         });
-        listeners.spawn(workers::serve(
-            Services { http, ..services },
-            listener,
-            security,
-            None,
-            settings.http2,
-            settings.limits.clone(),
-            stop.clone(),
-        ));
+        let server = HttpServer { http2: settings.http2, ..settings.limits.http_server(security) };
+        listeners.spawn(server.serve(Services { http, ..services }, listener, stop.clone()).err_into());
     }
     if let Some(mesh) = mesh {
         drop(listeners.spawn(mesh.serve(dashboard, stop.clone())));
@@ -225,8 +220,8 @@ fn serve_peers(
         info!(address = %listener.local_addr()?, "peer port is open");
         let security = if proves_members { Security::Mesh(tls.clone()) } else { Security::Web(tls.clone()) };
         let services = Services::new(Some(GrpcService::uncounted(routes.clone())), None);
-        let serve = workers::serve_on_this_thread(services, listener, security, CancellationToken::new());
-        serving.push(listeners.spawn_on(serve, &raft_thread.runtime));
+        let serve = HttpServer::new(security).serve_on_this_thread(services, listener, CancellationToken::new());
+        serving.push(listeners.spawn_on(serve.err_into(), &raft_thread.runtime));
     }
     Ok(serving)
 }

@@ -3,6 +3,7 @@
 use std::{fs, time::Duration};
 
 use futures_util::{StreamExt, stream};
+use net::Connector;
 use proto::{
     envoy::{
         config::core::v3::Node,
@@ -14,7 +15,7 @@ use proto::{
     mesh::{RegisterRequest, Workload as Registration, register_request, workloads_client::WorkloadsClient},
 };
 use rcgen::{CertificateParams, KeyPair};
-use tls::{Connector, Credentials, Expect, H2, Svid, TrustBundle};
+use tls::{Credentials, Expect, H2, Svid, TrustBundle};
 use tokio::time::sleep;
 use tonic::{
     Request,

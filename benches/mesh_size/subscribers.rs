@@ -6,6 +6,7 @@ use std::{
 };
 
 use anyhow::Context;
+use net::Connector;
 use prost::Name;
 use proto::{
     envoy::{
@@ -20,7 +21,7 @@ use proto::{
     google::protobuf::{Struct, Value, value::Kind},
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tls::{Connector, Credentials, Expect, H2, Svid, TrustBundle};
+use tls::{Credentials, Expect, H2, Svid, TrustBundle};
 use tokio::{sync::mpsc, task::JoinSet, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};

@@ -11,6 +11,7 @@ use crate::{
     error::Failure,
     login::{self, Login, Used},
 };
+use net::Connector;
 use std::{
     fmt,
     future::Future,
@@ -23,7 +24,6 @@ use std::{
     time::Duration,
 };
 use tasks::Backoff;
-use tls::Connector;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tonic::{
     Status,

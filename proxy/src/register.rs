@@ -114,7 +114,7 @@ impl Registration {
                 Err(status) => {
                     is_listed = status.code() == Code::Unavailable;
                     self.problems.set(Part::Registration, Some(format!("not registered: {}", status.message())));
-                    tracing::warn!(error = tls::call_error(&status), "the workload is not registered, trying again");
+                    tracing::warn!(error = net::call_error(&status), "the workload is not registered, trying again");
                     stop.run_until_cancelled(sleep(wait.mul_f64(0.5 + rand::random::<f64>() / 2.0))).await;
                     wait = (wait * 2).min(BACK_OFF.1);
                 }

@@ -51,7 +51,7 @@ pub enum ProxyError {
         source: io::Error,
     },
     /// The port of the admin server cannot be opened.
-    #[error("cannot listen on the admin address {address}: {}", tls::listen_error(.source))]
+    #[error("cannot listen on the admin address {address}: {}", net::listen_error(.source))]
     Admin {
         /// The address.
         address: SocketAddr,

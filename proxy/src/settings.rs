@@ -240,7 +240,7 @@ impl Config {
     pub(crate) fn address_towards(&self, server: SocketAddr) -> IpAddr {
         let reachable = |ip: &IpAddr| !ip.is_unspecified() && (!ip.is_loopback() || server.ip().is_loopback());
         let inbound = || self.inbound.iter().map(|port| port.bind.ip()).find(reachable);
-        let found = self.address.or_else(inbound).or_else(|| tls::own_address(server).ok());
+        let found = self.address.or_else(inbound).or_else(|| net::own_address(server).ok());
         found.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
     }
 }

@@ -17,11 +17,24 @@ use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode, Version, header};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use hyper::{body::Incoming, service::Service};
+use net::{BodyKind, Connection, ConnectionBudget, OpenRequest, OpenRequests, RequestBody, Router};
 use server::{GrpcService, HttpService, ResponseBody, ResponseFuture};
-use tls::{Connection, OpenRequest, OpenRequests, PeerInfo};
+use tls::PeerInfo;
 use tonic::{Status, body::Body};
 
-use super::request_body::{ConnectionBudget, RequestBody};
+/// gRPC methods whose callers send a stream of messages.
+const STREAMS: [&str; 8] = [
+    "/envoy.service.accesslog.v3.AccessLogService/StreamAccessLogs",
+    "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources",
+    "/envoy.service.discovery.v3.AggregatedDiscoveryService/StreamAggregatedResources",
+    "/etcdserverpb.Lease/LeaseKeepAlive",
+    "/etcdserverpb.Watch/Watch",
+    "/meshstore.mesh.v1.Observe/LogRequests",
+    "/meshstore.mesh.v1.Observe/Report",
+    "/meshstore.mesh.v1.Workloads/Register",
+];
+/// The same methods in the JSON gateway.
+const JSON_STREAMS: [&str; 2] = ["/v3/lease/keepalive", "/v3/watch"];
 
 /// The services of a listener.
 #[derive(Clone, Debug)]
@@ -37,16 +50,31 @@ impl Services {
     pub(super) fn new(grpc: Option<GrpcService>, http: Option<HttpService>) -> Self {
         Self { grpc, http, federated: None }
     }
+}
 
-    /// All that a client of another trust domain reaches.
-    pub(super) fn for_federated(&self) -> Self {
-        Self::new(self.federated.clone(), None)
+impl Router for Services {
+    type Body = DispatchBody;
+    type Service = Dispatcher;
+
+    fn start_thread(self) -> Self {
+        tokio::spawn(server::batch_wakeups());
+        let grpc = self.grpc.as_ref().map(GrpcService::for_thread);
+        Self { grpc, http: self.http.as_ref().map(HttpService::for_thread), federated: self.federated }
     }
 
-    /// A copy for one worker thread.
-    pub(super) fn for_thread(&self) -> Self {
-        let grpc = self.grpc.as_ref().map(GrpcService::for_thread);
-        Self { grpc, http: self.http.as_ref().map(HttpService::for_thread), federated: self.federated.clone() }
+    fn service(
+        &self,
+        connection: &Connection,
+        is_federated: bool,
+        budget: Option<Arc<ConnectionBudget>>,
+    ) -> Dispatcher {
+        Dispatcher {
+            services: if is_federated { Self::new(self.federated.clone(), None) } else { self.clone() },
+            peer: connection.peer().clone(),
+            secure: connection.is_tls(),
+            requests: connection.requests().clone(),
+            budget,
+        }
     }
 }
 
@@ -61,16 +89,6 @@ pub(super) struct Dispatcher {
 }
 
 impl Dispatcher {
-    /// `secure`: the connection is TLS. `budget`: for requests that have not arrived completely.
-    pub(super) fn new(
-        services: Services,
-        connection: &Connection,
-        secure: bool,
-        budget: Option<Arc<ConnectionBudget>>,
-    ) -> Self {
-        Self { services, peer: connection.peer().clone(), secure, requests: connection.requests().clone(), budget }
-    }
-
     /// Whether a web page sent the request that may not use this port. Without an HTTP service, no page may.
     fn refuses_origin<B>(&self, request: &Request<B>) -> bool {
         let refuses = |http: &HttpService| http.refuses_origin(request.headers());
@@ -85,7 +103,7 @@ impl Service<Request<Incoming>> for Dispatcher {
 
     fn call(&self, mut request: Request<Incoming>) -> DispatchFuture {
         request.extensions_mut().insert(self.peer.clone());
-        let request = RequestBody::wrap(request, self.budget.as_ref());
+        let request = RequestBody::wrap(request, self.budget.as_ref(), body_kind);
         let answer = match (&self.services.grpc, &self.services.http) {
             (Some(grpc), _) if is_grpc(&request) && !self.refuses_origin(&request) => {
                 Answer::Grpc(grpc.answer(request))
@@ -97,6 +115,16 @@ impl Service<Request<Incoming>> for Dispatcher {
             (_, None) => Answer::NotFound,
         };
         DispatchFuture { answer, open: Some(self.requests.begin()) }
+    }
+}
+
+fn body_kind(path: &str) -> BodyKind {
+    if STREAMS.contains(&path) {
+        BodyKind::Messages
+    } else if JSON_STREAMS.contains(&path) {
+        BodyKind::Objects
+    } else {
+        BodyKind::One
     }
 }
 
@@ -199,5 +227,25 @@ mod tests {
             }
             assert_eq!(is_grpc(&request.body(()).unwrap()), expected, "{version:?} {content:?}");
         }
+    }
+
+    /// A method that is missing in [`STREAMS`] would be cut after a minute.
+    #[test]
+    fn the_list_of_streams_is_that_of_the_protocols() {
+        const PROTOS: [&str; 3] = [
+            include_str!("../../proto/proto/etcd/rpc.proto"),
+            include_str!("../../proto/proto/meshstore/mesh.proto"),
+            include_str!("../../proto/proto/meshstore/observe.proto"),
+        ];
+        let methods = PROTOS.iter().flat_map(|proto| proto.lines()).filter_map(|line| {
+            let (name, argument) = line.trim_start().strip_prefix("rpc ")?.split_once('(')?;
+            argument.starts_with("stream ").then_some(name)
+        });
+        let mut declared: Vec<_> = methods.collect();
+        let is_ours = |path: &&&str| !path.starts_with("/envoy.");
+        let mut listed: Vec<_> = STREAMS.iter().filter(is_ours).filter_map(|path| path.rsplit('/').next()).collect();
+        declared.sort_unstable();
+        listed.sort_unstable();
+        assert_eq!(declared, listed);
     }
 }

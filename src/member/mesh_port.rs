@@ -15,9 +15,11 @@ use client::Client;
 use control::{Cipher, CipherError, Control, LabelPolicy, OwnServer, ServerEntry};
 use federation::Federation;
 use futures_util::future::BoxFuture;
+use net::HttpServer;
+use net::Security;
 use observe::DashboardAccess;
 use server::{CONTROL_PLANE_TXN_OPS_MAX, GrpcService, Member, MoreMetrics, workload_ca_keys};
-use tls::{ClientAuth, Credentials, PeerInfo, Security};
+use tls::{ClientAuth, Credentials, PeerInfo};
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep, timeout},
@@ -30,11 +32,11 @@ use tonic::{
 use tracing::{error, info};
 
 use super::{
-    Http2Config, ServerLimits, Settings, bind,
+    ServerLimits, Settings, bind,
     dashboard::DashboardSite,
     dispatch::Services,
     lagging_proxies::{all_proxies, lagging_proxies},
-    trust, workers,
+    trust,
 };
 
 /// Lifetime of the server's certificate. It is renewed after half of it.
@@ -203,14 +205,14 @@ impl MeshPort {
         let [grpc, federated] = [routes, federation.routes_for_peers()].map(GrpcService::uncounted).map(Some);
         let services = Services { grpc, http: None, federated };
         background.spawn(federation.run());
-        let (security, http2) = (Security::Mesh(tls), Http2Config::default());
-        let serving = tokio::spawn(workers::serve(services, listener, security, known, http2, limits, stop.clone()));
+        let server = HttpServer { credentials: known, ..limits.http_server(Security::Mesh(tls)) };
+        let serving = tokio::spawn(server.serve(services, listener, stop.clone()));
         stop.cancelled().await;
         // This ends all xDS streams, so that the connections can finish.
         control.shutdown().await;
         observe.flush(FLUSH_MAX).await;
         background.shutdown().await;
-        serving.await.context("the mesh port panicked")?
+        Ok(serving.await.context("the mesh port panicked")??)
     }
 }
 

@@ -183,5 +183,5 @@ async fn refusal(keeper: &mut Child) -> anyhow::Error {
 /// Whether this host has a route to other hosts by IPv6.
 fn reaches_ipv6() -> bool {
     let outside = OUTSIDE_V6.parse::<SocketAddr>();
-    outside.is_ok_and(|outside| tls::own_address(outside).is_ok_and(|own| !own.is_loopback()))
+    outside.is_ok_and(|outside| net::own_address(outside).is_ok_and(|own| !own.is_loopback()))
 }

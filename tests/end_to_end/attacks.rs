@@ -12,12 +12,13 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream};
+use net::Connector;
 use proto::etcdserverpb::{
     PutRequest, WatchCreateRequest, WatchRequest, kv_client::KvClient, watch_client::WatchClient,
     watch_request::RequestUnion,
 };
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair};
-use tls::{Connector, web::Trust};
+use tls::web::Trust;
 use tokio::{net::TcpStream, time::timeout};
 use tonic::transport::Endpoint;
 

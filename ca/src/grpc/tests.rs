@@ -1,6 +1,7 @@
 use std::net::SocketAddr;
 
 use jsonwebtoken::{Algorithm, DecodingKey, Validation, decode};
+use net::{Connector, Incoming, Limits, Security};
 use prost_types::{ListValue, Struct, Value, value::Kind};
 use proto::{
     ca::{
@@ -10,7 +11,7 @@ use proto::{
     istio_ca::istio_certificate_service_client::IstioCertificateServiceClient,
 };
 use rcgen::{CertificateParams, KeyPair};
-use tls::{ClientAuth, Connector, Credentials, Expect, Incoming, Limits, Security, Svid, TrustBundle};
+use tls::{ClientAuth, Credentials, Expect, Svid, TrustBundle};
 use tokio::task::JoinHandle;
 use tonic::{
     Code,

@@ -3,8 +3,10 @@
 use std::{fmt, path::Path, sync::Arc};
 
 use arc_swap::ArcSwap;
+use futures_channel::mpsc;
+use futures_util::StreamExt;
+use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
-use tokio::sync::watch;
 use types::{SpiffeId, TrustDomain};
 
 use crate::{CredentialsError, LivePeer, Revocations, Svid, TrustBundle, TrustBundles, live_peer::LivePeers, peer};
@@ -17,9 +19,22 @@ pub struct Credentials(Arc<Shared>);
 struct Shared {
     state: ArcSwap<State>,
     /// Told after each replacement.
-    replaced: watch::Sender<()>,
+    subscribers: Mutex<Vec<mpsc::Sender<()>>>,
     /// The peers of open connections.
     live: LivePeers,
+}
+
+/// A subscription to the replacements of [`Credentials`]. Several that happen between two waits count as one.
+#[derive(Debug)]
+pub struct Replacements(mpsc::Receiver<()>);
+
+impl Replacements {
+    /// Waits for a replacement that this subscription has not seen yet. Cancel-safe.
+    pub async fn changed(&mut self) {
+        if self.0.next().await.is_none() {
+            std::future::pending::<()>().await;
+        }
+    }
 }
 
 pub(crate) struct State {
@@ -59,7 +74,7 @@ impl Credentials {
     /// [`CredentialsError::TrustDomain`] if `svid` is not of our own trust domain.
     pub fn new(bundles: impl Into<TrustBundles>, svid: Option<Svid>) -> Result<Self, CredentialsError> {
         let state = ArcSwap::from_pointee(State::new(bundles.into(), svid, Revocations::default())?);
-        Ok(Self(Arc::new(Shared { state, replaced: watch::Sender::new(()), live: LivePeers::default() })))
+        Ok(Self(Arc::new(Shared { state, subscribers: Mutex::default(), live: LivePeers::default() })))
     }
 
     /// Reads PEM files: our chain and key, and the roots.
@@ -76,9 +91,14 @@ impl Credentials {
         self.change(|state| State::new(bundles.clone(), svid.cloned(), state.revocations.clone()))
     }
 
-    /// Tells of each replacement from now on. The receiver never sees the end while the credentials exist.
-    pub fn replacements(&self) -> watch::Receiver<()> {
-        self.0.replaced.subscribe()
+    /// Tells of each replacement from now on.
+    pub fn replacements(&self) -> Replacements {
+        // The channel has room for one message of its only sender.
+        let (sender, receiver) = mpsc::channel(0);
+        let mut subscribers = self.0.subscribers.lock();
+        subscribers.retain(|subscriber| !subscriber.is_closed());
+        subscribers.push(sender);
+        Replacements(receiver)
     }
 
     /// Replaces our certificate, and leaves the roots.
@@ -152,10 +172,10 @@ impl Credentials {
         peer
     }
 
-    /// Notes that our certificate with this serial number is revoked: a server of the mesh has said so.
-    pub(crate) fn note_revoked(&self, own_serial: [u8; 16]) {
+    /// Notes that our certificate `own` is revoked: a server of the mesh has said so.
+    pub fn note_revoked(&self, own: &Svid) {
         let known = self.0.state.load().revocations.clone();
-        if !known.contains(&own_serial) {
+        if let Some(own_serial) = peer::serial(own.chain()).filter(|serial| !known.contains(serial)) {
             self.replace_revocations(&known.with(own_serial));
         }
     }
@@ -173,7 +193,9 @@ impl Credentials {
         loop {
             let found = self.0.state.compare_and_swap(&current, Arc::new(change(&current)?));
             if Arc::ptr_eq(&found, &current) {
-                self.0.replaced.send_replace(());
+                for subscriber in self.0.subscribers.lock().iter_mut() {
+                    let _already_told_or_gone = subscriber.try_send(());
+                }
                 return Ok(());
             }
             current = Arc::clone(&found);

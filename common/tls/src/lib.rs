@@ -1,8 +1,8 @@
 //! TLS: shows our certificate, checks the peer's SPIFFE ID, and replaces both live.
 //!
-//! Owns: credentials in memory, the verification of peers, and the server and client side of TLS connections.
-//! In:   certificates, keys and roots, as PEM or DER; sockets.
-//! Out:  configurations for `rustls`; connections with their peer's identity.
+//! Owns: credentials in memory, and the verification of peers. It has no sockets and no runtime: those are in `net`.
+//! In:   certificates, keys and roots, as PEM or DER.
+//! Out:  configurations for `rustls`; the identity of a peer.
 //!
 //! - Inside the mesh a peer's identity is the one SPIFFE ID of its certificate; host names mean nothing.
 //! - A peer's certificate is checked by the roots of the trust domain that it names, never by another domain's.
@@ -17,20 +17,15 @@
 mod bundle;
 mod chain;
 mod config;
-mod connector;
 mod credentials;
 mod error;
 mod handshake_error;
-mod incoming;
-mod listen_error;
 mod live_peer;
-mod own_address;
 mod peer;
 mod pem;
 mod pinned;
 mod policy;
 mod revocations;
-mod stream;
 mod svid;
 mod verifier;
 pub mod web;
@@ -38,20 +33,17 @@ pub mod web;
 pub use bundle::{TrustBundle, TrustBundles};
 pub use chain::certificates_in_file;
 pub use config::{ClientAuth, H2, H2_AND_HTTP1, client_config, provider, server_config};
-pub use connector::{ClientStream, Connector, ConnectorError, call_error, connect_error};
-pub use credentials::Credentials;
+pub use credentials::{Credentials, Replacements};
 pub use error::CredentialsError;
-pub use handshake_error::{CERTIFICATE_REQUIRED, PLAIN_TEXT_SERVER, UNKNOWN_AUTHORITY, handshake_error};
-pub use incoming::{AcceptBalance, AcceptThread, Admission, Incoming, Limits, OpenRequest, OpenRequests, Security};
-pub use listen_error::listen_error;
-pub use live_peer::{LivePeer, Revocable};
-pub use own_address::own_address;
-pub use peer::{PeerError, peer_id};
+pub use handshake_error::{
+    CERTIFICATE_REQUIRED, PLAIN_TEXT_SERVER, UNKNOWN_AUTHORITY, handshake_error, is_refused_as_revoked,
+};
+pub use live_peer::LivePeer;
+pub use peer::{PeerError, PeerInfo, peer_id};
 pub use pem::{certificate_pem, private_key_pem, public_key_hash, revocation_list_pem, write_private, write_public};
 pub use pinned::{AuthorityHash, pinned_client_config};
 pub use policy::{Policy, Version};
 pub use revocations::Revocations;
-pub use stream::{Connection, PeerInfo};
 pub use svid::{Svid, Validity};
 pub use verifier::Expect;
 

@@ -1,11 +1,9 @@
-//! Ends connections when the peer's certificate is revoked.
+//! Tells an open connection when its peer's certificate is revoked.
 //!
 //! - A connection costs some bytes for this, and one atomic operation when it waits.
 
 use std::{
     future::poll_fn,
-    io,
-    pin::Pin,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, Ordering::SeqCst},
@@ -15,7 +13,6 @@ use std::{
 
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use types::TrustDomain;
 
 use crate::credentials;
@@ -49,7 +46,8 @@ impl LivePeer {
         self.0.end()
     }
 
-    fn poll_revoked(&self, cx: &Context<'_>) -> Poll<()> {
+    /// Ready once its certificate is revoked.
+    pub fn poll_revoked(&self, cx: &Context<'_>) -> Poll<()> {
         self.0.waiting.register(cx.waker());
         if self.is_revoked() { Poll::Ready(()) } else { Poll::Pending }
     }
@@ -91,81 +89,9 @@ impl LivePeers {
     }
 }
 
-/// A connection that fails once its peer's certificate is revoked.
-#[derive(Debug)]
-pub struct Revocable<S> {
-    stream: S,
-    peer: Option<LivePeer>,
-}
-
-impl<S> Revocable<S> {
-    /// `peer`: `None` for one without a certificate of the mesh.
-    pub fn new(stream: S, peer: Option<LivePeer>) -> Self {
-        Self { stream, peer }
-    }
-
-    /// The connection itself.
-    pub fn get_ref(&self) -> &S {
-        &self.stream
-    }
-
-    /// Whether the peer's certificate was revoked.
-    pub fn is_revoked(&self) -> bool {
-        self.peer.as_ref().is_some_and(LivePeer::is_revoked)
-    }
-
-    fn check(&self) -> io::Result<()> {
-        if self.is_revoked() { Err(revoked()) } else { Ok(()) }
-    }
-}
-
-fn revoked() -> io::Error {
-    io::Error::new(io::ErrorKind::ConnectionAborted, "the peer's certificate was revoked")
-}
-
-impl<S: AsyncRead + Unpin> AsyncRead for Revocable<S> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        self.check()?;
-        let read = Pin::new(&mut self.stream).poll_read(cx, buffer);
-        match &self.peer {
-            Some(peer) if read.is_pending() => peer.poll_revoked(cx).map(|()| Err(revoked())),
-            _ => read,
-        }
-    }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for Revocable<S> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.check()?;
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        parts: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        self.check()?;
-        Pin::new(&mut self.stream).poll_write_vectored(cx, parts)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use rustls::{CertificateError, Error};
-    use tokio::io::AsyncReadExt;
 
     use super::*;
     use crate::{
@@ -173,8 +99,8 @@ mod tests {
         testing::{Authority, handshake},
     };
 
-    #[tokio::test]
-    async fn a_revoked_peer_loses_its_connection_and_gets_no_other() {
+    #[test]
+    fn a_revoked_peer_loses_its_connection_and_gets_no_other() {
         let authority = Authority::new("cluster.local");
         let server = authority.credentials("server");
         let client = |number: u8| {
@@ -187,15 +113,12 @@ mod tests {
             handshake(server, client_config(client, Expect::OwnTrustDomain, H2)).map(drop)
         };
         assert_eq!((connect(&stolen), connect(&honest)), (Ok(()), Ok(())));
-        let (near, _far) = tokio::io::duplex(1);
         let live = |client: &Credentials| server.live_peer(client.svid().unwrap().chain()).unwrap();
-        let mut connection = Revocable::new(near, Some(live(&stolen)));
+        let connection = live(&stolen);
         let other = live(&honest);
-        let reading = tokio::spawn(async move { connection.read_u8().await.unwrap_err().to_string() });
-        tokio::task::yield_now().await;
 
         server.replace_revocations(&Revocations::default().with([1; 16]));
-        assert_eq!(reading.await.unwrap(), "the peer's certificate was revoked");
+        assert!(connection.is_revoked());
         assert!(live(&stolen).is_revoked() && !other.is_revoked());
         assert_eq!(connect(&stolen), Err(Error::InvalidCertificate(CertificateError::Revoked)));
         assert_eq!(connect(&honest), Ok(()));

@@ -3,7 +3,11 @@
 //! webpki checks the chain and the validity. This module checks the rules that SPIFFE adds.
 //! Source: SPIFFE X509-SVID, sections 2 to 5.
 
-use std::time::{Duration, SystemTime};
+use std::{
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use rustls::pki_types::CertificateDer;
 use types::{IdentityError, SpiffeId, TrustDomain};
@@ -47,6 +51,42 @@ pub enum PeerError {
     Unexpected(SpiffeId),
 }
 
+/// The peer of a connection. gRPC servers find it in a request's extensions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PeerInfo {
+    /// The peer's address.
+    pub addr: SocketAddr,
+    /// The peer's identity, proven by mTLS inside the mesh. `None` on plain connections, for clients without a
+    /// certificate, and on listeners for clients outside the mesh.
+    pub spiffe_id: Option<SpiffeId>,
+    /// The serial number of the certificate that proved the identity, if it has the 16 bytes of the mesh's own certificates.
+    pub serial: Option<[u8; 16]>,
+    /// The common name in the client's verified certificate, on listeners for clients outside the mesh.
+    pub common_name: Option<Arc<str>>,
+    /// When the client's certificate expires. `None` without one.
+    pub not_after: Option<SystemTime>,
+}
+
+impl PeerInfo {
+    /// A peer that has shown no certificate.
+    pub fn without_certificate(addr: SocketAddr) -> Self {
+        Self { addr, spiffe_id: None, serial: None, common_name: None, not_after: None }
+    }
+
+    /// A peer whose `chain` a verifier of the mesh has accepted.
+    pub fn in_mesh(addr: SocketAddr, chain: &[CertificateDer<'_>]) -> Self {
+        let spiffe_id = peer_id(chain).ok();
+        let serial = serial(chain).filter(|_| spiffe_id.is_some());
+        Self { addr, spiffe_id, serial, common_name: None, not_after: not_after(chain) }
+    }
+
+    /// A peer whose `chain` a verifier outside the mesh has accepted. A SPIFFE ID in it proves nothing.
+    pub fn outside_mesh(addr: SocketAddr, chain: &[CertificateDer<'_>]) -> Self {
+        let common_name = common_name(chain).map(Into::into);
+        Self { common_name, not_after: not_after(chain), ..Self::without_certificate(addr) }
+    }
+}
+
 /// The identity in a certificate chain, leaf first. Does not check signatures or validity: use it only for chains that our
 /// verifier has accepted in a handshake.
 pub fn peer_id(chain: &[CertificateDer<'_>]) -> Result<SpiffeId, PeerError> {
@@ -59,7 +99,7 @@ pub(crate) fn serial(chain: &[CertificateDer<'_>]) -> Option<[u8; 16]> {
 }
 
 /// When the leaf expires.
-pub(crate) fn not_after(chain: &[CertificateDer<'_>]) -> Option<SystemTime> {
+fn not_after(chain: &[CertificateDer<'_>]) -> Option<SystemTime> {
     let (_, leaf) = x509_parser::parse_x509_certificate(chain.first()?).ok()?;
     let seconds = u64::try_from(leaf.validity().not_after.timestamp()).ok()?;
     SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds))

@@ -5,8 +5,9 @@ use std::time::Duration;
 use ca::Issuer;
 use control::federation::Peer;
 use futures_util::future::select_ok;
+use net::Connector;
 use rand::seq::SliceRandom;
-use tls::{AuthorityHash, Connector, Expect};
+use tls::{AuthorityHash, Expect};
 use tokio::time::{sleep, timeout};
 use tonic::{
     Response, Status,
@@ -63,7 +64,7 @@ pub(crate) async fn in_time<T>(call: impl Future<Output = Result<Response<T>, St
 
 /// Why a call to a peer has failed.
 pub(crate) fn reason(status: &Status) -> String {
-    excerpt(&tls::call_error(status))
+    excerpt(&net::call_error(status))
 }
 
 async fn any(mut servers: Vec<String>, connector: &Connector) -> Result<Channel, String> {
@@ -86,5 +87,5 @@ async fn connect_after(wait: Duration, server: String, connector: Connector) -> 
     // The connector makes the TLS handshake, whatever the scheme says.
     let endpoint =
         Endpoint::from_shared(format!("http://{server}")).map_err(|_| format!("{server:?} is not HOST:PORT"))?;
-    endpoint.connect_with_connector(connector).await.map_err(|error| excerpt(&tls::connect_error(&error)))
+    endpoint.connect_with_connector(connector).await.map_err(|error| excerpt(&net::connect_error(&error)))
 }

@@ -4,9 +4,10 @@ use std::{collections::HashMap, time::Duration};
 
 use control::ServerEntry;
 use futures_util::future::join_all;
+use net::{Connector, call_error};
 use parking_lot::Mutex;
 use proto::mesh::{ObserveRequest, ObservedMember, observe_client::ObserveClient};
-use tls::{Connector, Credentials, Expect, call_error};
+use tls::{Credentials, Expect};
 use tokio::time::timeout;
 use tonic::{
     Code, Response, Status,

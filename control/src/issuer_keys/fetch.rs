@@ -140,7 +140,7 @@ impl Fetcher {
 fn is_forbidden(address: SocketAddr) -> bool {
     let ip = address.ip().to_canonical();
     // The route to one of this host's own addresses begins there.
-    let is_own = tls::own_address(SocketAddr::new(ip, address.port())).is_ok_and(|own| own == ip);
+    let is_own = net::own_address(SocketAddr::new(ip, address.port())).is_ok_and(|own| own == ip);
     is_own || kind_without_host(ip).is_some()
 }
 

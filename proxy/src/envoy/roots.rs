@@ -39,7 +39,7 @@ pub(super) async fn follow(node: Node, trust: Trust, mut links: Links, stop: Can
         };
         if let (Err(status), false) = (ended, link.has_expired()) {
             tracing::warn!(
-                error = tls::call_error(&status),
+                error = net::call_error(&status),
                 "the stream of the mesh's roots ended, Envoy keeps the last"
             );
         }

@@ -285,14 +285,11 @@ impl Identity {
     async fn another_authority(&self, known: Option<&CertificateDer<'static>>) -> CertificateDer<'static> {
         let mut replacements = self.credentials.replacements();
         loop {
-            replacements.mark_unchanged();
             if let Some(root) = self.later_authority().filter(|root| Some(root) != known) {
                 tokio::time::sleep(REPLACEMENT.mul_f64(rand::random())).await;
                 return root;
             }
-            if replacements.changed().await.is_err() {
-                return std::future::pending().await;
-            }
+            replacements.changed().await;
         }
     }
 
@@ -300,9 +297,7 @@ impl Identity {
     async fn revoked(&self) {
         let mut replacements = self.credentials.replacements();
         while !self.credentials.is_revoked() {
-            if replacements.changed().await.is_err() {
-                return std::future::pending().await;
-            }
+            replacements.changed().await;
         }
     }
 

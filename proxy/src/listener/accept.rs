@@ -3,7 +3,8 @@
 use std::{io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
-use tls::{LivePeer, Revocable};
+use net::Revocable;
+use tls::LivePeer;
 use tokio::{
     net::{TcpListener, TcpStream},
     time::{sleep, timeout},

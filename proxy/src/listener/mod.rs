@@ -131,7 +131,7 @@ impl Listeners {
                         self.failed.remove(&config.name);
                         self.open.insert(config.name.clone(), listener);
                     }
-                    Err(error) => self.note_failure(config, tls::listen_error(&error), now),
+                    Err(error) => self.note_failure(config, net::listen_error(&error), now),
                 },
             }
         }

@@ -20,10 +20,11 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
+use net::Connector;
 use parking_lot::Mutex;
 use proto::mesh::{AwaitProxiesRequest, workloads_client::WorkloadsClient};
 use rand::seq::SliceRandom;
-use tls::{Connector, Credentials, Expect};
+use tls::{Credentials, Expect};
 use tokio::time::{sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
 
@@ -137,7 +138,7 @@ impl Servers {
             let expires = self.0.credentials.svid().map(|svid| svid.validity().not_after);
             match timeout(STEP_TIMEOUT, self.open(address)).await {
                 Ok(Ok(channel)) => return Ok(Connection { channel, server, address, expires }),
-                Ok(Err(error)) => failure = tls::connect_error(&error),
+                Ok(Err(error)) => failure = net::connect_error(&error),
                 Err(_) => failure = format!("{address} does not answer"),
             }
         }
@@ -157,7 +158,7 @@ impl Servers {
         let ask = |server| async move {
             let connection = self.try_server(server).await?;
             let answer = WorkloadsClient::new(connection.channel).await_proxies(AwaitProxiesRequest { revision }).await;
-            answer.map(drop).map_err(|status| tls::call_error(&status))
+            answer.map(drop).map_err(|status| net::call_error(&status))
         };
         let mut answers: FuturesUnordered<_> = self.in_order().into_iter().map(ask).collect();
         while let Some(answer) = answers.next().await {

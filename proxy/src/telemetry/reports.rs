@@ -73,7 +73,7 @@ impl Reporter {
                     tracing::debug!("the server is of an older release and takes no reports");
                     std::future::pending::<()>().await;
                 }
-                Err(status) => tracing::debug!(error = tls::call_error(&status), "reports to the server ended"),
+                Err(status) => tracing::debug!(error = net::call_error(&status), "reports to the server ended"),
                 Ok(_) => {}
             }
             tokio::time::sleep(INTERVAL).await;

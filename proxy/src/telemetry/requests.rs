@@ -41,7 +41,7 @@ impl Telemetry {
                     std::future::pending::<()>().await;
                 }
                 Err(status) => {
-                    tracing::debug!(error = tls::call_error(&status), "sending requests to the server ended");
+                    tracing::debug!(error = net::call_error(&status), "sending requests to the server ended");
                 }
                 Ok(()) => {}
             }

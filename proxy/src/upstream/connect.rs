@@ -7,8 +7,8 @@ use std::{
     time::Duration,
 };
 
+use net::Revocable;
 use socket2::{SockRef, TcpKeepalive};
-use tls::Revocable;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,

@@ -73,8 +73,9 @@ impl Identities {
 
     /// Follows the identities of a caller.
     pub(super) fn follow(self: &Arc<Self>, caller: Caller) -> Following {
-        let (mut replaced, issued) = (self.own.replacements(), self.issued.changes());
-        replaced.mark_changed();
+        let replaced = self.own.replacements();
+        let mut issued = self.issued.changes();
+        issued.mark_changed();
         let entries = self.entries.clone();
         Following { identities: self.clone(), caller, replaced, entries, issued, held: Vec::new(), last: None }
     }
@@ -110,7 +111,7 @@ impl Identities {
 pub(super) struct Following {
     identities: Arc<Identities>,
     caller: Caller,
-    replaced: watch::Receiver<()>,
+    replaced: tls::Replacements,
     entries: watch::Receiver<Known>,
     issued: watch::Receiver<()>,
     /// The certificates in use, which are renewed as long as they are here.
@@ -128,7 +129,7 @@ impl Following {
         loop {
             let changed = tokio::select! {
                 () = self.identities.stop.cancelled() => return Err(Status::unavailable(STOPPING)),
-                changed = self.replaced.changed() => changed,
+                () = self.replaced.changed() => Ok(()),
                 changed = self.entries.changed() => changed,
                 changed = self.issued.changed() => changed,
             };

@@ -68,13 +68,13 @@ impl Tokens {
                         REFRESH
                     }
                     Err(error) => {
-                        tracing::debug!(error = tls::call_error(&error), "cannot read the keys of tokens");
+                        tracing::debug!(error = net::call_error(&error), "cannot read the keys of tokens");
                         RETRY
                     }
                 };
                 tokio::select! {
                     () = sleep(pause) => {}
-                    _ = replaced.changed() => {}
+                    () = replaced.changed() => {}
                 }
             }
         };

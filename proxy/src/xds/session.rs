@@ -36,7 +36,7 @@ const REASON_BYTES_MAX: usize = 4_096;
 pub(crate) enum SessionEnd {
     #[error("the connection to the server is lost")]
     Lost,
-    #[error("{}", tls::call_error(.0))]
+    #[error("{}", net::call_error(.0))]
     Status(#[from] Status),
     #[error("the server closed the stream")]
     Closed,

@@ -224,8 +224,8 @@ impl Mesh {
         let (state, address) = (self.state.clone(), self.address);
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         runtime.spawn(async move {
-            let security = tls::Security::Mesh(config);
-            let incoming = tls::Incoming::bind(address, security, tls::Limits::default()).await.unwrap();
+            let security = net::Security::Mesh(config);
+            let incoming = net::Incoming::bind(address, security, net::Limits::default()).await.unwrap();
             let face = || Face(state.clone());
             tonic::transport::Server::builder()
                 .add_service(AggregatedDiscoveryServiceServer::new(face()))

@@ -13,8 +13,8 @@ use std::{
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
+use net::{ClientStream, Connector};
 use raft::{DialError, Lane, MemberId, Node};
-use tls::{ClientStream, Connector};
 use tonic::transport::{Channel, Endpoint};
 use tower::Service;
 

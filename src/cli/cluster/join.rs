@@ -127,7 +127,7 @@ impl JoinArgs {
             failure.hint("give --initial-advertise-peer-urls https://HOST:2380")
         };
         let other = || self.endpoint.to_socket_addrs()?.next().ok_or(io::ErrorKind::AddrNotAvailable.into());
-        let own = other().and_then(tls::own_address).map_err(unknown)?;
+        let own = other().and_then(net::own_address).map_err(unknown)?;
         Ok(format!("https://{}", SocketAddr::new(own, PEER_PORT)))
     }
 }

@@ -67,7 +67,7 @@ fn obstacle(settings: &Settings, credentials: &Path) -> Option<String> {
     }
     let address = settings.listen_mesh;
     if let Err(error) = TcpListener::bind(address) {
-        return Some(format!("cannot listen on {address}: {}", tls::listen_error(&error)));
+        return Some(format!("cannot listen on {address}: {}", net::listen_error(&error)));
     }
     // A service manager starts programs there.
     if std::env::current_dir().is_ok_and(|folder| folder == Path::new("/")) {

@@ -6,12 +6,13 @@ use std::{
 };
 
 use clap::builder::BoolishValueParser;
+use net::Http2Config;
 use server::HttpAccess;
 
 use super::variable;
 use crate::{
     cli::{duration, failure::Failure, mesh::default_mesh_address},
-    member::{Http2Config, Listener, Purpose},
+    member::{Listener, Purpose},
 };
 
 /// The default client port.
@@ -175,7 +176,7 @@ fn is_loopback(host: &str) -> bool {
 fn default_route_address() -> IpAddr {
     // An address that is reserved for documentation.
     let outside = SocketAddr::from(([192, 0, 2, 1], 1));
-    tls::own_address(outside).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
+    net::own_address(outside).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
 }
 
 fn given(urls: Option<&Vec<String>>) -> &[String] {

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use net::Connector;
 use proto::{
     envoy::{
         config::core::v3::Node,
@@ -12,7 +13,7 @@ use proto::{
     google::protobuf::{Struct, Value, value::Kind},
     mesh::{RegisterRequest, Workload, register_request::Request, workloads_client::WorkloadsClient},
 };
-use tls::{Connector, Credentials, Expect, H2, Svid, TrustBundle};
+use tls::{Credentials, Expect, H2, Svid, TrustBundle};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{

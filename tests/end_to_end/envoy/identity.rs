@@ -2,9 +2,10 @@
 
 use std::{net::SocketAddr, path::Path};
 
+use net::Connector;
 use proto::istio_ca::{IstioCertificateRequest, istio_certificate_service_client::IstioCertificateServiceClient};
 use rcgen::{CertificateParams, KeyPair};
-use tls::{Connector, Credentials, Expect, H2, TrustBundle};
+use tls::{Credentials, Expect, H2, TrustBundle};
 use tonic::{Request, transport::Endpoint};
 use types::SpiffeId;
 

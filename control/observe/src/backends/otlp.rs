@@ -7,12 +7,10 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, Bytes};
 use futures_util::future::BoxFuture;
 use http::uri::PathAndQuery;
+use net::{Connector, call_error};
 use prost::Message;
 use proto::opentelemetry::collector::trace::v1::ExportTraceServiceResponse;
-use tls::{
-    Connector, call_error,
-    web::{Trust, client_config},
-};
+use tls::web::{Trust, client_config};
 use tonic::{
     Code, Request, Status,
     client::Grpc,
@@ -55,7 +53,7 @@ impl Otlp {
 
     async fn export(&self, path: &'static str, batch: Bytes) -> Result<Taken, Status> {
         let mut client = Grpc::new(self.channel.clone());
-        client.ready().await.map_err(|error| Status::unavailable(tls::connect_error(&error)))?;
+        client.ready().await.map_err(|error| Status::unavailable(net::connect_error(&error)))?;
         let mut request = Request::new(batch);
         *request.metadata_mut() = self.headers.clone();
         let answer = client.unary(request, PathAndQuery::from_static(path), EncodedCodec).await?.into_inner();

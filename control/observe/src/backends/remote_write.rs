@@ -9,12 +9,10 @@ use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1;
+use net::Connector;
 use prost::Message;
 use proto::prometheus::{Label, Sample, TimeSeries, WriteRequest};
-use tls::{
-    Connector,
-    web::{Trust, client_config},
-};
+use tls::web::{Trust, client_config};
 use tokio::task::JoinSet;
 use tower::Service;
 
@@ -67,7 +65,7 @@ impl RemoteWrite {
     }
 
     async fn write(&self, body: Bytes) -> Result<(), ExportError> {
-        let failed = |error: &(dyn std::error::Error + 'static)| ExportError::Failed(tls::connect_error(error));
+        let failed = |error: &(dyn std::error::Error + 'static)| ExportError::Failed(net::connect_error(error));
         let stream = self.connector.clone().call(self.uri.clone()).await.map_err(|error| failed(&error))?;
         let (mut sender, connection) = http1::handshake(stream).await.map_err(|error| failed(&error))?;
         // Ends with this function.

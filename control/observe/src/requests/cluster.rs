@@ -89,7 +89,7 @@ async fn read_member(shared: Arc<Shared>, address: String, request: TapRequest, 
             }
         }
         Err(status) => {
-            tracing::debug!(%address, error = tls::call_error(&status), "cannot tap the proxies of a member");
+            tracing::debug!(%address, error = net::call_error(&status), "cannot tap the proxies of a member");
         }
     }
 }

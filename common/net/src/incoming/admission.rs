@@ -32,7 +32,7 @@ const REPORT_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The open connections of a port. Clones share them: all threads that accept from one socket need the same.
 #[derive(Clone, Debug)]
-pub struct Admission(Arc<Mutex<Table>>);
+pub(crate) struct Admission(Arc<Mutex<Table>>);
 
 #[derive(Debug)]
 struct Table {
@@ -109,7 +109,7 @@ pub(crate) struct Place {
 
 impl Admission {
     /// A port without connections.
-    pub fn new(limits: &Limits) -> Self {
+    pub(crate) fn new(limits: &Limits) -> Self {
         Self::with_places(limits.strangers_max, limits.connections_max)
     }
 

@@ -12,6 +12,7 @@ use std::{
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use rustls::{ClientConfig, pki_types::ServerName};
+use tls::{Credentials, Expect, H2, Svid, UNKNOWN_AUTHORITY, handshake_error, is_refused_as_revoked};
 use tokio::{
     io::{AsyncRead, ReadBuf},
     net::TcpStream,
@@ -22,9 +23,7 @@ use tonic::{Code, Status};
 use tower::Service;
 
 use crate::{
-    Credentials, Expect, H2, Revocable, config,
-    handshake_error::{UNKNOWN_AUTHORITY, handshake_error, is_refused_as_revoked},
-    peer,
+    revocable::Revocable,
     stream::{Stream, forward_write},
 };
 
@@ -122,7 +121,7 @@ impl Connector {
 
     /// For gRPC servers inside the mesh. Connections end when the server's certificate is revoked.
     pub fn mesh(credentials: &Credentials, expect: Expect) -> Self {
-        Self { credentials: Some(credentials.clone()), ..Self::tls(config::client_config(credentials, expect, H2)) }
+        Self { credentials: Some(credentials.clone()), ..Self::tls(tls::client_config(credentials, expect, H2)) }
     }
 
     async fn connect(self, uri: Uri) -> Result<TokioIo<ClientStream>, ConnectorError> {
@@ -144,7 +143,7 @@ impl Connector {
         let stream = stream.map_err(|source| ConnectorError::Handshake { endpoint: endpoint.clone(), source })?;
         let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let peer = self.credentials.as_ref().and_then(|credentials| credentials.live_peer(shown));
-        let own = own.and_then(|svid| Some((self.credentials?, peer::serial(svid.chain())?)));
+        let own = self.credentials.zip(own);
         Ok(TokioIo::new(ClientStream { stream: Revocable::new(Stream::Tls(Box::new(stream)), peer), own }))
     }
 }
@@ -173,8 +172,8 @@ fn host(uri: &Uri) -> Option<&str> {
 #[derive(Debug)]
 pub struct ClientStream {
     stream: Revocable<Stream<TlsStream<TcpStream>>>,
-    /// Towards a server of the mesh: where to note that it refuses our certificate as revoked, and the certificate's serial.
-    own: Option<(Credentials, [u8; 16])>,
+    /// Towards a server of the mesh: where to note that it refuses our certificate as revoked, and that certificate.
+    own: Option<(Credentials, Svid)>,
 }
 
 impl AsyncRead for ClientStream {
@@ -183,9 +182,9 @@ impl AsyncRead for ClientStream {
         // In TLS 1.3, the client learns this after its handshake.
         if let Poll::Ready(Err(error)) = &read
             && is_refused_as_revoked(error)
-            && let Some((credentials, serial)) = self.own.take()
+            && let Some((credentials, svid)) = self.own.take()
         {
-            credentials.note_revoked(serial);
+            credentials.note_revoked(&svid);
         }
         read
     }

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 /// The threads that accept from one socket. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct AcceptBalance(Arc<Mutex<BTreeMap<usize, Thread>>>);
+pub(crate) struct AcceptBalance(Arc<Mutex<BTreeMap<usize, Thread>>>);
 
 #[derive(Debug, Default)]
 struct Thread {
@@ -26,7 +26,7 @@ struct Thread {
 
 /// One accepting thread. It leaves the balance when this is dropped.
 #[derive(Debug)]
-pub struct AcceptThread {
+pub(crate) struct AcceptThread {
     balance: AcceptBalance,
     number: usize,
 }
@@ -40,7 +40,7 @@ pub(crate) struct CountedConnection {
 
 impl AcceptBalance {
     /// Adds an accepting thread.
-    pub fn join(&self) -> AcceptThread {
+    pub(crate) fn join(&self) -> AcceptThread {
         let mut threads = self.0.lock();
         let number = threads.last_key_value().map_or(0, |(last, _)| last + 1);
         threads.insert(number, Thread::default());

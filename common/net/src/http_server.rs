@@ -1,4 +1,4 @@
-//! Serves a listener with one thread per core.
+//! Serves HTTP/1.1 and HTTP/2 on a listener, with one thread per core.
 //!
 //! Owns: the threads. Each has its own runtime and accepts connections from the shared socket.
 //!
@@ -7,19 +7,27 @@
 //! - A connection ends with its client's certificate, so that a stream proves at any time who reads it. The client connects
 //!   again with its renewed certificate. After a revocation, the connection ends at once.
 
+mod preface_timeout;
+mod request_body;
+
 use std::{
+    convert::Infallible,
+    io,
     net::TcpListener,
+    sync::Arc,
     thread,
     time::{Duration, SystemTime},
 };
 
-use anyhow::Context;
+use bytes::Bytes;
 use futures_util::StreamExt;
+use http::{Request, Response};
+use hyper::service::Service;
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto,
 };
-use tls::{AcceptBalance, AcceptThread, Admission, Connection, Credentials, Incoming, Limits, LivePeer, Security};
+use tls::{Credentials, LivePeer};
 use tokio::{
     pin, runtime, select,
     sync::oneshot,
@@ -29,11 +37,11 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::debug;
 
-use super::{
-    ServerLimits,
-    dispatch::{Dispatcher, Services},
-    preface_timeout::PrefaceTimeout,
-    request_body::Budget,
+pub use self::request_body::{BodyKind, ConnectionBudget, RequestBody, RequestLimits};
+use self::{preface_timeout::PrefaceTimeout, request_body::Budget};
+use crate::{
+    incoming::{AcceptBalance, AcceptThread, Admission, Incoming, Limits, Security},
+    stream::Connection,
 };
 
 /// HTTP/2 flow control window of a connection.
@@ -51,13 +59,13 @@ const CLOCK_CHECK: Duration = Duration::from_mins(1);
 
 /// HTTP/2 limits and keepalive of connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Http2Config {
+pub struct Http2Config {
     /// Most concurrent streams on one connection.
-    pub(crate) streams_max: u32,
+    pub streams_max: u32,
     /// Interval of pings on an idle connection. `None`: no pings.
-    pub(crate) keepalive_interval: Option<Duration>,
+    pub keepalive_interval: Option<Duration>,
     /// A connection is closed if a ping is not answered for this long.
-    pub(crate) keepalive_timeout: Duration,
+    pub keepalive_timeout: Duration,
 }
 
 impl Default for Http2Config {
@@ -70,74 +78,109 @@ impl Default for Http2Config {
     }
 }
 
-/// Serves on all cores until `stop`, then finishes the open connections. `credentials`: those of a port for the mesh. They
-/// tell which clients' certificates are revoked.
-///
-/// # Errors
-/// If a thread cannot be started, or the listener fails.
-pub(super) async fn serve(
-    services: Services,
-    listener: TcpListener,
-    security: Security,
-    credentials: Option<Credentials>,
-    http2: Http2Config,
-    limits: ServerLimits,
-    stop: CancellationToken,
-) -> anyhow::Result<()> {
-    listener.set_nonblocking(true)?;
-    let count = thread::available_parallelism().map_or(1, usize::from);
-    let (balance, admission, budget) =
-        (AcceptBalance::default(), Admission::new(&limits.ports), Budget::new(limits.requests));
-    let mut workers = JoinSet::new();
-    for number in 0..count {
-        let worker = Worker {
-            services: services.for_thread(),
-            security: security.clone(),
-            credentials: credentials.clone(),
-            limits: limits.ports,
-            http2,
-            budget: Some(budget.clone()),
-            thread: Some((balance.join(), admission.clone())),
-            stop: stop.clone(),
-        };
-        let listener = listener.try_clone()?;
-        let (ended, outcome) = oneshot::channel();
-        let work = move || {
-            // The receiver is gone when the process is ending.
-            drop(ended.send(worker.run(listener)));
-        };
-        thread::Builder::new().name(format!("serve-{number}")).spawn(work)?;
-        workers.spawn(outcome);
-    }
-    while let Some(outcome) = workers.join_next().await {
-        outcome?.context("a worker thread panicked")??;
-    }
-    Ok(())
+/// Chooses the service for each connection of an [`HttpServer`].
+pub trait Router: Clone + Send + 'static {
+    /// The body of responses.
+    type Body: http_body::Body<Data = Bytes, Error = tonic::Status> + Send + 'static;
+    /// Handles the requests of one connection.
+    type Service: Service<
+            Request<hyper::body::Incoming>,
+            Response = Response<Self::Body>,
+            Error = Infallible,
+            Future: Send + 'static,
+        > + Send
+        + 'static;
+
+    /// The router of one worker thread. Is called once on that thread, in its runtime.
+    #[must_use]
+    fn start_thread(self) -> Self;
+
+    /// `is_federated`: the client belongs to another trust domain. `budget`: for [`RequestBody::wrap`].
+    fn service(
+        &self,
+        connection: &Connection,
+        is_federated: bool,
+        budget: Option<Arc<ConnectionBudget>>,
+    ) -> Self::Service;
 }
 
-/// Serves on the current runtime only, until `stop`.
-///
-/// # Errors
-/// If the listener fails.
-pub(super) async fn serve_on_this_thread(
-    services: Services,
-    listener: TcpListener,
-    security: Security,
-    stop: CancellationToken,
-) -> anyhow::Result<()> {
-    listener.set_nonblocking(true)?;
-    let (limits, http2) = (Limits::default(), Http2Config::default());
-    Worker { services, security, credentials: None, limits, http2, budget: None, thread: None, stop }
-        .accept(listener)
-        .await
+/// The settings of a port that serves HTTP.
+#[derive(Clone)]
+pub struct HttpServer {
+    /// Plain text or TLS.
+    pub security: Security,
+    /// Those of a port for the mesh. They tell which clients' certificates are revoked.
+    pub credentials: Option<Credentials>,
+    /// For authenticated connections.
+    pub http2: Http2Config,
+    /// The limits of connections.
+    pub limits: Limits,
+    /// The limits of unfinished requests. `None` if the clients are trusted.
+    pub request_limits: Option<RequestLimits>,
+}
+
+impl HttpServer {
+    /// A port with the default limits, for trusted clients.
+    pub fn new(security: Security) -> Self {
+        Self {
+            security,
+            credentials: None,
+            http2: Http2Config::default(),
+            limits: Limits::default(),
+            request_limits: None,
+        }
+    }
+
+    /// Serves on all cores until `stop`, then finishes the open connections.
+    ///
+    /// # Errors
+    /// If a thread cannot be started or panics, or the listener fails.
+    pub async fn serve(self, router: impl Router, listener: TcpListener, stop: CancellationToken) -> io::Result<()> {
+        let count = thread::available_parallelism().map_or(1, usize::from);
+        let balance = AcceptBalance::default();
+        let admission = Admission::new(&self.limits);
+        let budget = self.request_limits.map(Budget::new);
+        let mut workers = JoinSet::new();
+        for number in 0..count {
+            let worker = Worker {
+                server: self.clone(),
+                budget: budget.clone(),
+                thread: Some((balance.join(), admission.clone())),
+                stop: stop.clone(),
+            };
+            let router = router.clone();
+            let listener = listener.try_clone()?;
+            let (ended, outcome) = oneshot::channel();
+            let work = move || {
+                // The receiver is gone when the process is ending.
+                drop(ended.send(worker.run(router, listener)));
+            };
+            thread::Builder::new().name(format!("serve-{number}")).spawn(work)?;
+            workers.spawn(outcome);
+        }
+        while let Some(outcome) = workers.join_next().await {
+            outcome?.map_err(|_| io::Error::other("a worker thread panicked"))??;
+        }
+        Ok(())
+    }
+
+    /// Serves on the current runtime only, until `stop`.
+    ///
+    /// # Errors
+    /// If the listener fails.
+    pub async fn serve_on_this_thread(
+        self,
+        router: impl Router,
+        listener: TcpListener,
+        stop: CancellationToken,
+    ) -> io::Result<()> {
+        let budget = self.request_limits.map(Budget::new);
+        Worker { server: self, budget, thread: None, stop }.accept(router, listener).await
+    }
 }
 
 struct Worker {
-    services: Services,
-    security: Security,
-    credentials: Option<Credentials>,
-    limits: Limits,
-    http2: Http2Config,
+    server: HttpServer,
     /// For requests that have not arrived completely. `None` if the callers are trusted.
     budget: Option<Budget>,
     /// What the threads share that accept from the same socket.
@@ -146,35 +189,34 @@ struct Worker {
 }
 
 impl Worker {
-    fn run(self, listener: TcpListener) -> anyhow::Result<()> {
+    fn run(self, router: impl Router, listener: TcpListener) -> io::Result<()> {
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.spawn(server::batch_wakeups());
-        runtime.block_on(self.accept(listener))
+        runtime.block_on(async { self.accept(router.start_thread(), listener).await })
     }
 
-    async fn accept(self, listener: TcpListener) -> anyhow::Result<()> {
-        let secure = !matches!(self.security, Security::Plain);
-        let incoming = Incoming::new(tokio::net::TcpListener::from_std(listener)?, self.security, self.limits);
+    async fn accept<R: Router>(self, router: R, listener: TcpListener) -> io::Result<()> {
+        let HttpServer { security, credentials, http2, limits, .. } = self.server;
+        listener.set_nonblocking(true)?;
+        let incoming = Incoming::new(tokio::net::TcpListener::from_std(listener)?, security, limits);
         let mut incoming = match self.thread {
             Some((thread, admission)) => incoming.balanced(thread, admission),
             None => incoming,
         };
-        let (for_clients, for_strangers) = (protocols(self.http2), self.budget.as_ref().map(protocols_for_strangers));
+        let (for_clients, for_strangers) = (protocols(http2), self.budget.as_ref().map(protocols_for_strangers));
         let connections = TaskTracker::new();
         while let Some(Some(accepted)) = self.stop.run_until_cancelled(incoming.next()).await {
-            let connection = accepted.context("the listener failed")?;
+            let connection = accepted?;
             let is_client = connection.is_client();
             let budget = self.budget.as_ref().map(|budget| budget.connection(is_client));
             let protocols = if is_client { &for_clients } else { for_strangers.as_ref().unwrap_or(&for_clients) };
             let time_max = self.budget.as_ref().filter(|_| !is_client).map(Budget::stranger_time_max);
             let peer = connection.peer();
-            let proven = self.credentials.as_ref().zip(peer.spiffe_id.as_ref());
+            let proven = credentials.as_ref().zip(peer.spiffe_id.as_ref());
             let is_federated = proven.is_some_and(|(own, id)| *id.trust_domain() != own.trust_domain());
-            let services = if is_federated { self.services.for_federated() } else { self.services.clone() };
-            let dispatcher = Dispatcher::new(services, &connection, secure, budget);
+            let service = router.service(&connection, is_federated, budget);
             let live = proven.map(|(own, id)| own.live_peer_by(id.trust_domain(), peer.serial.unwrap_or_default()));
             let until = Until { time_max, live, stop: self.stop.clone() };
-            let serving = serve_connection(connection, dispatcher, protocols.clone(), until);
+            let serving = serve_connection::<R>(connection, service, protocols.clone(), until);
             connections.spawn(serving);
         }
         // From now on, the kernel refuses new connections.
@@ -220,9 +262,9 @@ struct Until {
 }
 
 /// Serves one connection.
-async fn serve_connection(
+async fn serve_connection<R: Router>(
     connection: Connection,
-    dispatcher: Dispatcher,
+    service: R::Service,
     protocols: auto::Builder<TokioExecutor>,
     Until { time_max, live, stop }: Until,
 ) {
@@ -240,7 +282,7 @@ async fn serve_connection(
         }
     };
     let io = TokioIo::new(PrefaceTimeout::new(connection, HEADER_TIMEOUT));
-    let served = protocols.serve_connection(io, dispatcher);
+    let served = protocols.serve_connection(io, service);
     pin!(served);
     let ended = select! {
         ended = served.as_mut() => ended,

@@ -2,45 +2,19 @@
 
 use std::{
     io,
-    net::SocketAddr,
     pin::Pin,
-    sync::Arc,
     task::{Context, Poll},
-    time::SystemTime,
 };
 
+use tls::PeerInfo;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
 };
 use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
-use types::SpiffeId;
 
 use crate::incoming::{CountedConnection, OpenRequests, Place};
-
-/// The peer of a connection. gRPC servers find it in a request's extensions.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PeerInfo {
-    /// The peer's address.
-    pub addr: SocketAddr,
-    /// The peer's identity, proven by mTLS inside the mesh. `None` on plain connections, for clients without a
-    /// certificate, and on listeners for clients outside the mesh.
-    pub spiffe_id: Option<SpiffeId>,
-    /// The serial number of the certificate that proved the identity, if it has the 16 bytes of the mesh's own certificates.
-    pub serial: Option<[u8; 16]>,
-    /// The common name in the client's verified certificate, on listeners for clients outside the mesh.
-    pub common_name: Option<Arc<str>>,
-    /// When the client's certificate expires. `None` without one.
-    pub not_after: Option<SystemTime>,
-}
-
-impl PeerInfo {
-    /// A peer that has shown no certificate.
-    pub fn without_certificate(addr: SocketAddr) -> Self {
-        Self { addr, spiffe_id: None, serial: None, common_name: None, not_after: None }
-    }
-}
 
 /// An accepted connection after its handshake. It counts towards the listener's limit until it is dropped.
 #[derive(Debug)]
@@ -76,6 +50,11 @@ impl Connection {
     /// Counts the requests of this connection. One with requests is not idle.
     pub fn requests(&self) -> &OpenRequests {
         self.counted.place.requests()
+    }
+
+    /// Whether the connection uses TLS.
+    pub fn is_tls(&self) -> bool {
+        matches!(self.stream, Stream::Tls(_))
     }
 
     /// The protocol negotiated by ALPN; `None` on plain connections.

@@ -3,15 +3,13 @@ use std::{sync::Arc, time::Instant};
 use futures_util::StreamExt;
 use http::Uri;
 use rustls::{ClientConfig, pki_types::ServerName};
+use tls::{ClientAuth, Credentials, Expect, H2, client_config, server_config, web};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tower::Service;
 
 use super::*;
-use crate::{
-    ClientAuth, Connector, ConnectorError, Credentials, Expect, H2, client_config, server_config, testing::Authority,
-    web,
-};
+use crate::{Connector, ConnectorError, testing::Authority};
 
 async fn listen(security: Security, limits: Limits) -> (Incoming, SocketAddr) {
     let incoming = Incoming::bind("127.0.0.1:0".parse().unwrap(), security, limits).await.unwrap();
@@ -209,7 +207,7 @@ async fn a_certificate_of_the_web_tells_its_common_name() {
     let root = write("ca.crt", ca.pem());
     let (cert, key) = issue("server", None);
     let files = web::ServerFiles { client_ca: Some(root.clone()), ..web::ServerFiles::new(cert, key) };
-    let security = Security::Web(web::server_config(files, &crate::Policy::default(), H2).unwrap());
+    let security = Security::Web(web::server_config(files, &tls::Policy::default(), H2).unwrap());
     let (mut incoming, addr) = listen(security, Limits::default()).await;
     for common_name in [Some("alice"), Some(""), None] {
         let (cert, key) = issue("client", common_name);

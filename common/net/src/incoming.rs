@@ -22,6 +22,7 @@ use std::{
 
 use futures_util::Stream as AsyncStream;
 use rustls::ServerConfig;
+use tls::PeerInfo;
 use tokio::{
     net::{TcpListener, TcpStream},
     task::JoinSet,
@@ -30,15 +31,12 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 use tracing::{debug, warn};
 
-pub(crate) use self::{admission::Place, balance::CountedConnection};
-pub use self::{
-    admission::{Admission, OpenRequest, OpenRequests},
-    balance::{AcceptBalance, AcceptThread},
+pub use self::admission::{OpenRequest, OpenRequests};
+pub(crate) use self::{
+    admission::{Admission, Place},
+    balance::{AcceptBalance, AcceptThread, CountedConnection},
 };
-use crate::{
-    peer,
-    stream::{Connection, Counted, PeerInfo, Stream},
-};
+use crate::stream::{Connection, Counted, Stream};
 
 /// First and longest pause after `accept` has failed for lack of resources.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
@@ -49,9 +47,9 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 pub enum Security {
     /// Plain text.
     Plain,
-    /// TLS inside the mesh, with a [`crate::server_config`]. Client certificates prove SPIFFE IDs.
+    /// TLS inside the mesh, with a [`tls::server_config`]. Client certificates prove SPIFFE IDs.
     Mesh(Arc<ServerConfig>),
-    /// TLS outside the mesh, with a [`crate::web::server_config`]. SPIFFE IDs in client certificates are ignored.
+    /// TLS outside the mesh, with a [`tls::web::server_config`]. SPIFFE IDs in client certificates are ignored.
     Web(Arc<ServerConfig>),
 }
 
@@ -95,8 +93,7 @@ impl Incoming {
     }
 
     /// Shares the port's limits with other threads that accept from the same socket, and balances connections with them.
-    #[must_use]
-    pub fn balanced(self, thread: AcceptThread, admission: Admission) -> Self {
+    pub(crate) fn balanced(self, thread: AcceptThread, admission: Admission) -> Self {
         Self { thread: Some(thread), admission, ..self }
     }
 
@@ -188,16 +185,12 @@ impl Accepted {
                 return None;
             }
         };
-        // The verifier has accepted the chain: a certificate without an identity cannot occur here.
-        let chain = tls.get_ref().1.peer_certificates();
-        let spiffe_id = chain.filter(|_| in_mesh).and_then(|chain| peer::peer_id(chain).ok());
-        let common_name: Option<Arc<str>> = chain.filter(|_| !in_mesh).and_then(peer::common_name).map(Into::into);
-        let serial = chain.filter(|_| spiffe_id.is_some()).and_then(peer::serial);
-        let identity = spiffe_id.as_ref().map(|id| id.to_string().into()).or_else(|| common_name.clone());
+        let chain = tls.get_ref().1.peer_certificates().unwrap_or_default();
+        let peer = if in_mesh { PeerInfo::in_mesh(addr, chain) } else { PeerInfo::outside_mesh(addr, chain) };
+        let identity = peer.spiffe_id.as_ref().map(|id| id.to_string().into()).or_else(|| peer.common_name.clone());
         if identity.is_some() || !in_mesh {
             counted.place.admit(identity);
         }
-        let peer = PeerInfo { addr, spiffe_id, serial, common_name, not_after: chain.and_then(peer::not_after) };
         Some(Connection { stream: Stream::Tls(Box::new(tls)), peer, counted })
     }
 

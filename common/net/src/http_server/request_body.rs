@@ -28,33 +28,20 @@ use tonic::{Status, codegen::StdError};
 types::limits! {
     /// What requests may cost before they have arrived completely.
     #[derive(Clone, Copy, Debug)]
-    pub(crate) struct RequestLimits {
+    pub struct RequestLimits {
         /// Bytes of a port's requests that have not arrived completely. One connection may hold at most half of them.
-        pub(crate) unfinished_bytes_max: usize = 128 << 20,
+        pub unfinished_bytes_max: usize = 128 << 20,
         /// Time for a request to arrive completely; in a stream, for each message.
-        pub(crate) request_timeout: Duration = Duration::from_mins(1),
+        pub request_timeout: Duration = Duration::from_mins(1),
         /// Bytes of a request on the mesh port from a caller without a certificate, such as a proxy that joins.
-        pub(crate) stranger_request_bytes_max: usize = 64 << 10,
+        pub stranger_request_bytes_max: usize = 64 << 10,
         /// Concurrent requests on such a connection.
-        pub(crate) stranger_streams_max: u32 = 8,
+        pub stranger_streams_max: u32 = 8,
         /// Such a connection is closed after this time.
-        pub(crate) stranger_time_max: Duration = Duration::from_mins(1),
+        pub stranger_time_max: Duration = Duration::from_mins(1),
     }
 }
 
-/// gRPC methods whose callers send a stream of messages.
-const STREAMS: [&str; 8] = [
-    "/envoy.service.accesslog.v3.AccessLogService/StreamAccessLogs",
-    "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources",
-    "/envoy.service.discovery.v3.AggregatedDiscoveryService/StreamAggregatedResources",
-    "/etcdserverpb.Lease/LeaseKeepAlive",
-    "/etcdserverpb.Watch/Watch",
-    "/meshstore.mesh.v1.Observe/LogRequests",
-    "/meshstore.mesh.v1.Observe/Report",
-    "/meshstore.mesh.v1.Workloads/Register",
-];
-/// The same methods in the JSON gateway.
-const JSON_STREAMS: [&str; 2] = ["/v3/lease/keepalive", "/v3/watch"];
 /// Length of what precedes each message in gRPC: whether it is compressed, and its length in four bytes.
 const PREFIX_BYTES: usize = 5;
 
@@ -67,7 +54,7 @@ pub(super) struct Budget {
 
 /// The part of the budget that a connection holds.
 #[derive(Debug)]
-pub(super) struct ConnectionBudget {
+pub struct ConnectionBudget {
     port: Budget,
     held: AtomicUsize,
     /// The longest request, in bytes.
@@ -113,12 +100,12 @@ impl ConnectionBudget {
 }
 
 /// How a request's body is divided.
-#[derive(Debug)]
-enum Parts {
+#[derive(Clone, Copy, Debug)]
+pub enum BodyKind {
     /// It is one request.
     One,
     /// It is a stream of gRPC messages.
-    Messages(Framing),
+    Messages,
     /// It is a stream of JSON objects, whose handler bounds each.
     Objects,
 }
@@ -155,7 +142,7 @@ impl Framing {
 
 /// The body of a request, with its costs bounded.
 #[derive(Debug)]
-pub(super) struct RequestBody<B> {
+pub struct RequestBody<B> {
     body: B,
     bounds: Option<Bounds>,
 }
@@ -163,7 +150,8 @@ pub(super) struct RequestBody<B> {
 #[derive(Debug)]
 struct Bounds {
     connection: Arc<ConnectionBudget>,
-    parts: Parts,
+    kind: BodyKind,
+    framing: Framing,
     /// Bytes of the headers, until they count.
     headers: usize,
     received: usize,
@@ -176,11 +164,16 @@ struct Bounds {
 }
 
 impl<B: Body<Data = Bytes>> RequestBody<B> {
-    /// `connection`: `None` for members, which are trusted.
-    pub(super) fn wrap(request: Request<B>, connection: Option<&Arc<ConnectionBudget>>) -> Request<Self> {
+    /// `connection`: `None` for trusted clients. `kind_of`: the kind of the bodies of a path.
+    pub fn wrap(
+        request: Request<B>,
+        connection: Option<&Arc<ConnectionBudget>>,
+        kind_of: impl FnOnce(&str) -> BodyKind,
+    ) -> Request<Self> {
         let bounds = connection.filter(|_| !request.body().is_end_stream()).map(|connection| Bounds {
             connection: Arc::clone(connection),
-            parts: Parts::of(request.uri().path()),
+            kind: kind_of(request.uri().path()),
+            framing: Framing::default(),
             headers: size(request.headers()),
             received: 0,
             held: 0,
@@ -196,18 +189,6 @@ fn size(headers: &HeaderMap) -> usize {
     headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum()
 }
 
-impl Parts {
-    fn of(path: &str) -> Self {
-        if STREAMS.contains(&path) {
-            Self::Messages(Framing::default())
-        } else if JSON_STREAMS.contains(&path) {
-            Self::Objects
-        } else {
-            Self::One
-        }
-    }
-}
-
 impl Bounds {
     /// Counts data. `is_last`: it is the end of the body.
     fn receive(&mut self, data: &Bytes, is_last: bool) -> Result<(), Status> {
@@ -217,11 +198,11 @@ impl Bounds {
             let text = format!("a request without a client certificate can have at most {max} bytes");
             return Err(Status::resource_exhausted(text));
         }
-        let unfinished = match &mut self.parts {
+        let unfinished = match self.kind {
             _ if is_last => 0,
-            Parts::One => self.received,
-            Parts::Messages(framing) => framing.advance(data),
-            Parts::Objects => 0,
+            BodyKind::One => self.received,
+            BodyKind::Messages => self.framing.advance(data),
+            BodyKind::Objects => 0,
         };
         self.is_unfinished = unfinished > 0;
         if !self.is_unfinished {
@@ -327,9 +308,8 @@ mod tests {
         RequestLimits { unfinished_bytes_max: 1000, stranger_request_bytes_max: 10, ..RequestLimits::default() }
     }
 
-    fn request(path: &str, connection: &Arc<ConnectionBudget>) -> RequestBody<Arrived> {
-        let request = Request::builder().uri(path).body(Arrived::default()).expect("a request");
-        RequestBody::wrap(request, Some(connection)).into_body()
+    fn request(kind: BodyKind, connection: &Arc<ConnectionBudget>) -> RequestBody<Arrived> {
+        RequestBody::wrap(Request::new(Arrived::default()), Some(connection), |_| kind).into_body()
     }
 
     /// The next frame, or the code and text of the refusal.
@@ -345,11 +325,11 @@ mod tests {
     fn one_connection_leaves_half_of_the_budget_to_others() {
         let port = Budget::new(limits());
         let (many, other) = (port.connection(true), port.connection(true));
-        let mut unfinished: Vec<_> = (0..5).map(|_| request("/etcdserverpb.KV/Put", &many)).collect();
+        let mut unfinished: Vec<_> = (0..5).map(|_| request(BodyKind::One, &many)).collect();
         assert!(unfinished.iter_mut().all(|body| receive(body, &[0; 100]).is_ok()));
         let refused = receive(&mut unfinished[0], &[0]).expect_err("more than half");
         assert!(refused.contains("too many requests"), "{refused}");
-        let mut small = request("/etcdserverpb.KV/Put", &other);
+        let mut small = request(BodyKind::One, &other);
         receive(&mut small, &[0; 100]).expect("others have room");
         drop((unfinished, small));
         assert_eq!(port.held.load(Relaxed), 0);
@@ -358,7 +338,7 @@ mod tests {
     #[test]
     fn a_stranger_sends_small_requests_only() {
         let connection = Budget::new(limits()).connection(false);
-        let mut body = request("/istio.v1.auth.IstioCertificateService/CreateCertificate", &connection);
+        let mut body = request(BodyKind::One, &connection);
         receive(&mut body, &[0; 10]).expect("small");
         let refused = receive(&mut body, &[0]).expect_err("one byte more");
         assert!(refused.contains("without a client certificate can have at most 10 bytes"), "{refused}");
@@ -369,22 +349,22 @@ mod tests {
         let connection = Budget::new(RequestLimits::default()).connection(true);
         let message = [0, 0, 0, 0, 2, 8, 1];
         let cases = [
-            ("/etcdserverpb.KV/Put", &message[..], true),
-            ("/etcdserverpb.Watch/Watch", &[], true),
-            ("/etcdserverpb.Watch/Watch", &message[..4], true),
-            ("/etcdserverpb.Watch/Watch", &message[..6], true),
-            ("/etcdserverpb.Watch/Watch", &message[..], false),
-            ("/v3/watch", &message[..], false),
+            (BodyKind::One, &message[..], true),
+            (BodyKind::Messages, &[], true),
+            (BodyKind::Messages, &message[..4], true),
+            (BodyKind::Messages, &message[..6], true),
+            (BodyKind::Messages, &message[..], false),
+            (BodyKind::Objects, &message[..], false),
         ];
-        for (path, bytes, is_refused) in cases {
-            let mut body = request(path, &connection);
+        for (kind, bytes, is_refused) in cases {
+            let mut body = request(kind, &connection);
             if !bytes.is_empty() {
                 receive(&mut body, bytes).expect("received");
             }
             let next = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx));
             let ended = tokio::time::timeout(Duration::from_hours(1), next).await;
             let text = ended.ok().flatten().map(|frame| frame.expect_err("an error").to_string()).unwrap_or_default();
-            assert_eq!(text.contains("did not arrive completely within 60s"), is_refused, "{path} {bytes:?} {text}");
+            assert_eq!(text.contains("did not arrive completely within 60s"), is_refused, "{kind:?} {bytes:?} {text}");
         }
     }
 
@@ -405,25 +385,5 @@ mod tests {
                 prop_assert_eq!(framing.advance(piece), at - begun);
             }
         }
-    }
-
-    /// A method that is missing in [`STREAMS`] would be cut after a minute.
-    #[test]
-    fn the_list_of_streams_is_that_of_the_protocols() {
-        const PROTOS: [&str; 3] = [
-            include_str!("../../proto/proto/etcd/rpc.proto"),
-            include_str!("../../proto/proto/meshstore/mesh.proto"),
-            include_str!("../../proto/proto/meshstore/observe.proto"),
-        ];
-        let methods = PROTOS.iter().flat_map(|proto| proto.lines()).filter_map(|line| {
-            let (name, argument) = line.trim_start().strip_prefix("rpc ")?.split_once('(')?;
-            argument.starts_with("stream ").then_some(name)
-        });
-        let mut declared: Vec<_> = methods.collect();
-        let is_ours = |path: &&&str| !path.starts_with("/envoy.");
-        let mut listed: Vec<_> = STREAMS.iter().filter(is_ours).filter_map(|path| path.rsplit('/').next()).collect();
-        declared.sort_unstable();
-        listed.sort_unstable();
-        assert_eq!(declared, listed);
     }
 }

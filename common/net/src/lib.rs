@@ -1,0 +1,27 @@
+//! Sockets: accepts, limits and serves incoming connections, and dials outgoing ones.
+//!
+//! Owns: listening sockets, the table of their open connections, and the threads that serve HTTP on them.
+//! In:   addresses, and configurations from `tls`.
+//! Out:  connections with their peer's identity.
+//!
+//! - No client can take all connections of a port, or all memory for unfinished requests.
+//! - A connection ends when its peer's certificate is revoked.
+
+mod connector;
+mod http_server;
+mod incoming;
+mod listen_error;
+mod own_address;
+mod revocable;
+mod stream;
+
+pub use connector::{ClientStream, Connector, ConnectorError, call_error, connect_error};
+pub use http_server::{BodyKind, ConnectionBudget, Http2Config, HttpServer, RequestBody, RequestLimits, Router};
+pub use incoming::{Incoming, Limits, OpenRequest, OpenRequests, Security};
+pub use listen_error::listen_error;
+pub use own_address::own_address;
+pub use revocable::Revocable;
+pub use stream::Connection;
+
+#[cfg(test)]
+mod testing;
