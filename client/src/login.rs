@@ -4,13 +4,12 @@
 //! - If the server has authentication disabled, there is no further login until it refuses a request without a token.
 //! - Token and password are never printed or logged.
 
-use crate::transport::Link;
 use arc_swap::ArcSwap;
-use proto::etcdserverpb::{AuthenticateRequest, auth_client::AuthClient};
+use proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use std::{fmt, sync::Arc};
 use tokio::sync::Mutex;
 use tonic::{
-    Status,
+    Response, Status,
     codegen::http::{HeaderMap, HeaderName, HeaderValue},
 };
 use zeroize::Zeroizing;
@@ -91,8 +90,11 @@ impl Login {
         }
     }
 
-    /// Logs in through `link`, if that has not happened yet.
-    pub(crate) async fn ensure(&self, link: Link) -> Result<Used, Status> {
+    /// Logs in by `authenticate`, if that has not happened yet.
+    pub(crate) async fn ensure<F>(&self, authenticate: impl FnOnce(AuthenticateRequest) -> F) -> Result<Used, Status>
+    where
+        F: Future<Output = Result<Response<AuthenticateResponse>, Status>>,
+    {
         let state = self.state.load_full();
         if !matches!(*state, LoginState::LoggedOut) {
             return Ok(Used(state));
@@ -102,14 +104,14 @@ impl Login {
         if !matches!(*state, LoginState::LoggedOut) {
             return Ok(Used(state));
         }
-        let state = Arc::new(self.log_in(link).await?);
+        let request = AuthenticateRequest { name: self.user.name.clone(), password: self.user.password.reveal() };
+        let state = Arc::new(self.state_after(authenticate(request).await)?);
         self.state.store(state.clone());
         Ok(Used(state))
     }
 
-    async fn log_in(&self, link: Link) -> Result<LoginState, Status> {
-        let request = AuthenticateRequest { name: self.user.name.clone(), password: self.user.password.reveal() };
-        match AuthClient::new(link.without_login()).authenticate(request).await {
+    fn state_after(&self, response: Result<Response<AuthenticateResponse>, Status>) -> Result<LoginState, Status> {
+        match response {
             Ok(answer) => {
                 let mut token = HeaderValue::try_from(answer.into_inner().token)
                     .map_err(|_| Status::internal("the server sent an invalid token"))?;

@@ -12,6 +12,7 @@ use crate::{
     login::{self, Login, Used},
 };
 use net::Connector;
+use proto::etcdserverpb::auth_client::AuthClient;
 use std::{
     fmt,
     future::Future,
@@ -120,7 +121,10 @@ impl Transport {
     pub(crate) async fn log_in(&self, preferred: &Preferred<'_>, deadline: Instant) -> Result<Option<Used>, Status> {
         let Some(login) = &self.shared.login else { return Ok(None) };
         let deadline = self.attempt_deadline(Retry::Always, deadline);
-        let used = timeout_at(deadline, login.ensure(preferred.calls())).await;
+        let authenticate = |request| async move {
+            AuthClient::new(Link { login: None, ..preferred.calls() }).authenticate(request).await
+        };
+        let used = timeout_at(deadline, login.ensure(authenticate)).await;
         used.unwrap_or_else(|_| Err(Status::unavailable("no response to a login"))).map(Some)
     }
 
@@ -337,13 +341,6 @@ pub(crate) struct Link {
 enum LinkChannel {
     Network(Channel),
     InProcess(Routes),
-}
-
-impl Link {
-    /// The same channel without the token.
-    pub(crate) fn without_login(self) -> Self {
-        Self { login: None, ..self }
-    }
 }
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;

@@ -9,7 +9,7 @@ use rustls::{
 };
 use types::TrustDomain;
 
-use crate::{CredentialsError, Revocations, config, peer, pem};
+use crate::{CredentialsError, Revocations, peer, pem, provider};
 
 /// The roots of one trust domain: one, or several while one replaces another. A clone shares them.
 #[derive(Clone)]
@@ -31,7 +31,7 @@ impl TrustBundle {
             anchors.add(root.clone()).map_err(|error| CredentialsError::Root(error.to_string()))?;
         }
         let anchors = Arc::new(anchors);
-        let clients = WebPkiClientVerifier::builder_with_provider(anchors.clone(), config::provider())
+        let clients = WebPkiClientVerifier::builder_with_provider(anchors.clone(), provider())
             .build()
             .map_err(|error| CredentialsError::Root(error.to_string()))?;
         Ok(Self { trust_domain, roots, anchors, clients, revocations: Revocations::default() })

@@ -1,40 +1,22 @@
 //! Configurations for `rustls` that read [`Credentials`] at each handshake.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use rustls::{
     ClientConfig, ServerConfig, SignatureScheme,
     client::{ResolvesClientCert, Resumption},
-    crypto::{CryptoProvider, aws_lc_rs},
     server::{ClientHello, NoServerSessionStorage, ResolvesServerCert},
     sign::CertifiedKey,
     version::TLS13,
 };
 
-use crate::{Credentials, Expect, verifier::Verifier};
+use crate::{ClientAuth, Credentials, Expect, provider, verifier::Verifier};
 
 /// ALPN of gRPC and HTTP/2.
 pub const H2: &[&[u8]] = &[b"h2"];
 
 /// ALPN of servers for HTTP/2 and HTTP/1.1.
 pub const H2_AND_HTTP1: &[&[u8]] = &[b"h2", b"http/1.1"];
-
-/// Whether clients need a certificate. If a client sends one, it is always checked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ClientAuth {
-    /// The server does not ask for one.
-    None,
-    /// The server asks for one. Clients without one are served, without an identity.
-    Optional,
-    /// Clients without one are refused.
-    Required,
-}
-
-/// The cryptography provider of all configurations here.
-pub fn provider() -> Arc<CryptoProvider> {
-    static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(aws_lc_rs::default_provider()));
-    PROVIDER.clone()
-}
 
 /// For clients inside the mesh. Sends our certificate if we have one. `expect`: which servers are accepted. `alpn`:
 /// protocols in order of preference; may be empty.

@@ -135,7 +135,7 @@ impl Credentials {
     pub fn replace_revocations(&self, revocations: &Revocations) {
         let replace = |state: &State| State::new(state.bundles.clone(), state.svid.clone(), revocations.clone());
         self.change(replace).expect("bundles and certificate are the same");
-        self.0.live.end(&self.state());
+        self.end_refused_peers();
     }
 
     /// Trusts these other trust domains, and no more. Open connections end if their peers are revoked or not trusted any more.
@@ -149,7 +149,12 @@ impl Credentials {
             State::new(bundles, state.svid.clone(), state.revocations.clone())
         };
         self.change(replace).expect("our own bundle and certificate are the same");
-        self.0.live.end(&self.state());
+        self.end_refused_peers();
+    }
+
+    fn end_refused_peers(&self) {
+        let state = self.state();
+        self.0.live.end(|federated, serial| state.refuses(federated, serial));
     }
 
     /// Tells when a peer's certificate is revoked. `chain`: what the peer has shown. `None` if it shows no certificate of the

@@ -25,6 +25,7 @@ mod peer;
 mod pem;
 mod pinned;
 mod policy;
+mod provider;
 mod revocations;
 mod svid;
 mod verifier;
@@ -32,7 +33,7 @@ pub mod web;
 
 pub use bundle::{TrustBundle, TrustBundles};
 pub use chain::certificates_in_file;
-pub use config::{ClientAuth, H2, H2_AND_HTTP1, client_config, provider, server_config};
+pub use config::{H2, H2_AND_HTTP1, client_config, server_config};
 pub use credentials::{Credentials, Replacements};
 pub use error::CredentialsError;
 pub use handshake_error::{
@@ -43,9 +44,10 @@ pub use peer::{PeerError, PeerInfo, peer_id};
 pub use pem::{certificate_pem, private_key_pem, public_key_hash, revocation_list_pem, write_private, write_public};
 pub use pinned::{AuthorityHash, pinned_client_config};
 pub use policy::{Policy, Version};
+pub use provider::provider;
 pub use revocations::Revocations;
 pub use svid::{Svid, Validity};
-pub use verifier::Expect;
+pub use verifier::{ClientAuth, Expect};
 
 #[cfg(test)]
 mod testing;

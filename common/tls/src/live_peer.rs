@@ -15,8 +15,6 @@ use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 use types::TrustDomain;
 
-use crate::credentials;
-
 /// The peer of an open connection. One task waits for its revocation.
 #[derive(Debug)]
 pub struct LivePeer(Arc<State>);
@@ -77,10 +75,9 @@ impl LivePeers {
         LivePeer(state)
     }
 
-    /// Ends the connections with revoked certificates.
-    pub(crate) fn end(&self, trusted: &credentials::State) {
-        let revoked =
-            |peer: &Weak<State>| peer.upgrade().filter(|peer| trusted.refuses(peer.federated.as_ref(), &peer.serial));
+    /// Ends the connections whose trust domain and serial number `refuses` is true for.
+    pub(crate) fn end(&self, refuses: impl Fn(Option<&TrustDomain>, &[u8; 16]) -> bool) {
+        let revoked = |peer: &Weak<State>| peer.upgrade().filter(|peer| refuses(peer.federated.as_ref(), &peer.serial));
         let ended: Vec<_> = self.0.lock().iter().filter_map(revoked).collect();
         let count = ended.iter().filter(|peer| peer.end()).count();
         if count > 0 {

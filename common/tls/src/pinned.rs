@@ -19,7 +19,7 @@ use rustls::{
 };
 use types::{Namespace, ServiceAccount};
 
-use crate::{PeerError, config, peer};
+use crate::{PeerError, config, peer, provider};
 
 /// The SHA-256 hash of an authority's certificate in DER. Printed in lower-case hexadecimal.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -65,7 +65,7 @@ pub fn pinned_client_config(
     account: ServiceAccount,
     alpn: &[&[u8]],
 ) -> Arc<ClientConfig> {
-    let builder = ClientConfig::builder_with_provider(config::provider())
+    let builder = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
         .expect("the provider has TLS 1.3 suites")
         .dangerous()
@@ -101,7 +101,7 @@ impl ServerCertVerifier for Pinned {
         let pinned = pinned.ok_or(Error::InvalidCertificate(CertificateError::UnknownIssuer))?;
         let mut anchor = RootCertStore::empty();
         anchor.add(pinned.clone())?;
-        let (parsed, algorithms) = (ParsedCertificate::try_from(leaf)?, config::provider());
+        let (parsed, algorithms) = (ParsedCertificate::try_from(leaf)?, provider());
         let algorithms = algorithms.signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&parsed, &anchor, &[], now, algorithms)?;
         let refused = |error| Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(error))));
@@ -115,7 +115,7 @@ impl ServerCertVerifier for Pinned {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &config::provider().signature_verification_algorithms)
+        verify_tls12_signature(message, certificate, signature, &provider().signature_verification_algorithms)
     }
 
     fn verify_tls13_signature(
@@ -124,11 +124,11 @@ impl ServerCertVerifier for Pinned {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &config::provider().signature_verification_algorithms)
+        verify_tls13_signature(message, certificate, signature, &provider().signature_verification_algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        config::provider().signature_verification_algorithms.supported_schemes()
+        provider().signature_verification_algorithms.supported_schemes()
     }
 }
 

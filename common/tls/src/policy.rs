@@ -8,7 +8,7 @@ use rustls::{
     version::{TLS12, TLS13},
 };
 
-use crate::{CredentialsError, config};
+use crate::{CredentialsError, provider};
 
 /// A version of TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,7 +64,7 @@ impl Policy {
     }
 
     pub(crate) fn provider(&self) -> Result<Arc<CryptoProvider>, CredentialsError> {
-        let provider = config::provider();
+        let provider = provider();
         if self.suites.is_empty() {
             return Ok(provider);
         }

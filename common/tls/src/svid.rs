@@ -15,7 +15,7 @@ use types::SpiffeId;
 use x509_parser::time::ASN1Time;
 use zeroize::Zeroizing;
 
-use crate::{CredentialsError, config, peer, pem};
+use crate::{CredentialsError, peer, pem, provider};
 
 /// When a certificate is valid; both times are inclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,7 +102,7 @@ pub(crate) fn certified_key(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 ) -> Result<Arc<CertifiedKey>, CredentialsError> {
-    let provider = config::provider();
+    let provider = provider();
     let key = provider
         .key_provider
         .load_private_key(key)

@@ -22,7 +22,18 @@ use rustls::{
 };
 use types::{Namespace, ServiceAccount, SpiffeId};
 
-use crate::{ClientAuth, Credentials, PeerError, TrustBundle, TrustBundles, config, credentials::State, peer};
+use crate::{Credentials, PeerError, TrustBundle, TrustBundles, credentials::State, peer, provider};
+
+/// Whether clients need a certificate. If a client sends one, it is always checked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientAuth {
+    /// The server does not ask for one.
+    None,
+    /// The server asks for one. Clients without one are served, without an identity.
+    Optional,
+    /// Clients without one are refused.
+    Required,
+}
 
 /// Which peers are accepted, of those whose certificates are valid.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,7 +80,7 @@ impl Verifier {
     }
 
     fn new(credentials: &Credentials, expect: Expect, client_auth: ClientAuth) -> Arc<Self> {
-        let algorithms = config::provider().signature_verification_algorithms;
+        let algorithms = provider().signature_verification_algorithms;
         Arc::new(Self { credentials: credentials.clone(), expect, client_auth, algorithms })
     }
 

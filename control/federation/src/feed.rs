@@ -5,7 +5,7 @@
 
 use std::{collections::HashMap, mem, sync::Arc};
 
-use control::federation::FederationWatch;
+use control::federation::{FederationView, FederationWatch, Peer};
 use prost::Message;
 use proto::federation::{ExportedService, FollowRequest, Topology, Update};
 use tokio::{
@@ -16,7 +16,7 @@ use tokio::{
 use tonic::Status;
 use types::SpiffeId;
 
-use crate::{Config, HEARTBEAT, digest, peering::peer_of, unavailable};
+use crate::{Config, HEARTBEAT, digest, unavailable};
 
 /// Comparing the exports may take one part in so many of the time, however often the configuration changes.
 const COMPARISON_SHARE: u32 = 5;
@@ -96,6 +96,12 @@ impl Feed {
         update.topology = (self.topology.replace(topology.clone()).as_ref() != Some(&topology)).then_some(topology);
         Ok(update)
     }
+}
+
+/// The peer that `caller` belongs to.
+pub(crate) fn peer_of(view: &FederationView, caller: &SpiffeId) -> Result<Peer, Status> {
+    let peer = view.peer_of(caller.trust_domain().as_str());
+    peer.ok_or_else(|| Status::permission_denied("the other side has removed this cluster from its peers"))
 }
 
 /// The update that leads from the `known` digests to `exports`, and the digests after it.

@@ -2,21 +2,16 @@
 //!
 //! - A rewritten ledger is reported until the peer is removed. Traffic goes on, since a restored backup looks the same.
 
-use std::time::SystemTime;
-
 use ca::{
     Time, TreeHead,
     proof::{self, ProofError, SignedTreeHead},
 };
-use proto::{
-    ca::{ProveRequest, ProveResponse, proofs_client::ProofsClient},
-    federation::{VerifyRequest, VerifyResponse},
-};
+use proto::ca::{ProveRequest, ProveResponse, proofs_client::ProofsClient};
 use serde::{Deserialize, Serialize};
 use tls::TrustBundle;
 use tonic::{Code, transport::Channel};
 
-use crate::{Config, dial, status::Record};
+use crate::dial;
 
 /// The last verified tree of a peer's ledger.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,24 +52,8 @@ impl KnownLedger {
     }
 }
 
-/// Verifies that a certificate is valid, and in the same ledger that its cluster has shown so far.
-pub(crate) async fn verify(config: &Config, request: &VerifyRequest) -> Result<VerifyResponse, String> {
-    let chain: Vec<_> = request.chain.iter().map(|der| der.to_vec().into()).collect();
-    let id = tls::peer_id(&chain).map_err(|error| error.to_string())?;
-    let peer = config.configuration.clone().current().await.peer_of(id.trust_domain().as_str());
-    let peer = peer.ok_or_else(|| format!("{id} belongs to no peer of this cluster"))?;
-    let roots = peer.bundle().map_err(|error| error.to_string())?;
-    roots.check(&chain, SystemTime::now()).map_err(|error| error.to_string())?;
-    let known = Record::read(&config.store, &peer).await.map_err(|error| error.to_string())?.ledger;
-    let serial = proof::serial(&chain[0]).map_err(|error| error.to_string())?;
-    let mut client = ProofsClient::new(dial::peer(config, &peer, peer.learned().servers).await?);
-    let proven = dial::answer(client.prove(ProveRequest { serial, first_tree_size: known.size })).await?;
-    check_included(&chain[0], &proven, &roots, &known).map_err(|error| error.to_string())?;
-    let (peer, spiffe_id) = (peer.name().to_owned(), id.to_string());
-    Ok(VerifyResponse { peer, spiffe_id, entry_number: proven.leaf_index, ledger_size: proven.tree_size })
-}
-
-fn check_included(
+/// Checks that the certificate is in a tree that continues the `known` one.
+pub(crate) fn check_included(
     certificate: &[u8],
     proven: &ProveResponse,
     roots: &TrustBundle,

@@ -8,7 +8,6 @@ use std::{
 };
 
 use ca::Issuer;
-use control::federation::{FederationView, Peer};
 use futures_util::stream::{self, BoxStream};
 use parking_lot::Mutex;
 use proto::federation::{
@@ -19,9 +18,12 @@ use tonic::{
     Request, Response, Status,
     service::{Routes, interceptor::InterceptedService},
 };
-use types::{RateLimiter, SpiffeId};
+use types::RateLimiter;
 
-use crate::{Config, confirmation, feed::Feed};
+use crate::{
+    Config, confirmation,
+    feed::{Feed, peer_of},
+};
 
 /// The peers whose calls are counted.
 const COUNTED_MAX: usize = 1024;
@@ -39,12 +41,6 @@ pub(crate) fn routes(config: &Arc<Config>) -> Routes {
     };
     Routes::new(InterceptedService::new(PeeringServer::new(Service(config.clone())), admit.clone()))
         .add_service(InterceptedService::new(ca::proof_service(config.issuer.clone()), admit))
-}
-
-/// The peer that `caller` belongs to.
-pub(crate) fn peer_of(view: &FederationView, caller: &SpiffeId) -> Result<Peer, Status> {
-    let peer = view.peer_of(caller.trust_domain().as_str());
-    peer.ok_or_else(|| Status::permission_denied("the other side has removed this cluster from its peers"))
 }
 
 struct Service(Arc<Config>);

@@ -14,8 +14,6 @@ use crate::{Config, KEY_PREFIX, TXN_OPS_MAX, link, status::Record};
 
 /// Another member takes over this long after the holder of the lock is gone.
 const LOCK_TTL: Duration = Duration::from_secs(3);
-/// The pause after a failure of the store.
-pub(crate) const RETRY: Duration = Duration::from_millis(500);
 
 /// Keeps the roots and revocations of the peers in the server's credentials.
 pub(crate) async fn trust_peers(config: &Config) {
@@ -42,7 +40,7 @@ pub(crate) async fn keep_links(config: &Arc<Config>) {
             configuration.changed().await;
         } else if let Err(error) = take_turn(config).await {
             warn!(%error, "cannot run the links to other clusters, will try again");
-            sleep(RETRY).await;
+            sleep(link::RETRY).await;
         }
     }
 }

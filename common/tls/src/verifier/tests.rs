@@ -14,14 +14,14 @@ fn any_client(credentials: &Credentials) -> Arc<ClientConfig> {
 /// A server that shows whatever it is given.
 fn careless_server(issued: &Issued) -> Arc<ServerConfig> {
     let (chain, key) = issued.der();
-    let builder = ServerConfig::builder_with_provider(config::provider()).with_protocol_versions(&[&TLS13]).unwrap();
+    let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]).unwrap();
     config::finish_server(builder.with_no_client_auth().with_single_cert(chain, key).unwrap(), H2)
 }
 
 /// A client that shows whatever it is given, and checks servers as all do.
 fn careless_client(issued: &Issued, credentials: &Credentials) -> Arc<ClientConfig> {
     let (chain, key) = issued.der();
-    let builder = ClientConfig::builder_with_provider(config::provider()).with_protocol_versions(&[&TLS13]).unwrap();
+    let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]).unwrap();
     let builder =
         builder.dangerous().with_custom_certificate_verifier(Verifier::of_servers(credentials, Expect::OwnTrustDomain));
     config::finish_client(builder.with_client_auth_cert(chain, key).unwrap(), H2)

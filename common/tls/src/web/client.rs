@@ -19,7 +19,7 @@ use rustls::{
 };
 
 use super::{certified, root_store, trusted::Trusted};
-use crate::{CredentialsError, config, pem};
+use crate::{CredentialsError, config, pem, provider};
 
 /// How a client outside the mesh checks a server's certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -63,7 +63,7 @@ pub fn client_config_for(
     };
     let (uris, hosts): (Vec<_>, Vec<_>) = names.iter().cloned().partition(|name| name.contains("://"));
     let hosts = hosts.iter().map(name).collect::<Result<_, _>>()?;
-    let builder = ClientConfig::builder_with_provider(config::provider())
+    let builder = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13, &TLS12])
         .expect("the provider has suites of both");
     let verifier: Arc<dyn ServerCertVerifier> = match trust {
@@ -93,7 +93,7 @@ fn trusted(
     let lists = lists.ok().filter(|lists| lists.is_empty() == revocations.is_empty());
     let lists = lists.ok_or_else(|| CredentialsError::Root(format!("{origin}: the revocation lists are not PEM")))?;
     let roots = Arc::new(root_store(certificates.clone(), origin)?);
-    let builder = WebPkiServerVerifier::builder_with_provider(roots, config::provider());
+    let builder = WebPkiServerVerifier::builder_with_provider(roots, provider());
     let authorities = builder.with_crls(lists).only_check_end_entity_revocation().build();
     let authorities = authorities.map_err(|error| CredentialsError::Root(format!("{origin}: {error}")))?;
     Ok(Trusted::new(certificates, authorities))
@@ -108,7 +108,7 @@ fn system() -> Result<Arc<WebPkiServerVerifier>, CredentialsError> {
         let why = found.errors.first().map_or_else(|| "none is installed".to_owned(), ToString::to_string);
         return Err(CredentialsError::Root(format!("this machine has no usable CA certificates: {why}")));
     }
-    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), config::provider()).build();
+    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build();
     verifier.map_err(|error| CredentialsError::Root(error.to_string()))
 }
 
@@ -189,7 +189,7 @@ impl ServerCertVerifier for Unchecked {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &config::provider().signature_verification_algorithms)
+        verify_tls12_signature(message, certificate, signature, &provider().signature_verification_algorithms)
     }
 
     fn verify_tls13_signature(
@@ -198,10 +198,10 @@ impl ServerCertVerifier for Unchecked {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &config::provider().signature_verification_algorithms)
+        verify_tls13_signature(message, certificate, signature, &provider().signature_verification_algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        config::provider().signature_verification_algorithms.supported_schemes()
+        provider().signature_verification_algorithms.supported_schemes()
     }
 }

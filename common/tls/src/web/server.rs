@@ -27,7 +27,7 @@ use super::{
     certificates::{CertificateFiles, Certificates},
     roots,
 };
-use crate::{CredentialsError, Policy, config, peer, pem};
+use crate::{CredentialsError, Policy, config, peer, pem, provider};
 
 /// How often, at most, the files are checked for changes.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -98,7 +98,7 @@ impl Loaded {
 }
 
 fn clients_of(ca: &Path, crl: Option<&Path>) -> Result<Arc<dyn ClientCertVerifier>, CredentialsError> {
-    let builder = WebPkiClientVerifier::builder_with_provider(roots(ca)?, config::provider());
+    let builder = WebPkiClientVerifier::builder_with_provider(roots(ca)?, provider());
     let builder = match crl {
         None => builder,
         // As in etcd: the list is checked for the clients' own certificates only, and need not cover every authority.
@@ -260,6 +260,6 @@ impl ClientCertVerifier for Clients {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        config::provider().signature_verification_algorithms.supported_schemes()
+        provider().signature_verification_algorithms.supported_schemes()
     }
 }
