@@ -25,7 +25,7 @@ pub fn client_config(credentials: &Credentials, expect: Expect, alpn: &[&[u8]]) 
         .with_protocol_versions(&[&TLS13])
         .expect("the provider has TLS 1.3 suites")
         .dangerous()
-        .with_custom_certificate_verifier(Verifier::of_servers(credentials, expect));
+        .with_custom_certificate_verifier(Verifier::new(credentials, expect, ClientAuth::None));
     finish_client(builder.with_client_cert_resolver(Arc::new(OwnCertificate(credentials.clone()))), alpn)
 }
 
@@ -40,7 +40,7 @@ pub fn server_config(
     let builder = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
         .expect("the provider has TLS 1.3 suites")
-        .with_client_cert_verifier(Verifier::of_clients(credentials, expect, client_auth));
+        .with_client_cert_verifier(Verifier::new(credentials, expect, client_auth));
     finish_server(builder.with_cert_resolver(Arc::new(OwnCertificate(credentials.clone()))), alpn)
 }
 

@@ -46,6 +46,8 @@ pub use pinned::{AuthorityHash, pinned_client_config};
 pub use policy::{Policy, Version};
 pub use provider::provider;
 pub use revocations::Revocations;
+#[doc(hidden)]
+pub use rustls;
 pub use svid::{Svid, Validity};
 pub use verifier::{ClientAuth, Expect};
 

@@ -9,3 +9,28 @@ pub fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(aws_lc_rs::default_provider()));
     PROVIDER.clone()
 }
+
+/// Implements the methods that check handshake signatures, which are the same for every `ServerCertVerifier` and
+/// `ClientCertVerifier`: by the algorithms of [`provider`].
+#[macro_export]
+macro_rules! verify_handshake_signatures {
+    () => {
+        $crate::verify_handshake_signatures!(verify_tls12_signature);
+        $crate::verify_handshake_signatures!(verify_tls13_signature);
+
+        fn supported_verify_schemes(&self) -> Vec<$crate::rustls::SignatureScheme> {
+            $crate::provider().signature_verification_algorithms.supported_schemes()
+        }
+    };
+    ($method:ident) => {
+        fn $method(
+            &self,
+            message: &[u8],
+            certificate: &$crate::rustls::pki_types::CertificateDer<'_>,
+            signature: &$crate::rustls::DigitallySignedStruct,
+        ) -> Result<$crate::rustls::client::danger::HandshakeSignatureValid, $crate::rustls::Error> {
+            let algorithms = $crate::provider().signature_verification_algorithms;
+            $crate::rustls::crypto::$method(message, certificate, signature, &algorithms)
+        }
+    };
+}

@@ -5,15 +5,14 @@
 //! - A revoked certificate is refused as such.
 //! - Roots and revocations are those that the credentials hold at the moment of the handshake.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
+    CertificateError, DistinguishedName, Error, OtherError,
     client::{
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+        danger::{ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor,
     },
-    crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature},
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::{
         ParsedCertificate,
@@ -63,25 +62,17 @@ impl Expect {
     }
 }
 
+#[derive(Debug)]
 pub(crate) struct Verifier {
     credentials: Credentials,
     expect: Expect,
     client_auth: ClientAuth,
-    algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl Verifier {
-    pub(crate) fn of_servers(credentials: &Credentials, expect: Expect) -> Arc<Self> {
-        Self::new(credentials, expect, ClientAuth::None)
-    }
-
-    pub(crate) fn of_clients(credentials: &Credentials, expect: Expect, client_auth: ClientAuth) -> Arc<Self> {
-        Self::new(credentials, expect, client_auth)
-    }
-
-    fn new(credentials: &Credentials, expect: Expect, client_auth: ClientAuth) -> Arc<Self> {
-        let algorithms = provider().signature_verification_algorithms;
-        Arc::new(Self { credentials: credentials.clone(), expect, client_auth, algorithms })
+    /// `client_auth` matters only to servers.
+    pub(crate) fn new(credentials: &Credentials, expect: Expect, client_auth: ClientAuth) -> Arc<Self> {
+        Arc::new(Self { credentials: credentials.clone(), expect, client_auth })
     }
 
     /// The roots that must vouch for `leaf`, if its identity is accepted. Whether they do is for the caller to check.
@@ -121,32 +112,13 @@ impl ServerCertVerifier for Verifier {
         let state = self.credentials.state();
         let bundle = self.roots(leaf, &state.bundles)?;
         let parsed = ParsedCertificate::try_from(leaf)?;
-        verify_server_cert_signed_by_trust_anchor(&parsed, &bundle.anchors, intermediates, now, self.algorithms.all)?;
+        let algorithms = provider().signature_verification_algorithms.all;
+        verify_server_cert_signed_by_trust_anchor(&parsed, &bundle.anchors, intermediates, now, algorithms)?;
         check_revocation(leaf, bundle, &state)?;
         Ok(ServerCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
+    crate::verify_handshake_signatures!();
 }
 
 impl ClientCertVerifier for Verifier {
@@ -176,38 +148,7 @@ impl ClientCertVerifier for Verifier {
         Ok(verified)
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
-}
-
-impl fmt::Debug for Verifier {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { credentials, expect, client_auth, algorithms: _ } = self;
-        f.debug_struct("Verifier")
-            .field("credentials", credentials)
-            .field("expect", expect)
-            .field("client_auth", client_auth)
-            .finish_non_exhaustive()
-    }
+    crate::verify_handshake_signatures!();
 }
 
 #[cfg(test)]

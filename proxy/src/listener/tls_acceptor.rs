@@ -6,10 +6,8 @@ use tls::ClientAuth;
 use tokio_rustls::{
     TlsAcceptor,
     rustls::{
-        CertificateError, DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureAlgorithm,
-        SignatureScheme,
-        client::{danger::HandshakeSignatureValid, verify_server_name},
-        crypto::{verify_tls12_signature, verify_tls13_signature},
+        CertificateError, DistinguishedName, Error, ServerConfig, SignatureAlgorithm,
+        client::verify_server_name,
         pki_types::{CertificateDer, UnixTime},
         server::{
             ClientHello, NoServerSessionStorage, ParsedCertificate, ResolvesServerCert,
@@ -120,27 +118,5 @@ impl ClientCertVerifier for Clients {
         }
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = tls::provider().signature_verification_algorithms;
-        verify_tls12_signature(message, certificate, signature, &algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = tls::provider().signature_verification_algorithms;
-        verify_tls13_signature(message, certificate, signature, &algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        tls::provider().signature_verification_algorithms.supported_schemes()
-    }
+    tls::verify_handshake_signatures!();
 }

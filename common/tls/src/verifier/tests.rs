@@ -23,7 +23,7 @@ fn careless_client(issued: &Issued, credentials: &Credentials) -> Arc<ClientConf
     let (chain, key) = issued.der();
     let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]).unwrap();
     let builder =
-        builder.dangerous().with_custom_certificate_verifier(Verifier::of_servers(credentials, Expect::OwnTrustDomain));
+        builder.dangerous().with_custom_certificate_verifier(Verifier::new(credentials, Expect::OwnTrustDomain, ClientAuth::None));
     config::finish_client(builder.with_client_auth_cert(chain, key).unwrap(), H2)
 }
 
