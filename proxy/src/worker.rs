@@ -13,7 +13,6 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::{
     capture::Captured,
     http::MirrorBudget,
-    listener::OpenConnections,
     resolve::RequestedHosts,
     settings::Limits,
     telemetry::Telemetry,
@@ -27,7 +26,7 @@ pub(crate) struct Shared {
     pub(crate) telemetry: Arc<Telemetry>,
     pub(crate) credentials: Credentials,
     /// Client connections of all listeners.
-    pub(crate) connections: Arc<OpenConnections>,
+    pub(crate) connections: Arc<net::ConnectionTable>,
     pub(crate) limits: Limits,
     pub(crate) mirrors: MirrorBudget,
     /// Hosts outside of the mesh.

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode, Version, header};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use hyper::{body::Incoming, service::Service};
-use net::{BodyKind, Connection, ConnectionBudget, OpenRequest, OpenRequests, RequestBody, Router};
+use net::{Active, Activity, BodyKind, Connection, ConnectionBudget, RequestBody, Router};
 use server::{GrpcService, HttpService, ResponseBody, ResponseFuture};
 use tls::PeerInfo;
 use tonic::{Status, body::Body};
@@ -72,7 +72,7 @@ impl Router for Services {
             services: if is_federated { Self::new(self.federated.clone(), None) } else { self.clone() },
             peer: connection.peer().clone(),
             secure: connection.is_tls(),
-            requests: connection.requests().clone(),
+            activity: connection.activity(),
             budget,
         }
     }
@@ -84,7 +84,7 @@ pub(super) struct Dispatcher {
     services: Services,
     peer: PeerInfo,
     secure: bool,
-    requests: OpenRequests,
+    activity: Arc<Activity>,
     budget: Option<Arc<ConnectionBudget>>,
 }
 
@@ -114,7 +114,7 @@ impl Service<Request<Incoming>> for Dispatcher {
             }
             (_, None) => Answer::NotFound,
         };
-        DispatchFuture { answer, open: Some(self.requests.begin()) }
+        DispatchFuture { answer, open: Some(self.activity.begin()) }
     }
 }
 
@@ -137,7 +137,7 @@ fn is_grpc<B>(request: &Request<B>) -> bool {
 pub(super) struct DispatchFuture {
     answer: Answer,
     /// `None` once the response has it.
-    open: Option<OpenRequest>,
+    open: Option<Active>,
 }
 
 /// The response of either service.
@@ -173,7 +173,7 @@ impl Future for DispatchFuture {
 /// The body of a response.
 pub(super) struct DispatchBody {
     body: AnswerBody,
-    _open: Option<OpenRequest>,
+    _open: Option<Active>,
 }
 
 enum AnswerBody {

@@ -134,7 +134,7 @@ impl Connector {
         let tcp = tcp.and_then(|tcp| tcp.set_nodelay(true).map(|()| tcp));
         let tcp = tcp.map_err(|source| ConnectorError::Connect { endpoint: endpoint.clone(), source })?;
         let Some(tls) = self.tls else {
-            return Ok(TokioIo::new(ClientStream { stream: Revocable::new(Stream::Plain(tcp), None), own: None }));
+            return Ok(TokioIo::new(ClientStream { stream: Revocable::new(Stream::Left(tcp), None), own: None }));
         };
         let own = self.credentials.as_ref().and_then(Credentials::svid);
         let name = ServerName::try_from(host).map_err(|_| ConnectorError::Address(uri.clone()))?;
@@ -144,7 +144,7 @@ impl Connector {
         let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let peer = self.credentials.as_ref().and_then(|credentials| credentials.live_peer(shown));
         let own = self.credentials.zip(own);
-        Ok(TokioIo::new(ClientStream { stream: Revocable::new(Stream::Tls(Box::new(stream)), peer), own }))
+        Ok(TokioIo::new(ClientStream { stream: Revocable::new(Stream::Right(Box::new(stream)), peer), own }))
     }
 }
 

@@ -40,7 +40,8 @@ use tracing::debug;
 pub use self::request_body::{BodyKind, ConnectionBudget, RequestBody, RequestLimits};
 use self::{preface_timeout::PrefaceTimeout, request_body::Budget};
 use crate::{
-    incoming::{AcceptBalance, AcceptThread, Admission, Incoming, Limits, Security},
+    balance::{AcceptBalance, AcceptThread},
+    incoming::{Incoming, Limits, PortConnections, Security},
     stream::Connection,
 };
 
@@ -138,14 +139,14 @@ impl HttpServer {
     pub async fn serve(self, router: impl Router, listener: TcpListener, stop: CancellationToken) -> io::Result<()> {
         let count = thread::available_parallelism().map_or(1, usize::from);
         let balance = AcceptBalance::default();
-        let admission = Admission::new(&self.limits);
+        let connections = PortConnections::new(&self.limits);
         let budget = self.request_limits.map(Budget::new);
         let mut workers = JoinSet::new();
         for number in 0..count {
             let worker = Worker {
                 server: self.clone(),
                 budget: budget.clone(),
-                thread: Some((balance.join(), admission.clone())),
+                thread: Some((balance.join(), connections.clone())),
                 stop: stop.clone(),
             };
             let router = router.clone();
@@ -184,7 +185,7 @@ struct Worker {
     /// For requests that have not arrived completely. `None` if the callers are trusted.
     budget: Option<Budget>,
     /// What the threads share that accept from the same socket.
-    thread: Option<(AcceptThread, Admission)>,
+    thread: Option<(AcceptThread, PortConnections)>,
     stop: CancellationToken,
 }
 
@@ -199,7 +200,7 @@ impl Worker {
         listener.set_nonblocking(true)?;
         let incoming = Incoming::new(tokio::net::TcpListener::from_std(listener)?, security, limits);
         let mut incoming = match self.thread {
-            Some((thread, admission)) => incoming.balanced(thread, admission),
+            Some((thread, connections)) => incoming.balanced(thread, connections),
             None => incoming,
         };
         let (for_clients, for_strangers) = (protocols(http2), self.budget.as_ref().map(protocols_for_strangers));
@@ -263,12 +264,13 @@ struct Until {
 
 /// Serves one connection.
 async fn serve_connection<R: Router>(
-    connection: Connection,
+    mut connection: Connection,
     service: R::Service,
     protocols: auto::Builder<TokioExecutor>,
     Until { time_max, live, stop }: Until,
 ) {
-    let (peer, end) = (connection.peer().clone(), connection.end().clone());
+    let peer = connection.peer().clone();
+    let evicted = connection.evicted.take().expect("a connection is served once");
     let time_is_up = async {
         match time_max {
             Some(time) => sleep(time).await,
@@ -286,7 +288,7 @@ async fn serve_connection<R: Router>(
     pin!(served);
     let ended = select! {
         ended = served.as_mut() => ended,
-        () = end.cancelled() => return debug!(peer = %peer.addr, "connection closed to make room for another"),
+        _ = evicted => return debug!(peer = %peer.addr, "connection evicted"),
         () = revoked => return debug!(peer = %peer.addr, "connection closed, the client's certificate is revoked"),
         () = time_is_up => {
             served.as_mut().graceful_shutdown();

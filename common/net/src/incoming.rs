@@ -3,13 +3,11 @@
 //! Owns: the listening socket, the current handshakes, and the limits on both.
 //!
 //! - A slow or silent peer, or one that does not speak TLS, does not delay other connections.
-//! - A full port still accepts connections: see [`Admission`].
+//! - A connection counts as unauthenticated until its client has shown a certificate, if the port asks for one. Those
+//!   connections have a [`ConnectionTable`] of their own, so they never keep an authenticated client out.
 //! - Errors of `accept` never end the listener.
-//! - Threads that share a socket are balanced: see [`AcceptBalance`].
+//! - Threads that share a socket are balanced: see [`crate::balance`].
 //! - Dropping the listener closes the socket and aborts its handshakes. Accepted connections stay open.
-
-mod admission;
-mod balance;
 
 use std::{
     io,
@@ -22,6 +20,7 @@ use std::{
 
 use futures_util::Stream as AsyncStream;
 use rustls::ServerConfig;
+use tasks::Backoff;
 use tls::PeerInfo;
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -31,16 +30,14 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 use tracing::{debug, warn};
 
-pub use self::admission::{OpenRequest, OpenRequests};
-pub(crate) use self::{
-    admission::{Admission, Place},
-    balance::{AcceptBalance, AcceptThread, CountedConnection},
+use crate::{
+    balance::{AcceptThread, CountedConnection},
+    connection_table::{ClientKey, ConnectionTable, Evicted, Slot},
+    stream::{Connection, Stream},
 };
-use crate::stream::{Connection, Counted, Stream};
 
-/// First and longest pause after `accept` has failed for lack of resources.
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// The pauses after `accept` has failed for lack of resources.
+const ACCEPT_RETRY: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(100));
 
 /// The transport security of a listener.
 #[derive(Clone)]
@@ -57,13 +54,30 @@ types::limits! {
     /// Limits of one listener.
     #[derive(Clone, Copy, Debug)]
     pub struct Limits {
-        /// Open connections of a port. For one more, the host or identity with most of them loses one, if possible an idle one.
+        /// Open connections of a port. When there are more, an idle one is closed, or one of a host or identity with far more
+        /// connections than others.
         pub connections_max: usize = 10_000,
-        /// Connections of a port that have not shown a certificate it asks for, and TLS handshakes. For one more, the address
-        /// with most of them loses its oldest.
+        /// Connections of a port that have not shown a certificate it asks for, and TLS handshakes. When there are more, an old
+        /// one of an address with many is closed.
         pub strangers_max: usize = 1_000,
         /// Time for a TLS handshake.
         pub handshake_timeout: Duration = Duration::from_secs(5),
+    }
+}
+
+/// The open connections of a port. All threads that accept from its socket share them.
+#[derive(Clone, Debug)]
+pub(crate) struct PortConnections {
+    unauthenticated: Arc<ConnectionTable>,
+    clients: Arc<ConnectionTable>,
+}
+
+impl PortConnections {
+    pub(crate) fn new(limits: &Limits) -> Self {
+        Self {
+            unauthenticated: ConnectionTable::new("strangers-max", limits.strangers_max),
+            clients: ConnectionTable::new("connections-max", limits.connections_max),
+        }
     }
 }
 
@@ -71,12 +85,14 @@ types::limits! {
 pub struct Incoming {
     listener: TcpListener,
     security: Security,
-    limits: Limits,
-    admission: Admission,
+    handshake_timeout: Duration,
+    connections: PortConnections,
     /// Set if other threads accept from the same socket.
     thread: Option<AcceptThread>,
     handshakes: JoinSet<Option<Connection>>,
-    pause: Pause,
+    backoff: Backoff,
+    /// Set after `accept` has failed.
+    pause: Option<Pin<Box<Sleep>>>,
 }
 
 impl Incoming {
@@ -87,14 +103,21 @@ impl Incoming {
 
     /// Uses a socket that is already listening.
     pub fn new(listener: TcpListener, security: Security, limits: Limits) -> Self {
-        let admission = Admission::new(&limits);
-        let (handshakes, pause) = (JoinSet::new(), Pause::default());
-        Self { listener, security, limits, admission, thread: None, handshakes, pause }
+        Self {
+            listener,
+            security,
+            handshake_timeout: limits.handshake_timeout,
+            connections: PortConnections::new(&limits),
+            thread: None,
+            handshakes: JoinSet::new(),
+            backoff: ACCEPT_RETRY,
+            pause: None,
+        }
     }
 
     /// Shares the port's limits with other threads that accept from the same socket, and balances connections with them.
-    pub(crate) fn balanced(self, thread: AcceptThread, admission: Admission) -> Self {
-        Self { thread: Some(thread), admission, ..self }
+    pub(crate) fn balanced(self, thread: AcceptThread, connections: PortConnections) -> Self {
+        Self { thread: Some(thread), connections, ..self }
     }
 
     /// The listening address, with the actual port if port 0 was requested.
@@ -105,19 +128,28 @@ impl Incoming {
     /// Waits for this thread's turn, then for a connection.
     fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<Accepted> {
         loop {
-            ready!(self.pause.poll(cx));
+            if let Some(pause) = &mut self.pause {
+                ready!(pause.as_mut().poll(cx));
+                self.pause = None;
+            }
             if let Some(thread) = &self.thread {
                 ready!(thread.poll(cx));
             }
             match ready!(self.listener.poll_accept(cx)) {
                 Ok((socket, addr)) => {
-                    self.pause.reset();
-                    let place = self.admission.enter(addr.ip());
-                    let counted = Counted { place, _thread: self.thread.as_ref().map(AcceptThread::count) };
+                    self.backoff.reset();
+                    if let Err(error) = socket.set_nodelay(true) {
+                        debug!(peer = %addr, %error, "cannot set TCP_NODELAY");
+                    }
+                    let counted = self.thread.as_ref().map(AcceptThread::count);
                     return Poll::Ready(Accepted { socket, addr, counted });
                 }
                 Err(error) if is_of_one_connection(&error) => debug!(%error, "connection lost before it was accepted"),
-                Err(error) => self.pause.begin(&error),
+                Err(error) => {
+                    let pause = self.backoff.next_delay();
+                    warn!(%error, pause_ms = pause.as_millis(), "cannot accept connections, pausing");
+                    self.pause = Some(Box::pin(sleep(pause)));
+                }
             }
         }
     }
@@ -135,14 +167,24 @@ impl AsyncStream for Incoming {
                 Poll::Ready(None) | Poll::Pending => {}
             }
             let accepted = ready!(this.poll_accept(cx));
-            match &this.security {
-                Security::Plain => return Poll::Ready(Some(Ok(accepted.plain()))),
-                Security::Mesh(config) => {
-                    this.handshakes.spawn(accepted.handshake(config.clone(), this.limits.handshake_timeout, true));
-                }
-                Security::Web(config) => {
-                    this.handshakes.spawn(accepted.handshake(config.clone(), this.limits.handshake_timeout, false));
-                }
+            let (config, in_mesh) = match &this.security {
+                Security::Plain => match accepted.plain(&this.connections) {
+                    Some(connection) => return Poll::Ready(Some(Ok(connection))),
+                    None => continue,
+                },
+                Security::Mesh(config) => (config, true),
+                Security::Web(config) => (config, false),
+            };
+            // The slot is taken here, so that a flood cannot queue more handshakes than the limit.
+            if let Some(slot) = this.connections.unauthenticated.enter(accepted.addr.ip()) {
+                let clients = this.connections.clients.clone();
+                this.handshakes.spawn(accepted.handshake(
+                    config.clone(),
+                    this.handshake_timeout,
+                    in_mesh,
+                    slot,
+                    clients,
+                ));
             }
         }
     }
@@ -157,76 +199,41 @@ fn is_of_one_connection(error: &io::Error) -> bool {
 struct Accepted {
     socket: TcpStream,
     addr: SocketAddr,
-    counted: Counted,
+    counted: Option<CountedConnection>,
 }
 
 impl Accepted {
-    fn plain(self) -> Connection {
-        let Self { socket, addr, mut counted } = self.prepared();
-        counted.place.admit(None);
-        Connection { stream: Stream::Plain(socket), peer: PeerInfo::without_certificate(addr), counted }
+    /// `None` if the port is full.
+    fn plain(self, connections: &PortConnections) -> Option<Connection> {
+        let slot = connections.clients.enter(self.addr.ip())?;
+        let peer = PeerInfo::without_certificate(self.addr);
+        Some(Connection::new(Stream::Left(self.socket), peer, true, slot, self.counted))
     }
 
-    async fn handshake(self, config: Arc<ServerConfig>, deadline: Duration, in_mesh: bool) -> Option<Connection> {
-        let Self { socket, addr, mut counted } = self.prepared();
-        let handshake = timeout(deadline, TlsAcceptor::from(config).accept(socket));
-        let tls = match counted.place.end().run_until_cancelled(handshake).await {
-            Some(Ok(Ok(tls))) => tls,
-            Some(Ok(Err(error))) => {
-                debug!(peer = %addr, %error, "TLS handshake failed");
-                return None;
-            }
-            Some(Err(_)) => {
-                debug!(peer = %addr, "TLS handshake timed out");
-                return None;
-            }
-            None => {
-                debug!(peer = %addr, "too many strangers, connection closed during its TLS handshake");
-                return None;
-            }
+    /// `slot`: among the unauthenticated connections. `None` if the handshake fails or the port is full.
+    async fn handshake(
+        self,
+        config: Arc<ServerConfig>,
+        deadline: Duration,
+        in_mesh: bool,
+        mut slot: (Slot, Evicted),
+        clients: Arc<ConnectionTable>,
+    ) -> Option<Connection> {
+        let Self { socket, addr, counted } = self;
+        let handshake = tokio::select! {
+            biased;
+            _ = &mut slot.1 => Err(io::Error::other("too many unauthenticated connections")),
+            done = timeout(deadline, TlsAcceptor::from(config).accept(socket)) => done.unwrap_or_else(|late| Err(late.into())),
         };
+        let tls = handshake.inspect_err(|error| debug!(peer = %addr, %error, "TLS handshake failed")).ok()?;
         let chain = tls.get_ref().1.peer_certificates().unwrap_or_default();
         let peer = if in_mesh { PeerInfo::in_mesh(addr, chain) } else { PeerInfo::outside_mesh(addr, chain) };
         let identity = peer.spiffe_id.as_ref().map(|id| id.to_string().into()).or_else(|| peer.common_name.clone());
-        if identity.is_some() || !in_mesh {
-            counted.place.admit(identity);
+        let is_client = identity.is_some() || !in_mesh;
+        if is_client {
+            slot = clients.enter(identity.map_or_else(|| addr.ip().into(), ClientKey::Identity))?;
         }
-        Some(Connection { stream: Stream::Tls(Box::new(tls)), peer, counted })
-    }
-
-    fn prepared(self) -> Self {
-        if let Err(error) = self.socket.set_nodelay(true) {
-            debug!(peer = %self.addr, %error, "cannot set TCP_NODELAY");
-        }
-        self
-    }
-}
-
-/// The pause after `accept` has failed. It doubles with each consecutive failure.
-#[derive(Default)]
-struct Pause {
-    now: Option<Pin<Box<Sleep>>>,
-    last: Option<Duration>,
-}
-
-impl Pause {
-    fn begin(&mut self, error: &io::Error) {
-        let pause = self.last.map_or(PAUSE_MIN, |last| (last * 2).min(PAUSE_MAX));
-        warn!(%error, pause_ms = pause.as_millis(), "cannot accept connections, pausing");
-        self.last = Some(pause);
-        self.now = Some(Box::pin(sleep(pause)));
-    }
-
-    fn reset(&mut self) {
-        self.last = None;
-    }
-
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if let Some(sleep) = &mut self.now {
-            ready!(sleep.as_mut().poll(cx));
-            self.now = None;
-        }
-        Poll::Ready(())
+        Some(Connection::new(Stream::Right(Box::new(tls)), peer, is_client, slot, counted))
     }
 }
 

@@ -7,6 +7,9 @@
 //! - No client can take all connections of a port, or all memory for unfinished requests.
 //! - A connection ends when its peer's certificate is revoked.
 
+mod activity;
+mod balance;
+mod connection_table;
 mod connector;
 mod http_server;
 mod incoming;
@@ -15,9 +18,11 @@ mod own_address;
 mod revocable;
 mod stream;
 
+pub use activity::{Active, Activity};
+pub use connection_table::{ClientKey, ConnectionTable, Evicted, Slot};
 pub use connector::{ClientStream, Connector, ConnectorError, call_error, connect_error};
 pub use http_server::{BodyKind, ConnectionBudget, Http2Config, HttpServer, RequestBody, RequestLimits, Router};
-pub use incoming::{Incoming, Limits, OpenRequest, OpenRequests, Security};
+pub use incoming::{Incoming, Limits, Security};
 pub use listen_error::listen_error;
 pub use own_address::own_address;
 pub use revocable::Revocable;

@@ -1,16 +1,11 @@
 //! One HTTP connection of a client.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
-    },
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use http::HeaderValue;
+use net::Activity;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::{body::BodyError, http2};
@@ -90,55 +85,5 @@ impl HttpConnection {
             Err(error) => Err(error.into()),
         };
         result.inspect_err(|error| tracing::debug!(%peer, %error, "client connection ended")).ok()?
-    }
-}
-
-/// Counts the current requests of a connection, and remembers when the last one ended.
-#[derive(Debug)]
-pub(crate) struct Activity {
-    epoch: Instant,
-    requests: AtomicU32,
-    /// Milliseconds since `epoch`.
-    last_end: AtomicU64,
-}
-
-impl Default for Activity {
-    fn default() -> Self {
-        Self { epoch: Instant::now(), requests: AtomicU32::new(0), last_end: AtomicU64::new(0) }
-    }
-}
-
-impl Activity {
-    pub(crate) fn begin(self: &Arc<Self>) -> Active {
-        self.requests.fetch_add(1, Relaxed);
-        Active(self.clone())
-    }
-
-    /// When its last request ended; `None` during a request.
-    pub(crate) fn idle_since(&self) -> Option<Instant> {
-        let is_idle = self.requests.load(Relaxed) == 0;
-        is_idle.then(|| self.epoch + Duration::from_millis(self.last_end.load(Relaxed)))
-    }
-
-    /// Waits until the connection has been without a request for `limit`.
-    pub(super) async fn idle(&self, limit: Duration) {
-        loop {
-            let since = self.idle_since().unwrap_or_else(Instant::now);
-            if since + limit <= Instant::now() {
-                return;
-            }
-            sleep_until(since + limit).await;
-        }
-    }
-}
-
-/// Guard of one request, until its response has been sent.
-pub(crate) struct Active(Arc<Activity>);
-
-impl Drop for Active {
-    fn drop(&mut self) {
-        let since = u64::try_from(self.0.epoch.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.0.last_end.store(since, Relaxed);
-        self.0.requests.fetch_sub(1, Relaxed);
     }
 }

@@ -30,7 +30,7 @@ mod tunnel;
 
 pub(crate) use ask::ask;
 pub(crate) use body::{BodyError, ClientBody, RequestBody, ResponseBody};
-pub(crate) use connection::{Activity, Downstream, HttpConnection};
+pub(crate) use connection::{Downstream, HttpConnection};
 pub(crate) use handler::{handle, refuse};
 pub(crate) use mirror::MirrorBudget;
 pub(crate) use normalize::{Rules, normalize};

@@ -6,7 +6,7 @@ use http::{Extensions, HeaderMap, Method, Request, StatusCode, Uri, Version, hea
 
 use super::{
     body::Meter,
-    connection::{Active, HttpConnection},
+    connection::HttpConnection,
     exchange::AttemptStats,
     grpc_messages::GrpcMessages,
     headers::{X_REQUEST_ID, client_at_edge, client_behind_proxies},
@@ -33,7 +33,7 @@ pub(crate) struct Report {
     bytes_tunnelled: u64,
     meter: Option<Arc<Meter>>,
     complete: bool,
-    _active: Active,
+    _active: net::Active,
     /// Only if a log, a trace or somebody who watches needs it.
     record: Option<Box<Record>>,
     trace: Option<Box<Trace>>,
@@ -41,7 +41,7 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    pub(crate) fn begin<B>(connection: &Arc<HttpConnection>, request: &Request<B>, active: Active) -> Self {
+    pub(crate) fn begin<B>(connection: &Arc<HttpConnection>, request: &Request<B>, active: net::Active) -> Self {
         let mut report = Self {
             connection: connection.clone(),
             started: Instant::now(),

@@ -3,7 +3,7 @@
 use std::{io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
-use net::Revocable;
+use net::{Revocable, Slot};
 use tls::LivePeer;
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -16,7 +16,6 @@ use super::{
     Generation,
     captured::{self, Carries},
     detect::detect,
-    open_connections::Place,
     proxy_protocol,
     serve::Admitted,
 };
@@ -87,7 +86,7 @@ impl Accept {
         }
     }
 
-    async fn serve(&self, mut stream: TcpStream, mut address: SocketAddr, place: &Place) -> Result<(), Rejected> {
+    async fn serve(&self, mut stream: TcpStream, mut address: SocketAddr, place: &Slot) -> Result<(), Rejected> {
         stream.set_nodelay(true)?;
         let local = stream.local_addr()?;
         let generation = self.current.load_full();

@@ -14,7 +14,6 @@ mod accept;
 mod captured;
 mod current_secret;
 mod detect;
-mod open_connections;
 mod proxy_protocol;
 mod serve;
 mod tls_acceptor;
@@ -33,7 +32,6 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-pub(crate) use self::open_connections::OpenConnections;
 use self::tls_acceptor::tls_acceptor;
 use crate::{
     config::{DownstreamTls, ListenerConfig},

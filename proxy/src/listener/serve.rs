@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{accept::Accept, open_connections::Place};
+use super::accept::Accept;
 use crate::{
     config::{ClientStart, FilterChain, HttpConfig, TcpConfig, TerminalFilter},
     http::{Downstream, HttpConnection},
@@ -24,7 +24,7 @@ const LAST_REQUEST: Duration = Duration::from_secs(1);
 /// A connection that has passed its chain's filters.
 pub(super) struct Admitted<'a> {
     pub(super) listener: &'a Accept,
-    pub(super) place: &'a Place,
+    pub(super) place: &'a net::Slot,
     pub(super) start: ClientStart,
     pub(super) downstream: Downstream,
     pub(super) chain: Arc<FilterChain>,

@@ -24,7 +24,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{SharedFlag, metrics::TextFormat, web_pages::is_from_web_page};
-use crate::{handover::Handover, listener::OpenConnections, worker::Shared, xds::Resources};
+use crate::{handover::Handover, worker::Shared, xds::Resources};
 
 const CONNECTIONS_MAX: usize = 64;
 /// Time for a request's head to arrive, also for the next one on a connection.
@@ -55,7 +55,8 @@ impl Admin {
 
     /// Serves until `stop`.
     pub(crate) async fn run(self, state: AdminState, stop: CancellationToken) {
-        let (state, open, tasks) = (Arc::new(state), OpenConnections::new(CONNECTIONS_MAX), TaskTracker::new());
+        let (state, open, tasks) =
+            (Arc::new(state), net::ConnectionTable::new("admin port", CONNECTIONS_MAX), TaskTracker::new());
         while let Some(accepted) = stop.run_until_cancelled(self.0.accept()).await {
             let (stream, peer) = match accepted {
                 Ok(accepted) => accepted,

@@ -1,5 +1,3 @@
-use std::{sync::Arc, time::Instant};
-
 use futures_util::StreamExt;
 use http::Uri;
 use rustls::{ClientConfig, pki_types::ServerName};
@@ -30,6 +28,10 @@ async fn connect(addr: SocketAddr, config: Arc<ClientConfig>) -> io::Result<TlsS
     TlsConnector::from(config).connect(name, TcpStream::connect(addr).await?).await
 }
 
+fn is_evicted(connection: &mut Connection) -> bool {
+    connection.evicted.as_mut().unwrap().try_recv() == Err(tokio::sync::oneshot::error::TryRecvError::Closed)
+}
+
 /// Reads to the end; gives the error's kind where the peer broke off.
 async fn end_of(mut socket: TcpStream) -> Result<usize, io::ErrorKind> {
     socket.read_to_end(&mut Vec::new()).await.map_err(|error| error.kind())
@@ -44,7 +46,7 @@ async fn a_connection_knows_its_peer() {
         let (mut ours, mut theirs) = (ours.unwrap().unwrap(), theirs.unwrap());
         assert_eq!(ours.peer().spiffe_id, credentials.id());
         assert_eq!(ours.peer().addr, theirs.get_ref().0.local_addr().unwrap());
-        assert_eq!(ours.alpn(), Some(&b"h2"[..]));
+        assert_eq!(theirs.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
         theirs.write_all(b"ping").await.unwrap();
         let mut heard = [0; 4];
         ours.read_exact(&mut heard).await.unwrap();
@@ -84,10 +86,10 @@ async fn a_full_listener_closes_an_idle_connection_for_a_new_one() {
         let theirs = TcpStream::connect(addr).await.unwrap();
         open.push((incoming.next().await.unwrap().unwrap(), theirs));
     }
-    let _request = open[0].0.requests().begin();
-    let _theirs = TcpStream::connect(addr).await.unwrap();
-    let newest = incoming.next().await.unwrap().unwrap();
-    let ended = [&open[0].0, &open[1].0, &newest].map(|connection| connection.end().is_cancelled());
+    let _request = open[0].0.activity().begin();
+    let theirs = TcpStream::connect(addr).await.unwrap();
+    open.push((incoming.next().await.unwrap().unwrap(), theirs));
+    let ended: Vec<_> = open.iter_mut().map(|(ours, _)| is_evicted(ours)).collect();
     assert_eq!(ended, [false, true, false]);
 }
 
@@ -102,14 +104,15 @@ async fn strangers_do_not_keep_a_certificate_out() {
         let (ours, theirs) = tokio::join!(incoming.next(), connect(addr, stranger.clone()));
         strangers.push((ours.unwrap().unwrap(), theirs.unwrap()));
     }
+    let _requests: Vec<_> = strangers.iter().map(|(ours, _)| ours.activity().begin()).collect();
     // These never begin their handshakes.
     let _silent = [TcpStream::connect(addr).await.unwrap(), TcpStream::connect(addr).await.unwrap()];
     let good = authority.credentials("client");
     let (ours, theirs) = tokio::join!(incoming.next(), connect(addr, client(&good)));
-    let ours = ours.unwrap().unwrap();
-    assert!(ours.is_client() && ours.peer().not_after.is_some() && !ours.end().is_cancelled());
+    let mut ours = ours.unwrap().unwrap();
+    assert!(ours.is_client() && ours.peer().not_after.is_some() && !is_evicted(&mut ours));
     theirs.unwrap();
-    assert!(strangers.iter().all(|(ours, _)| !ours.is_client() && ours.end().is_cancelled()));
+    assert!(strangers.iter_mut().all(|(ours, _)| !ours.is_client() && is_evicted(ours)));
 }
 
 #[tokio::test]
@@ -124,23 +127,6 @@ async fn a_dropped_listener_is_closed_and_its_connections_live() {
     let mut heard = String::new();
     theirs.read_to_string(&mut heard).await.unwrap();
     assert_eq!(heard, "still here");
-}
-
-#[tokio::test]
-async fn a_failing_accept_is_tried_again_ever_later() {
-    let mut pause = Pause::default();
-    let mut waits = Vec::new();
-    for _ in 0..6 {
-        let before = Instant::now();
-        pause.begin(&io::Error::from_raw_os_error(24)); // EMFILE
-        let wait = pause.last.expect("a pause");
-        std::future::poll_fn(|cx| pause.poll(cx)).await;
-        assert!(before.elapsed() >= wait);
-        waits.push(wait.as_millis());
-    }
-    assert_eq!(waits, [10, 20, 40, 80, 100, 100]);
-    pause.reset();
-    assert_eq!(pause.last, None);
 }
 
 #[tokio::test]

@@ -22,8 +22,11 @@ fn careless_server(issued: &Issued) -> Arc<ServerConfig> {
 fn careless_client(issued: &Issued, credentials: &Credentials) -> Arc<ClientConfig> {
     let (chain, key) = issued.der();
     let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]).unwrap();
-    let builder =
-        builder.dangerous().with_custom_certificate_verifier(Verifier::new(credentials, Expect::OwnTrustDomain, ClientAuth::None));
+    let builder = builder.dangerous().with_custom_certificate_verifier(Verifier::new(
+        credentials,
+        Expect::OwnTrustDomain,
+        ClientAuth::None,
+    ));
     config::finish_client(builder.with_client_auth_cert(chain, key).unwrap(), H2)
 }
 

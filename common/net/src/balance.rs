@@ -67,7 +67,7 @@ impl AcceptBalance {
 
 impl AcceptThread {
     /// Ready while no other thread has fewer connections.
-    pub(super) fn poll(&self, cx: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll(&self, cx: &mut Context<'_>) -> Poll<()> {
         let mut threads = self.balance.0.lock();
         let fewest = threads.values().map(|thread| thread.connections).min();
         match threads.get_mut(&self.number) {
@@ -80,7 +80,7 @@ impl AcceptThread {
     }
 
     /// Counts an accepted connection.
-    pub(super) fn count(&self) -> CountedConnection {
+    pub(crate) fn count(&self) -> CountedConnection {
         self.balance.update(self.number, |connections| connections + 1);
         CountedConnection { balance: self.balance.clone(), number: self.number }
     }

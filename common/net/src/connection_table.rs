@@ -1,0 +1,266 @@
+//! The open connections of a port, and which of them is evicted when there are too many.
+//!
+//! - A client with many connections cannot shut out others. At the limit, a new connection evicts an idle one, or one whose
+//!   client has far more connections than the new one's. Without such a connection, the new one is refused.
+//! - Of several such connections, unauthenticated ones go first, then those of the client with most, then the longest idle.
+//! - Only [`CANDIDATES_MAX`] connections are compared, so that a flood of new ones costs little.
+
+use std::{cmp::Reverse, collections::HashMap, net::IpAddr, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use slab::Slab;
+use tokio::{sync::oneshot, time::Instant};
+use tracing::warn;
+use types::host_network;
+
+use crate::activity::Activity;
+
+/// Connections that are compared for an eviction.
+const CANDIDATES_MAX: usize = 128;
+/// A client keeps the connections that serve a request while it has at most this many times those of another client.
+const SHARE: usize = 2;
+/// After this time without a request, a connection is idle for sure.
+const NEW: Duration = Duration::from_secs(1);
+/// Time between two log lines about a full table.
+const WARNING_INTERVAL: Duration = Duration::from_mins(1);
+
+/// The open connections of one or more ports.
+#[derive(Debug)]
+pub struct ConnectionTable {
+    limit: &'static str,
+    max: usize,
+    table: Mutex<Table>,
+}
+
+/// What connections are counted by.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum ClientKey {
+    /// The network of a host. Make it from the host's address.
+    Network(IpAddr),
+    /// A SPIFFE ID, or the common name of a certificate.
+    Identity(Arc<str>),
+}
+
+impl From<IpAddr> for ClientKey {
+    fn from(address: IpAddr) -> Self {
+        Self::Network(host_network(address))
+    }
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    open: Slab<Connection>,
+    /// The number of connections of each client.
+    clients: HashMap<ClientKey, usize>,
+    warned: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct Connection {
+    client: ClientKey,
+    activity: Arc<Activity>,
+    has_identity: bool,
+    /// Dropping it tells the connection's task to close.
+    _open: oneshot::Sender<()>,
+}
+
+/// How much is lost with a connection, the least first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Importance {
+    Idle,
+    /// It serves a request, but its client has many more connections.
+    Busy,
+    /// Its client may be about to send a request.
+    New,
+}
+
+/// The slot of one connection in a [`ConnectionTable`], until dropped.
+#[derive(Debug)]
+pub struct Slot {
+    all: Arc<ConnectionTable>,
+    key: usize,
+    activity: Arc<Activity>,
+}
+
+/// Ready when a connection has lost its slot. Close the connection then.
+pub type Evicted = oneshot::Receiver<()>;
+
+impl ConnectionTable {
+    /// A table for `max` connections. `limit`: the name of that limit, for the log.
+    pub fn new(limit: &'static str, max: usize) -> Arc<Self> {
+        Arc::new(Self { limit, max, table: Mutex::default() })
+    }
+
+    /// A slot for a new connection. `None` if the table is full, and no connection may be evicted.
+    pub fn enter(self: &Arc<Self>, client: impl Into<ClientKey>) -> Option<(Slot, Evicted)> {
+        let client = client.into();
+        let mut table = self.table.lock();
+        if table.open.len() >= self.max {
+            let evicted = table.least_important(&client);
+            if table.warned.is_none_or(|time| time.elapsed() > WARNING_INTERVAL) {
+                table.warned = Some(Instant::now());
+                let loser = evicted.map_or(&client, |key| &table.open[key].client);
+                warn!(client = ?loser, limit = self.limit, "too many connections, closing one");
+            }
+            table.remove(evicted?);
+        }
+        let activity = Arc::<Activity>::default();
+        let (open, evicted) = oneshot::channel();
+        *table.clients.entry(client.clone()).or_default() += 1;
+        let key =
+            table.open.insert(Connection { client, activity: activity.clone(), has_identity: false, _open: open });
+        Some((Slot { all: self.clone(), key, activity }, evicted))
+    }
+}
+
+impl Table {
+    /// The connection that a new one of `client` evicts.
+    fn least_important(&self, client: &ClientKey) -> Option<usize> {
+        let count = |client| self.clients.get(client).copied().unwrap_or_default();
+        let own = count(client);
+        let now = Instant::now();
+        // The table is full, so it has all keys up to its length. The sample spans all of them, because a client's
+        // connections are often neighbours.
+        let stride = self.open.len().div_ceil(CANDIDATES_MAX).max(1);
+        let keys = (rand::random_range(0..stride)..self.open.len()).step_by(stride);
+        let evictable = keys.filter_map(|key| {
+            let connection = self.open.get(key)?;
+            let others = count(&connection.client);
+            let idle_since = connection.activity.idle_since();
+            let has_more = others > SHARE * (own + 1);
+            let importance = match idle_since {
+                Some(since) if has_more || (others >= own && since + NEW < now) => Importance::Idle,
+                None if has_more => Importance::Busy,
+                Some(_) if others >= own => Importance::New,
+                _ => return None,
+            };
+            let order = (importance, connection.has_identity, Reverse(others), idle_since);
+            Some((order, key))
+        });
+        evictable.min().map(|(_, key)| key)
+    }
+
+    fn remove(&mut self, key: usize) {
+        let client = self.open.remove(key).client;
+        if let Some(count) = self.clients.get_mut(&client) {
+            *count -= 1;
+            if *count == 0 {
+                self.clients.remove(&client);
+            }
+        }
+    }
+
+    /// The connection of `slot`, unless it was evicted. Then its key may be that of another one.
+    fn find(&mut self, slot: &Slot) -> Option<&mut Connection> {
+        self.open.get_mut(slot.key).filter(|found| Arc::ptr_eq(&found.activity, &slot.activity))
+    }
+}
+
+impl Slot {
+    /// The connection's requests. Without one it is idle.
+    pub fn activity(&self) -> &Arc<Activity> {
+        &self.activity
+    }
+
+    /// Notes that the client has a certificate of the mesh.
+    pub fn proved_identity(&self) {
+        if let Some(connection) = self.all.table.lock().find(self) {
+            connection.has_identity = true;
+        }
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        let mut table = self.all.table.lock();
+        if table.find(self).is_some() {
+            table.remove(self.key);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use tokio::sync::oneshot::error::TryRecvError;
+
+    use super::*;
+
+    const ONE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1));
+    const OTHER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 2));
+
+    /// Which of them are open.
+    fn open(slots: &mut [(Slot, Evicted)]) -> Vec<bool> {
+        slots.iter_mut().map(|(_, evicted)| evicted.try_recv() == Err(TryRecvError::Empty)).collect()
+    }
+
+    #[test]
+    fn the_longest_idle_connection_is_evicted() {
+        let all = ConnectionTable::new("test", 3);
+        let mut slots: Vec<_> = (0..3).map(|_| all.enter(ONE).expect("free")).collect();
+        let _busy = slots[0].0.activity().begin();
+        slots[1].0.proved_identity();
+        let newest = all.enter(ONE).expect("instead of an idle one without an identity");
+        assert_eq!(open(&mut slots), [true, true, false]);
+        let _also_busy = newest.0.activity().begin();
+        let _last = all.enter(OTHER).expect("instead of the idle one");
+        assert_eq!(open(&mut slots), [true, false, false]);
+        drop(slots);
+        assert_eq!(all.table.lock().open.len(), 2);
+    }
+
+    #[test]
+    fn a_client_with_many_connections_cannot_shut_out_others() {
+        let all = ConnectionTable::new("test", 8);
+        let request = |address| {
+            let slot = all.enter(address)?;
+            let active = slot.0.activity().begin();
+            Some((slot, active))
+        };
+        let (mut slots, mut requests): (Vec<_>, Vec<_>) = std::iter::from_fn(|| request(ONE)).unzip();
+        assert_eq!(slots.len(), 8, "the client's own requests go on");
+        let (mut others, more): (Vec<_>, Vec<_>) = std::iter::from_fn(|| request(OTHER)).unzip();
+        requests.extend(more);
+        let count = |slots: &mut [_]| open(slots).into_iter().filter(|is_open| *is_open).count();
+        assert_eq!((count(&mut slots), count(&mut others), others.len()), (6, 2, 2));
+        drop((slots, others));
+        assert!(all.table.lock().clients.is_empty());
+    }
+
+    #[test]
+    fn the_network_with_most_idle_connections_loses_its_oldest() {
+        let all = ConnectionTable::new("test", 3);
+        let enter = |address: &str| all.enter(address.parse::<IpAddr>().unwrap()).unwrap();
+        let mut slots = ["10.0.0.9", "2001:db8::1", "2001:db8::2", "10.0.0.2"].map(enter);
+        assert_eq!(open(&mut slots), [true, false, true, true]);
+    }
+
+    #[test]
+    fn the_sample_of_a_large_table_finds_the_client_with_most() {
+        let all = ConnectionTable::new("test", 10_000);
+        let client = |number: usize| ClientKey::Identity(number.min(9000).to_string().into());
+        let mut slots: Vec<_> = (0..10_000).map(|number| all.enter(client(number)).unwrap()).collect();
+        let _requests: Vec<_> = slots.iter().map(|(slot, _)| slot.activity().begin()).collect();
+        let _new = all.enter(ONE).unwrap();
+        assert!(open(&mut slots).iter().position(|is_open| !is_open) >= Some(9000));
+    }
+
+    proptest! {
+        #[test]
+        fn there_are_never_more_connections_than_slots(steps in prop::collection::vec((0_u8..4, any::<bool>()), 0..60)) {
+            let all = ConnectionTable::new("test", 4);
+            let mut slots = Vec::new();
+            for (client, closes) in steps {
+                if closes && !slots.is_empty() {
+                    slots.remove(usize::from(client) % slots.len());
+                } else {
+                    slots.extend(all.enter(IpAddr::from([10, 0, 0, client])));
+                }
+                let count = open(&mut slots).into_iter().filter(|is_open| *is_open).count();
+                let table = all.table.lock();
+                prop_assert!(count <= 4);
+                prop_assert_eq!((table.open.len(), table.clients.values().sum::<usize>()), (count, count));
+            }
+        }
+    }
+}
