@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use ca::Issuer;
 use control::federation::Peer;
-use futures_util::future::select_ok;
 use net::Connector;
 use rand::seq::SliceRandom;
 use tls::{AuthorityHash, Expect};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tonic::{
     Response, Status,
     transport::{Channel, Endpoint},
@@ -17,8 +16,6 @@ use types::{Namespace, ServiceAccount};
 
 use crate::{Config, excerpt};
 
-/// The next server is tried after this time, while the earlier attempts go on.
-const STAGGER: Duration = Duration::from_millis(100);
 /// The time in which a peer has to answer a call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -68,22 +65,15 @@ pub(crate) fn reason(status: &Status) -> String {
 }
 
 async fn any(mut servers: Vec<String>, connector: &Connector) -> Result<Channel, String> {
-    if servers.is_empty() {
-        return Err("no server is known".to_owned());
-    }
     servers.sort();
     servers.dedup();
     // A member without a leader accepts connections, too. It must not be the first each time.
     servers.shuffle(&mut rand::rng());
-    let mut attempts = Vec::new();
-    for (place, server) in (0..).zip(servers) {
-        attempts.push(Box::pin(connect_after(STAGGER * place, server, connector.clone())));
-    }
-    select_ok(attempts).await.map(|(channel, _others)| channel)
+    let connected = net::first_to_connect(servers, |server| connect(server, connector.clone())).await;
+    connected.map_err(|mut failures| failures.pop().unwrap_or_else(|| "no server is known".to_owned()))
 }
 
-async fn connect_after(wait: Duration, server: String, connector: Connector) -> Result<Channel, String> {
-    sleep(wait).await;
+async fn connect(server: String, connector: Connector) -> Result<Channel, String> {
     // The connector makes the TLS handshake, whatever the scheme says.
     let endpoint =
         Endpoint::from_shared(format!("http://{server}")).map_err(|_| format!("{server:?} is not HOST:PORT"))?;

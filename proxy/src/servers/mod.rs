@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use proto::mesh::{AwaitProxiesRequest, workloads_client::WorkloadsClient};
 use rand::seq::SliceRandom;
 use tls::{Credentials, Expect};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 
 pub use address::ServerAddress;
@@ -37,8 +37,6 @@ use crate::{settings::server_id, state_dir::StateDir};
 const FILE: &str = "servers";
 /// The most members that are remembered.
 const SERVERS_MAX: usize = 64;
-/// The next member is tried after this time, while the attempts before it continue.
-const HEAD_START: Duration = Duration::from_millis(250);
 /// Time for a DNS lookup, and for each connection with its TLS handshake.
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 /// A connection without a sign of life is tested after this time, and given up after the next.
@@ -97,20 +95,7 @@ impl Servers {
 
     /// Connects to the server that answers first.
     pub(crate) async fn connect(&self) -> Result<Connection, ServersUnreachable> {
-        let mut waiting = self.in_order().into_iter();
-        let (mut running, mut failures) = (FuturesUnordered::new(), Vec::new());
-        loop {
-            running.extend(waiting.next().map(|server| self.try_server(server)));
-            let is_last = waiting.as_slice().is_empty();
-            tokio::select! {
-                outcome = running.next() => match outcome {
-                    Some(Ok(connection)) => return Ok(connection),
-                    Some(Err(failure)) => failures.push(failure),
-                    None => return Err(ServersUnreachable(failures)),
-                },
-                () = sleep(HEAD_START), if !is_last => {}
-            }
-        }
+        net::first_to_connect(self.in_order(), |server| self.try_server(server)).await.map_err(ServersUnreachable)
     }
 
     /// All known servers.
