@@ -11,7 +11,7 @@ use crate::{
     error::Failure,
     login::{self, Login, Used},
 };
-use net::Connector;
+use net::{Connector, HttpClient};
 use proto::etcdserverpb::auth_client::AuthClient;
 use std::{
     fmt,
@@ -72,15 +72,8 @@ struct Endpoint {
     name: String,
     calls: Link,
     watches: Link,
-    metrics: Option<MetricsSource>,
-}
-
-/// How to read a server's metrics.
-#[derive(Clone)]
-pub(crate) struct MetricsSource {
-    pub(crate) connector: Connector,
-    pub(crate) uri: Uri,
-    pub(crate) is_tls: bool,
+    /// A client for the server's metrics, and their URL.
+    metrics: Option<(HttpClient, String)>,
 }
 
 impl Transport {
@@ -140,8 +133,8 @@ impl Transport {
     }
 
     /// The metrics of the first endpoint. `None` within one process.
-    pub(crate) fn metrics_source(&self) -> Option<MetricsSource> {
-        self.shared.endpoints.first().and_then(|endpoint| endpoint.metrics.clone())
+    pub(crate) fn metrics_source(&self) -> Option<&(HttpClient, String)> {
+        self.shared.endpoints.first().and_then(|endpoint| endpoint.metrics.as_ref())
     }
 
     /// Timeout of a call.
@@ -280,7 +273,6 @@ impl Endpoint {
     fn network(name: &str, config: &Config, login: Option<&Arc<Login>>) -> Result<Self, ClientError> {
         let uri = address(name, config.tls.is_some())?;
         let tls = config.tls.clone().filter(|_| uri.scheme_str() == Some("https"));
-        let is_tls = tls.is_some();
         let connector = tls.map_or_else(Connector::plain, Connector::tls);
         let dialer = Dialer::from(uri.clone())
             .http2_keep_alive_interval(config.keepalive_interval)
@@ -289,7 +281,7 @@ impl Endpoint {
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
         let channel = || dialer.connect_with_connector_lazy(bounded(&connector, config.connect_timeout));
         let connect = || Link { channel: LinkChannel::Network(channel()), login: login.cloned() };
-        let metrics = MetricsSource { connector: connector.clone(), uri, is_tls };
+        let metrics = (HttpClient::new(connector.clone()), format!("{uri}metrics"));
         Ok(Self { name: name.to_owned(), calls: connect(), watches: connect(), metrics: Some(metrics) })
     }
 }

@@ -55,7 +55,6 @@ use crate::{
     validate::{is_dns_name, validate_workload},
 };
 
-pub use self::address::kind_without_host;
 use self::{
     address::{check_address, check_own_address},
     owner::{INSTANCE, check_owner},

@@ -3,6 +3,7 @@
 use std::{
     error::Error,
     io,
+    net::IpAddr,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -10,12 +11,18 @@ use std::{
 };
 
 use http::Uri;
-use hyper_util::rt::TokioIo;
+use hyper_util::{
+    client::legacy::connect::{Connected, Connection},
+    rt::TokioIo,
+};
 use rustls::{ClientConfig, pki_types::ServerName};
-use tls::{Credentials, Expect, H2, Svid, UNKNOWN_AUTHORITY, handshake_error, is_refused_as_revoked};
+use tls::{
+    Credentials, CredentialsError, Expect, H2, Svid, UNKNOWN_AUTHORITY, handshake_error, is_refused_as_revoked,
+    web::{self, Trust},
+};
 use tokio::{
     io::{AsyncRead, ReadBuf},
-    net::TcpStream,
+    net::{TcpStream, lookup_host},
     time::timeout,
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
@@ -23,6 +30,7 @@ use tonic::{Code, Status};
 use tower::Service;
 
 use crate::{
+    address::AddressFilter,
     revocable::Revocable,
     stream::{Stream, forward_write},
 };
@@ -36,6 +44,9 @@ pub enum ConnectorError {
     /// The address has no usable host.
     #[error("{0} has no host to connect to")]
     Address(Uri),
+    /// The connector's [`AddressFilter`] allows no address of the host.
+    #[error("{0} belongs to this host or to a cloud's metadata")]
+    Forbidden(IpAddr),
     /// TCP failed.
     #[error("cannot connect to {endpoint}: {source}")]
     Connect {
@@ -106,22 +117,53 @@ pub struct Connector {
     tls: Option<TlsConnector>,
     /// Ends connections to servers whose certificates are revoked.
     credentials: Option<Credentials>,
+    filter: AddressFilter,
 }
 
 impl Connector {
     /// Without TLS.
     pub fn plain() -> Self {
-        Self { tls: None, credentials: None }
+        Self { tls: None, credentials: None, filter: AddressFilter::Any }
     }
 
     /// With TLS. `config` decides which servers are accepted. The URI's host is sent as server name.
     pub fn tls(config: Arc<ClientConfig>) -> Self {
-        Self { tls: Some(TlsConnector::from(config)), credentials: None }
+        Self { tls: Some(TlsConnector::from(config)), ..Self::plain() }
     }
 
     /// For gRPC servers inside the mesh. Connections end when the server's certificate is revoked.
     pub fn mesh(credentials: &Credentials, expect: Expect) -> Self {
         Self { credentials: Some(credentials.clone()), ..Self::tls(tls::client_config(credentials, expect, H2)) }
+    }
+
+    /// For a server outside the mesh: plain text for `http`, else TLS with the CAs that this machine trusts.
+    ///
+    /// # Errors
+    /// The machine has no usable CA certificates.
+    pub fn for_url(url: &Uri, alpn: &[&[u8]]) -> Result<Self, CredentialsError> {
+        if url.scheme_str() == Some("http") {
+            return Ok(Self::plain());
+        }
+        web::client_config(&Trust::System, None, alpn).map(Self::tls)
+    }
+
+    /// Connects only to the addresses that `filter` allows.
+    #[must_use]
+    pub fn filtered(self, filter: AddressFilter) -> Self {
+        Self { filter, ..self }
+    }
+
+    /// The name is resolved once, so it cannot change its address between the check and the connection.
+    async fn connect_tcp(&self, host: &str, port: u16, endpoint: &str) -> Result<TcpStream, ConnectorError> {
+        let failed = |source| ConnectorError::Connect { endpoint: endpoint.to_owned(), source };
+        let found = lookup_host((host, port)).await.map_err(failed)?;
+        let (allowed, forbidden): (Vec<_>, Vec<_>) = found.partition(|address| self.filter.allows(*address));
+        if let Some(address) = forbidden.first().filter(|_| allowed.is_empty()) {
+            return Err(ConnectorError::Forbidden(address.ip()));
+        }
+        let tcp = TcpStream::connect(&allowed[..]).await.map_err(failed)?;
+        tcp.set_nodelay(true).map_err(failed)?;
+        Ok(tcp)
     }
 
     async fn connect(self, uri: Uri) -> Result<TokioIo<ClientStream>, ConnectorError> {
@@ -130,9 +172,7 @@ impl Connector {
         let endpoint = uri.authority().map_or_else(String::new, |authority| authority.as_str().to_owned());
 
         let late = || ConnectorError::Timeout { endpoint: endpoint.clone() };
-        let tcp = timeout(STEP_TIMEOUT, TcpStream::connect((host.as_str(), port))).await.map_err(|_| late())?;
-        let tcp = tcp.and_then(|tcp| tcp.set_nodelay(true).map(|()| tcp));
-        let tcp = tcp.map_err(|source| ConnectorError::Connect { endpoint: endpoint.clone(), source })?;
+        let tcp = timeout(STEP_TIMEOUT, self.connect_tcp(&host, port, &endpoint)).await.map_err(|_| late())??;
         let Some(tls) = self.tls else {
             return Ok(TokioIo::new(ClientStream { stream: Revocable::new(Stream::Left(tcp), None), own: None }));
         };
@@ -174,6 +214,15 @@ pub struct ClientStream {
     stream: Revocable<Stream<TlsStream<TcpStream>>>,
     /// Towards a server of the mesh: where to note that it refuses our certificate as revoked, and that certificate.
     own: Option<(Credentials, Svid)>,
+}
+
+impl Connection for ClientStream {
+    fn connected(&self) -> Connected {
+        match self.stream.get_ref() {
+            Stream::Right(tls) if tls.get_ref().1.alpn_protocol() == Some(b"h2") => Connected::new().negotiated_h2(),
+            _ => Connected::new(),
+        }
+    }
 }
 
 impl AsyncRead for ClientStream {

@@ -8,25 +8,27 @@
 //! - A connection ends when its peer's certificate is revoked.
 
 mod activity;
+mod address;
 mod balance;
 mod connection_table;
 mod connector;
 mod first_to_connect;
+mod http_client;
 mod http_server;
 mod incoming;
 mod listen_error;
-mod own_address;
 mod revocable;
 mod stream;
 
 pub use activity::{Active, Activity};
+pub use address::{AddressFilter, kind_without_host, own_address};
 pub use connection_table::{ClientKey, ConnectionTable, Evicted, Slot};
 pub use connector::{ClientStream, Connector, ConnectorError, call_error, connect_error};
 pub use first_to_connect::first_to_connect;
+pub use http_client::{HttpClient, HttpError, read_body};
 pub use http_server::{BodyKind, ConnectionBudget, Http2Config, HttpServer, RequestBody, RequestLimits, Router};
 pub use incoming::{Incoming, Limits, Security};
 pub use listen_error::listen_error;
-pub use own_address::own_address;
 pub use revocable::Revocable;
 pub use stream::Connection;
 

@@ -23,7 +23,6 @@ use crate::{
     validate::is_dns_name,
 };
 
-pub use crate::workloads::kind_without_host;
 pub use imports::Import;
 pub use peer::{Learned, Peer};
 

@@ -6,28 +6,21 @@
 //!   callers, unless the mesh has more hosts. Callers elsewhere demand the workload's certificate and find nobody with it.
 //! - Callers of a gateway may demand no certificate. So a gateway can register only the address that it connects from.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
+use net::kind_without_host;
 use tonic::Status;
-
-/// Addresses by which every machine of a cloud reaches its own credentials. The others are link-local.
-const METADATA_SERVICES: [IpAddr; 5] = [
-    IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
-    IpAddr::V6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)),
-    IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
-    IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),
-    IpAddr::V4(Ipv4Addr::new(192, 0, 0, 192)),
-];
 
 /// Checks the `address` that the proxy at `peer` registers.
 pub(super) fn check_address(address: &str, peer: Option<SocketAddr>) -> Result<(), Status> {
     let Ok(ip) = address.parse::<IpAddr>() else { return Ok(()) }; // validation of the entry names the mistake
     let Some(kind) = kind_without_host(ip.to_canonical()) else { return Ok(()) };
     let is_local = peer.is_some_and(|peer| peer.ip().to_canonical().is_loopback());
-    if kind == LOOPBACK && is_local {
+    if ip.to_canonical().is_loopback() && is_local {
         return Ok(());
     }
-    let except = if kind == LOOPBACK { ", or connect to the mesh server by its loopback address" } else { "" };
+    let except =
+        if ip.to_canonical().is_loopback() { ", or connect to the mesh server by its loopback address" } else { "" };
     Err(Status::invalid_argument(format!(
         "other hosts cannot reach the workload at {address}, {kind}: give its proxy another --address{except}"
     )))
@@ -42,24 +35,6 @@ pub(super) fn check_own_address(address: &str, peer: Option<SocketAddr>) -> Resu
     Err(Status::invalid_argument(format!(
         "the gateway does not connect from {address}: write a WorkloadEntry for that address"
     )))
-}
-
-const LOOPBACK: &str = "a loopback address";
-
-/// The kind of an address that does not name one certain host.
-pub fn kind_without_host(ip: IpAddr) -> Option<&'static str> {
-    let is_link_local = match ip {
-        IpAddr::V4(ip) => ip.is_link_local(),
-        IpAddr::V6(ip) => ip.is_unicast_link_local(),
-    };
-    let kinds = [
-        (ip.is_loopback(), LOOPBACK),
-        (ip.is_unspecified(), "the unspecified address"),
-        (ip.is_multicast() || ip == IpAddr::V4(Ipv4Addr::BROADCAST), "an address of many hosts"),
-        (is_link_local, "a link-local address"),
-        (METADATA_SERVICES.contains(&ip), "the metadata service of a cloud"),
-    ];
-    kinds.into_iter().find_map(|(is_kind, name)| is_kind.then_some(name))
 }
 
 #[cfg(test)]

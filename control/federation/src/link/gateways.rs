@@ -5,8 +5,9 @@
 
 use std::{collections::BTreeMap, convert::Infallible, net::SocketAddr, time::Duration};
 
-use control::federation::{ADDRESSES_MAX, kind_without_host};
+use control::federation::ADDRESSES_MAX;
 use futures_util::future::join_all;
+use net::AddressFilter;
 use proto::federation::Gateway;
 use tokio::{
     net::{TcpStream, lookup_host},
@@ -77,10 +78,8 @@ async fn resolve(gateway: Gateway) -> Option<Resolved> {
 /// The addresses after some lookups. A peer on another host cannot lead callers to their own host or to a cloud's metadata.
 fn merge(answers: Vec<Option<Resolved>>, known: &Resolved, is_on_this_host: bool) -> Resolved {
     let kept = answers.contains(&None).then(|| known.clone());
-    let is_usable = |(address, _): &(SocketAddr, String)| {
-        let ip = address.ip().to_canonical();
-        address.port() != 0 && (kind_without_host(ip).is_none() || is_on_this_host && ip.is_loopback())
-    };
+    let filter = if is_on_this_host { AddressFilter::HostsAndLoopback } else { AddressFilter::Hosts };
+    let is_usable = |(address, _): &(SocketAddr, String)| address.port() != 0 && filter.allows(*address);
     answers.into_iter().chain([kept]).flatten().flatten().filter(is_usable).take(ADDRESSES_MAX).collect()
 }
 

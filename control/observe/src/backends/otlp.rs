@@ -10,19 +10,18 @@ use http::uri::PathAndQuery;
 use net::{Connector, call_error};
 use prost::Message;
 use proto::opentelemetry::collector::trace::v1::ExportTraceServiceResponse;
-use tls::web::{Trust, client_config};
 use tonic::{
     Code, Request, Status,
     client::Grpc,
     codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
-    metadata::{AsciiMetadataKey, AsciiMetadataValue, MetadataMap},
+    metadata::MetadataMap,
     transport::{Channel, Endpoint},
 };
 
 use super::{
     exporter::{Data, ExportError, Exporter, Signal, Taken},
     messages,
-    secrets::url,
+    secrets::{sensitive_headers, url},
 };
 
 pub(super) struct Otlp {
@@ -33,22 +32,10 @@ pub(super) struct Otlp {
 impl Otlp {
     /// `endpoint`: for example `http://collector:4317`.
     pub(super) fn new(endpoint: &str, headers: &BTreeMap<String, String>) -> Result<Self, String> {
-        let connector = if endpoint.starts_with("https://") {
-            Connector::tls(client_config(&Trust::System, None, tls::H2).map_err(|error| error.to_string())?)
-        } else {
-            Connector::plain()
-        };
-        let endpoint = Endpoint::from(url(endpoint)?);
-        let mut metadata = MetadataMap::new();
-        for (name, value) in headers {
-            let key: AsciiMetadataKey = name.parse().map_err(|_| format!("{name:?} is no name of a header"))?;
-            let mut value: AsciiMetadataValue = value
-                .parse()
-                .map_err(|_| format!("the value of the header {name} has characters that are not allowed"))?;
-            value.set_sensitive(true);
-            metadata.insert(key, value);
-        }
-        Ok(Self { channel: endpoint.connect_with_connector_lazy(connector), headers: metadata })
+        let uri = url(endpoint)?;
+        let connector = Connector::for_url(&uri, tls::H2).map_err(|error| error.to_string())?;
+        let headers = MetadataMap::from_headers(sensitive_headers(headers)?);
+        Ok(Self { channel: Endpoint::from(uri).connect_with_connector_lazy(connector), headers })
     }
 
     async fn export(&self, path: &'static str, batch: Bytes) -> Result<Taken, Status> {

@@ -6,20 +6,15 @@ use std::{collections::BTreeMap, time::SystemTime};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Uri, header};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1;
-use net::Connector;
+use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Uri};
+use net::{Connector, HttpClient, read_body};
 use prost::Message;
 use proto::prometheus::{Label, Sample, TimeSeries, WriteRequest};
-use tls::web::{Trust, client_config};
-use tokio::task::JoinSet;
-use tower::Service;
 
 use super::{
     exporter::{Data, ExportError, Exporter, Signal, Taken},
     metrics::Metrics,
-    secrets::url,
+    secrets::{sensitive_headers, url},
 };
 use crate::series::{self, Series};
 
@@ -29,30 +24,15 @@ const ERROR_BYTES_MAX: usize = 4 << 10;
 pub(super) struct RemoteWrite {
     uri: Uri,
     headers: HeaderMap,
-    connector: Connector,
+    client: HttpClient,
 }
 
 impl RemoteWrite {
     /// `endpoint`: for example `http://prometheus:9090/api/v1/write`.
     pub(super) fn new(endpoint: &str, headers: &BTreeMap<String, String>) -> Result<Self, String> {
         let uri = url(endpoint)?;
-        let connector = match uri.scheme_str() {
-            Some("http") => Connector::plain(),
-            Some("https") => {
-                Connector::tls(client_config(&Trust::System, None, &[b"http/1.1"]).map_err(|error| error.to_string())?)
-            }
-            _ => return Err("the URL begins neither with http:// nor with https://".to_owned()),
-        };
-        let mut all = HeaderMap::new();
-        for (name, value) in headers {
-            let key = HeaderName::try_from(name).map_err(|_| format!("{name:?} is no name of a header"))?;
-            let mut value = HeaderValue::try_from(value)
-                .map_err(|_| format!("the value of the header {name} has characters that are not allowed"))?;
-            value.set_sensitive(true);
-            all.insert(key, value);
-        }
-        let host = uri.authority().and_then(|authority| HeaderValue::try_from(authority.as_str()).ok());
-        all.insert(header::HOST, host.ok_or("the URL has no host")?);
+        let connector = Connector::for_url(&uri, &[b"http/1.1"]).map_err(|error| error.to_string())?;
+        let mut all = sensitive_headers(headers)?;
         for (name, value) in [
             ("content-encoding", "snappy"),
             ("content-type", "application/x-protobuf"),
@@ -61,29 +41,21 @@ impl RemoteWrite {
         ] {
             all.insert(HeaderName::from_static(name), HeaderValue::from_static(value));
         }
-        Ok(Self { uri, headers: all, connector })
+        Ok(Self { uri, headers: all, client: HttpClient::new(connector) })
     }
 
     async fn write(&self, body: Bytes) -> Result<(), ExportError> {
-        let failed = |error: &(dyn std::error::Error + 'static)| ExportError::Failed(net::connect_error(error));
-        let stream = self.connector.clone().call(self.uri.clone()).await.map_err(|error| failed(&error))?;
-        let (mut sender, connection) = http1::handshake(stream).await.map_err(|error| failed(&error))?;
-        // Ends with this function.
-        let mut connections = JoinSet::new();
-        connections.spawn(connection);
-        let path = self.uri.path_and_query().map_or("/", |path| path.as_str());
-        let mut request = Request::new(Full::new(body));
+        let mut request = Request::new(body);
         *request.method_mut() = http::Method::POST;
-        *request.uri_mut() = path.parse().map_err(|_| ExportError::Refused("the URL has no usable path".to_owned()))?;
+        *request.uri_mut() = self.uri.clone();
         *request.headers_mut() = self.headers.clone();
-        let response = sender.send_request(request).await.map_err(|error| failed(&error))?;
+        let response = self.client.send(request).await.map_err(|error| ExportError::Failed(error.to_string()))?;
         let status = response.status();
         if status.is_success() {
             return Ok(());
         }
-        let text = Limited::new(response.into_body(), ERROR_BYTES_MAX).collect().await;
-        let text = text.map(|text| String::from_utf8_lossy(&text.to_bytes()).trim().to_owned()).unwrap_or_default();
-        let text = format!("{status} {text}").trim_end().to_owned();
+        let body = read_body(response, ERROR_BYTES_MAX).await.unwrap_or_default();
+        let text = format!("{status} {}", String::from_utf8_lossy(&body).trim()).trim_end().to_owned();
         Err(if may_succeed_later(status) { ExportError::Failed(text) } else { ExportError::Refused(text) })
     }
 }

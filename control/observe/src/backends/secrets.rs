@@ -1,7 +1,9 @@
 //! Keeps the credentials for back ends out of texts.
 
+use std::collections::BTreeMap;
+
 use control::BackendTarget;
-use http::Uri;
+use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 
 /// The shortest value that is hidden. Shorter ones would hide parts of ordinary words.
 const LENGTH_MIN: usize = 4;
@@ -34,9 +36,24 @@ pub(super) fn url(text: &str) -> Result<Uri, String> {
     let authority = uri.authority().ok_or("the URL has no host")?;
     if authority.as_str().contains('@') {
         Err("credentials belong into a header, not into the URL".to_owned())
-    } else {
+    } else if matches!(uri.scheme_str(), Some("http" | "https")) {
         Ok(uri)
+    } else {
+        Err("the URL begins neither with http:// nor with https://".to_owned())
     }
+}
+
+/// Parses headers, and marks their values so that no library prints them.
+pub(super) fn sensitive_headers(headers: &BTreeMap<String, String>) -> Result<HeaderMap, String> {
+    let mut all = HeaderMap::new();
+    for (name, value) in headers {
+        let key = HeaderName::try_from(name).map_err(|_| format!("{name:?} is no name of a header"))?;
+        let mut value = HeaderValue::try_from(value)
+            .map_err(|_| format!("the value of the header {name} has characters that are not allowed"))?;
+        value.set_sensitive(true);
+        all.insert(key, value);
+    }
+    Ok(all)
 }
 
 #[cfg(test)]

@@ -1,0 +1,105 @@
+//! This host's own address, and the addresses that a URL or a peer must not lead a connection to.
+
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
+};
+
+/// Addresses by which every machine of a cloud reaches its own credentials. The others are link-local.
+const METADATA_SERVICES: [IpAddr; 5] = [
+    IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
+    IpAddr::V6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)),
+    IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
+    IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),
+    IpAddr::V4(Ipv4Addr::new(192, 0, 0, 192)),
+];
+
+/// The addresses that an outgoing connection may go to. It keeps a name that another party chooses from reaching local services
+/// or a cloud's metadata service (server-side request forgery).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AddressFilter {
+    /// All.
+    Any,
+    /// Those that name one certain host, and loopback addresses.
+    HostsAndLoopback,
+    /// Those that name one certain host: see [`kind_without_host`].
+    Hosts,
+    /// The same, but none of this host.
+    OtherHosts,
+}
+
+impl AddressFilter {
+    /// Whether a connection may go to `address`.
+    pub fn allows(self, address: SocketAddr) -> bool {
+        let ip = address.ip().to_canonical();
+        let is_host = kind_without_host(ip).is_none();
+        match self {
+            Self::Any => true,
+            Self::HostsAndLoopback => is_host || ip.is_loopback(),
+            Self::Hosts => is_host,
+            // The route to one of this host's own addresses begins there.
+            Self::OtherHosts => is_host && !own_address(SocketAddr::new(ip, address.port())).is_ok_and(|own| own == ip),
+        }
+    }
+}
+
+/// The kind of an address that does not name one certain host.
+pub fn kind_without_host(ip: IpAddr) -> Option<&'static str> {
+    let is_link_local = match ip {
+        IpAddr::V4(ip) => ip.is_link_local(),
+        IpAddr::V6(ip) => ip.is_unicast_link_local(),
+    };
+    let kinds = [
+        (ip.is_loopback(), "a loopback address"),
+        (ip.is_unspecified(), "the unspecified address"),
+        (ip.is_multicast() || ip == IpAddr::V4(Ipv4Addr::BROADCAST), "an address of many hosts"),
+        (is_link_local, "a link-local address"),
+        (METADATA_SERVICES.contains(&ip), "the metadata service of a cloud"),
+    ];
+    kinds.into_iter().find_map(|(is_kind, name)| is_kind.then_some(name))
+}
+
+/// This host's address on the route to `other`. Sends nothing.
+///
+/// # Errors
+/// There is no route.
+pub fn own_address(other: SocketAddr) -> io::Result<IpAddr> {
+    let any = if other.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
+    // Connecting a UDP socket only chooses the route.
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect(other)?;
+    Ok(socket.local_addr()?.ip())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_program_on_this_host_is_reached_by_loopback() {
+        let loopback = IpAddr::V4(Ipv4Addr::LOCALHOST);
+        assert_eq!(own_address((loopback, 15012).into()).expect("a route"), loopback);
+    }
+
+    #[test]
+    fn a_url_cannot_reach_this_host_or_a_clouds_metadata() {
+        let cases = [
+            ("127.0.0.1", true),
+            ("127.9.9.9", true),
+            ("192.0.0.192", true),
+            ("fd20:ce::254", true),
+            ("0.0.0.0", true),
+            ("::1", true),
+            ("::ffff:127.0.0.1", true),
+            ("169.254.169.254", true),
+            ("fe80::1", true),
+            ("fd00:ec2::254", true),
+            ("8.8.8.8", false),
+            ("10.0.0.7", false),
+        ];
+        for (address, expected) in cases {
+            let address = SocketAddr::new(address.parse().expect("an address"), 80);
+            assert_eq!(!AddressFilter::OtherHosts.allows(address), expected, "{address}");
+        }
+    }
+}
