@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Request, header};
+use http::{Request, Uri, header};
 use net::{AddressFilter, Connector, HttpClient, HttpError};
 use serde::Deserialize;
 use tokio::time::timeout;
@@ -17,6 +17,8 @@ pub(super) enum FetchError {
     Url(String),
     #[error("{0}. The server needs --limit issuer-local-addresses=true to ask it")]
     Forbidden(HttpError),
+    #[error("the issuer uses https, but names {0:?} for its keys")]
+    Downgrade(String),
     #[error("no answer within {0:?}")]
     Timeout(Duration),
     #[error(transparent)]
@@ -31,6 +33,17 @@ pub(super) enum FetchError {
 #[derive(Deserialize)]
 struct Discovery {
     jwks_uri: String,
+}
+
+impl Discovery {
+    /// The URL of the keys. `source`: that of this document. Keys in plain text would let the network forge JWTs.
+    fn jwks_url(self, source: &str) -> Result<String, FetchError> {
+        let is_https = |url: &str| url.parse::<Uri>().is_ok_and(|url| url.scheme_str() == Some("https"));
+        if is_https(source) && !is_https(&self.jwks_uri) {
+            return Err(FetchError::Downgrade(self.jwks_uri));
+        }
+        Ok(self.jwks_uri)
+    }
 }
 
 pub(super) struct Fetcher {
@@ -52,8 +65,8 @@ impl Fetcher {
     pub(super) async fn keys(&self, url: &str) -> Result<String, FetchError> {
         let found = async {
             let mut text = self.get(url).await?;
-            if let Ok(Discovery { jwks_uri }) = serde_json::from_slice(&text) {
-                text = self.get(&jwks_uri).await?;
+            if let Ok(discovery) = serde_json::from_slice::<Discovery>(&text) {
+                text = self.get(&discovery.jwks_url(url)?).await?;
             }
             let keys = public_keys(&String::from_utf8_lossy(&text)).map_err(FetchError::Keys)?;
             serde_json::to_string(&keys).map_err(|error| FetchError::Keys(error.to_string()))
@@ -73,5 +86,23 @@ impl Fetcher {
         fetched.map_err(|error| {
             if error.is_forbidden_address() { FetchError::Forbidden(error) } else { FetchError::Http(error) }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_https_issuer_cannot_lead_to_http_keys() {
+        for (issuer, keys, is_allowed) in [
+            ("https://a.example", "https://b.example/keys", true),
+            ("https://a.example", "http://a.example/keys", false),
+            ("HTTPS://a.example", "HTTP://a.example/keys", false),
+            ("http://a.example", "http://a.example/keys", true),
+        ] {
+            let url = Discovery { jwks_uri: keys.to_owned() }.jwks_url(issuer);
+            assert_eq!(url.is_ok(), is_allowed, "{issuer} to {keys}");
+        }
     }
 }
