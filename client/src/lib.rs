@@ -35,6 +35,7 @@ pub mod federation;
 pub mod identity;
 pub mod invitation;
 mod kv;
+mod leader;
 mod lease;
 mod lock;
 mod login;

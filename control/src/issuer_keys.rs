@@ -4,7 +4,7 @@
 //! In:   the configuration, and the issuers' answers.
 //! Out:  a key set of each issuer, which all members read together with the configuration.
 //!
-//! - Only the leader asks issuers, once for the whole mesh.
+//! - Only one member asks issuers, once for the whole mesh. Its writes are fenced.
 //! - A URL cannot reach the server's own host, or the service by which a cloud gives credentials to its machines.
 //! - If an issuer does not answer, its last keys stay in use.
 
@@ -12,8 +12,9 @@ mod fetch;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use client::{Client, ClientError, Delete, Put};
+use client::{Client, ClientError, Comparison, Op};
 use futures_util::{StreamExt, stream};
+use tasks::Backoff;
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
@@ -29,16 +30,19 @@ const KEY_PREFIX: &str = "/mesh/config-issuer-keys/";
 
 /// How often new URLs are looked for.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The pause after the first failure. Each further failure doubles it.
-const RETRY: Duration = Duration::from_secs(2);
+/// The first step of the backoff for an issuer that fails.
+const RETRY: Duration = Duration::from_secs(4);
+/// The lock of the member that asks issuers, and the time after which another member takes over.
+const LOCK: &str = "/mesh/jwks-member";
+const LOCK_TTL: Duration = Duration::from_secs(3);
 /// The most issuers that are asked at the same time.
 const PARALLEL: usize = 8;
 
-/// When an issuer is asked next, and how often it has failed since it last answered.
-#[derive(Clone, Copy, Debug)]
+/// When an issuer is asked next, and the backoff since it last answered.
+#[derive(Debug)]
 struct Due {
     at: Instant,
-    failures: u32,
+    backoff: Backoff,
 }
 
 /// The URL in the key of an entry.
@@ -53,65 +57,76 @@ pub(crate) async fn follow(
     limits: Limits,
     stop: CancellationToken,
 ) {
-    stop.run_until_cancelled(run(client, compiled, limits)).await;
+    let needed = || async {
+        while snapshot_with_issuers(&compiled).is_none() {
+            sleep(INTERVAL).await;
+        }
+    };
+    let work = |fence| refresh(&client, fence, &compiled, &limits);
+    stop.run_until_cancelled(client.run_as_leader(LOCK, LOCK_TTL, needed, work)).await;
 }
 
-async fn run(client: Client, compiled: watch::Receiver<Option<Arc<Compiled>>>, limits: Limits) {
-    let refresh = limits.issuer_keys_refresh;
-    let fetcher = &Fetcher::new(&limits);
+/// The configuration, if it names an issuer or has the keys of one.
+fn snapshot_with_issuers(compiled: &watch::Receiver<Option<Arc<Compiled>>>) -> Option<Arc<Snapshot>> {
+    let snapshot = compiled.borrow().as_ref()?.snapshot.clone();
+    (snapshot.issuer_keys.keys().next().is_some() || !key_urls(&snapshot).is_empty()).then_some(snapshot)
+}
+
+/// Fetches, stores and removes keys until there are no issuers.
+async fn refresh(
+    client: &Client,
+    fence: Comparison,
+    compiled: &watch::Receiver<Option<Arc<Compiled>>>,
+    limits: &Limits,
+) -> Result<(), ClientError> {
+    let fetcher = &Fetcher::new(limits);
+    let first_backoff = Backoff::new(RETRY, limits.issuer_keys_refresh);
     let mut known: BTreeMap<String, Due> = BTreeMap::new();
-    loop {
-        sleep(INTERVAL).await;
-        let Some(snapshot) = compiled.borrow().as_ref().map(|compiled| compiled.snapshot.clone()) else { continue };
+    while let Some(snapshot) = snapshot_with_issuers(compiled) {
         let urls = key_urls(&snapshot);
         known.retain(|url, _| urls.contains(url));
-        let now = Instant::now();
-        let due = urls.iter().filter(|url| known.get(*url).is_none_or(|due| due.at <= now)).cloned();
-        let due: Vec<_> = due.collect();
         let unused: Vec<_> = snapshot.issuer_keys.keys().filter(|url| !urls.contains(*url)).collect();
-        if (due.is_empty() && unused.is_empty()) || !leads(&client).await {
-            continue;
-        }
         for url in unused {
-            if let Err(error) = client.delete(Delete::key(format!("{KEY_PREFIX}{url}"))).await {
-                warn!(%url, %error, "cannot remove the keys of an issuer that no policy names");
-            }
+            client.write_fenced(&fence, vec![Op::delete(format!("{KEY_PREFIX}{url}"))]).await?;
         }
+        let now = Instant::now();
+        let due: Vec<_> = urls.iter().filter(|url| known.get(*url).is_none_or(|due| due.at <= now)).cloned().collect();
         let fetch = |url: String| async move { (fetcher.keys(&url).await, url) };
         let mut answers = stream::iter(due).map(fetch).buffer_unordered(PARALLEL);
         while let Some((answer, url)) = answers.next().await {
-            let failures = match answer {
-                Ok(keys) => match store(&client, &snapshot, &url, keys).await {
-                    Ok(()) => 0,
-                    Err(error) => {
-                        warn!(%url, %error, "cannot store the keys of an issuer, will try again");
-                        1
-                    }
-                },
+            let mut backoff = known.remove(&url).map_or_else(|| first_backoff.clone(), |due| due.backoff);
+            let pause = match answer {
+                Ok(keys) => {
+                    store(client, &fence, &snapshot, &url, keys).await?;
+                    backoff.reset();
+                    limits.issuer_keys_refresh
+                }
                 Err(error) => {
                     let has_keys = snapshot.issuer_keys.contains_key(&url);
                     let effect = if has_keys { "its last keys stay in use" } else { "its tokens are refused" };
                     warn!(%url, %error, "cannot get the keys of an issuer, {effect}");
-                    known.get(&url).map_or(0, |due| due.failures).saturating_add(1)
+                    backoff.next_delay()
                 }
             };
-            let pause = if failures == 0 { refresh } else { RETRY.saturating_mul(1 << failures.min(16)).min(refresh) };
-            known.insert(url, Due { at: Instant::now() + pause, failures });
+            known.insert(url, Due { at: Instant::now() + pause, backoff });
         }
+        sleep(INTERVAL).await;
     }
-}
-
-/// Whether the client's member leads the cluster.
-async fn leads(client: &Client) -> bool {
-    client.status().await.is_ok_and(|status| status.leader == status.header.member_id)
+    Ok(())
 }
 
 /// Writes keys to the store if they are new.
-async fn store(client: &Client, snapshot: &Snapshot, url: &str, keys: String) -> Result<(), ClientError> {
+async fn store(
+    client: &Client,
+    fence: &Comparison,
+    snapshot: &Snapshot,
+    url: &str,
+    keys: String,
+) -> Result<(), ClientError> {
     if snapshot.issuer_keys.get(url).is_some_and(|stored| **stored == *keys) {
         return Ok(());
     }
-    client.put(Put::new(format!("{KEY_PREFIX}{url}"), keys)).await?;
+    client.write_fenced(fence, vec![Op::put(format!("{KEY_PREFIX}{url}"), keys)]).await?;
     info!(%url, "the issuer has new keys");
     Ok(())
 }

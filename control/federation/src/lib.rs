@@ -106,7 +106,7 @@ impl Federation {
 
     /// Follows the peers until it is dropped. Without peers, it neither writes nor connects.
     pub async fn run(self) {
-        tokio::join!(supervisor::trust_peers(&self.0), supervisor::keep_links(&self.0));
+        tokio::join!(supervisor::trust_peers(&self.0), supervisor::keep_links(self.0.clone()));
     }
 
     /// The clients that the mesh port accepts: everybody of this cluster, and the servers of peers.

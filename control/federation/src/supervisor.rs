@@ -4,9 +4,8 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use client::{ClientError, Lock, Op};
+use client::{ClientError, Comparison, Op};
 use control::federation::{FederationView, Peer};
-use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
@@ -32,36 +31,25 @@ pub(crate) async fn trust_peers(config: &Config) {
     }
 }
 
-/// Competes for the lock while there are peers, and runs their links while it holds the lock.
-pub(crate) async fn keep_links(config: &Arc<Config>) {
-    let mut configuration = config.configuration.clone();
-    loop {
-        if !has_work(&configuration.current().await) {
+/// Runs the links while there are peers and this member is their leader.
+pub(crate) async fn keep_links(config: Arc<Config>) {
+    let needed = || async {
+        let mut configuration = config.configuration.clone();
+        while !has_work(&configuration.current().await) {
             configuration.changed().await;
-        } else if let Err(error) = take_turn(config).await {
-            warn!(%error, "cannot run the links to other clusters, will try again");
-            sleep(link::RETRY).await;
         }
-    }
+    };
+    let lock = format!("{KEY_PREFIX}lock");
+    config.store.run_as_leader(&lock, LOCK_TTL, needed, |fence| run_links(&config, fence)).await;
 }
 
 fn has_work(view: &FederationView) -> bool {
     !view.peers().is_empty() || !view.leftovers(TXN_OPS_MAX).is_empty()
 }
 
-async fn take_turn(config: &Arc<Config>) -> Result<(), ClientError> {
-    let mut session = config.store.session(LOCK_TTL).await?;
-    let lock = session.lock(format!("{KEY_PREFIX}lock")).await?;
-    info!("this member runs the links to other clusters");
-    tokio::select! {
-        ended = run_links(config, &lock) => ended?,
-        _ = session.lost() => return Ok(()),
-    }
-    session.close().await
-}
-
 /// Runs one link for each peer, until nothing of any peer is left.
-async fn run_links(config: &Arc<Config>, lock: &Lock) -> Result<(), ClientError> {
+async fn run_links(config: &Arc<Config>, fence: Comparison) -> Result<(), ClientError> {
+    info!("this member runs the links to other clusters");
     let (mut configuration, mut links) = (config.configuration.clone(), BTreeMap::new());
     loop {
         let view = configuration.current().await;
@@ -70,13 +58,13 @@ async fn run_links(config: &Arc<Config>, lock: &Lock) -> Result<(), ClientError>
         }
         let keep_or_start = |peer: Peer| {
             let version = (peer.name().to_owned(), peer.declared_at());
-            let start = || AbortOnDropHandle::new(tokio::spawn(link::run(config.clone(), peer, lock.is_held())));
+            let start = || AbortOnDropHandle::new(tokio::spawn(link::run(config.clone(), peer, fence.clone())));
             let link = links.remove(&version).unwrap_or_else(start);
             (version, link)
         };
         links = view.peers().into_iter().map(keep_or_start).collect();
         for (peer, forget) in view.leftovers(TXN_OPS_MAX) {
-            config.store.txn(forget.then(Op::delete(Record::key(&peer)))).await?;
+            config.store.txn(forget.when(fence.clone()).then(Op::delete(Record::key(&peer)))).await?;
         }
         configuration.changed().await;
     }

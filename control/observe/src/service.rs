@@ -128,10 +128,7 @@ impl ObserveService {
             move || shared.upgrade().map(|shared| shared.own_series()).unwrap_or_default()
         };
         let metrics = MetricsSource { member: shared.own_server.server.name.clone(), read: Arc::new(read) };
-        tokio::join!(
-            shared.backends.run(shared.settings.clone(), metrics),
-            objectives::run(Arc::clone(shared), shared.clients.clone()),
-        );
+        tokio::join!(shared.backends.run(shared.settings.clone(), metrics), objectives::run(Arc::clone(shared)),);
     }
 
     /// Sends what waits for back ends, for at most this time.

@@ -25,7 +25,7 @@ use types::RateLimiter;
 use crate::{Config, TXN_OPS_MAX, dial, ledger::KnownLedger, status::Record};
 
 /// The pause after a failure of the store.
-pub(crate) const RETRY: Duration = Duration::from_millis(500);
+const RETRY: Duration = Duration::from_millis(500);
 /// The shortest time between two checks of a growing ledger.
 const AUDIT_PAUSE: Duration = Duration::from_secs(5);
 /// A ledger of unchanged size is checked after this time, since its content may have changed.

@@ -2,15 +2,16 @@
 
 use std::{
     collections::BTreeMap,
+    future::pending,
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use client::ClientError;
+use client::{ClientError, Comparison};
 use control::{ObjectiveSettings, TelemetrySettings};
 use proto::mesh::{ObjectiveState, ObserveRequest};
-use tokio::time::{sleep, timeout};
-use tracing::{debug, info, warn};
+use tokio::time::timeout;
+use tracing::{info, warn};
 
 use super::{
     Clients, burn, goal,
@@ -20,10 +21,10 @@ use super::{
 };
 use crate::{Shared, report::unix_time};
 
-/// The election of the member that computes the objectives.
-const ELECTION: &str = "/mesh/objectives-member";
+/// The lock of the member that computes the objectives.
+const LOCK: &str = "/mesh/objectives-member";
 /// After this time, another member takes over.
-const SESSION_TTL: Duration = Duration::from_secs(10);
+const LOCK_TTL: Duration = Duration::from_secs(10);
 /// Time between two computations.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// Time between two writes of counts to the store.
@@ -36,43 +37,31 @@ const RECOUNTED: u64 = 3;
 /// Namespace and name.
 type Id = (String, String);
 
-/// Takes part in the election, and computes the objectives while elected. Runs until dropped.
-pub(crate) async fn run(shared: Arc<Shared>, clients: Clients) {
-    let mut settings = shared.settings.clone();
-    loop {
-        if settings.wait_for(|settings| !settings.objectives.is_empty()).await.is_err() {
-            return;
-        }
-        let ended = keep(&shared, &clients).await;
-        shared.objectives.set(None);
-        if let Err(error) = ended {
-            debug!(%error, "cannot compute the objectives, will try again");
-        }
-        sleep(INTERVAL / 10).await;
-    }
-}
-
-/// Waits to be elected, and computes the objectives until the election is lost or there are none.
-async fn keep(shared: &Shared, clients: &Clients) -> Result<(), ClientError> {
-    let mut session = clients.store.session(SESSION_TTL).await?;
-    session.campaign(ELECTION, shared.own_server.server.name.clone()).await?;
-    debug!("this member computes the objectives");
-    let mut keeper = Keeper { shared, clients, kept: BTreeMap::new() };
-    let ended = tokio::select! {
-        ended = keeper.run() => ended,
-        lost = session.lost() => {
-            debug!(?lost, "another member computes the objectives");
-            return Ok(());
+/// Computes the objectives while there are any and this member is their leader. Runs until dropped.
+pub(crate) async fn run(shared: Arc<Shared>) {
+    let needed = || async {
+        let is_stopping = shared.settings.clone().wait_for(|settings| !settings.objectives.is_empty()).await.is_err();
+        if is_stopping {
+            pending::<()>().await;
         }
     };
-    session.close().await?;
-    ended
+    let work = |fence| Keeper { shared: &shared, clients: &shared.clients, fence, kept: BTreeMap::new() }.run();
+    shared.clients.store.run_as_leader(LOCK, LOCK_TTL, needed, work).await;
 }
 
 struct Keeper<'a> {
     shared: &'a Shared,
     clients: &'a Clients,
+    /// The condition of all writes.
+    fence: Comparison,
     kept: BTreeMap<Id, Kept>,
+}
+
+impl Drop for Keeper<'_> {
+    /// A deposed or failed evaluator must not go on showing its last states.
+    fn drop(&mut self) {
+        self.shared.objectives.set(None);
+    }
 }
 
 /// An objective with its counts.
@@ -86,7 +75,7 @@ struct Kept {
 
 impl Keeper<'_> {
     /// Computes the objectives until there are none, or the store does not answer.
-    async fn run(&mut self) -> Result<(), ClientError> {
+    async fn run(mut self) -> Result<(), ClientError> {
         let mut settings = self.shared.settings.clone();
         loop {
             let wanted = Arc::clone(&settings.borrow_and_update());
@@ -95,8 +84,8 @@ impl Keeper<'_> {
             }
             self.compute(&wanted).await?;
             if let Ok(Err(_)) = timeout(INTERVAL, settings.changed()).await {
-                // The member is stopping.
-                return Ok(());
+                // The member is stopping. Returning would compete for the lock again.
+                return pending().await;
             }
         }
     }
@@ -118,7 +107,7 @@ impl Keeper<'_> {
         let mut kept = if let Some(kept) = self.kept.remove(id) {
             kept
         } else {
-            let (record, sums) = record::read(&self.clients.store, id, settings).await?;
+            let (record, sums) = record::read(&self.clients.store, &self.fence, id, settings).await?;
             Kept { record, sums, saved: Instant::now(), from: (now / 60).saturating_sub(MINUTES) }
         };
         self.count(&mut kept, settings, now).await;
@@ -128,7 +117,7 @@ impl Keeper<'_> {
             changed |= rollback::follow(&self.clients.mesh, route, &mut kept.record, now).await;
         }
         if changed || kept.saved.elapsed() >= SAVE_INTERVAL {
-            record::write(&self.clients.store, id, &kept.record, &mut kept.sums).await?;
+            record::write(&self.clients.store, &self.fence, id, &kept.record, &mut kept.sums).await?;
             kept.saved = Instant::now();
         }
         state.rollout.clone_from(&kept.record.rollout);

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use client::{Client, ClientError, Delete, Get, Op, Txn};
+use client::{Client, ClientError, Comparison, Delete, Get, Op};
 use control::ObjectiveSettings;
 use serde::{Deserialize, Serialize};
 use types::KeyRange;
@@ -55,6 +55,7 @@ fn hour_key(id: &(String, String), hour: u64) -> String {
 /// Reads what is stored of an objective.
 pub(super) async fn read(
     store: &Client,
+    fence: &Comparison,
     id: &(String, String),
     settings: &ObjectiveSettings,
 ) -> Result<(Record, Sums), ClientError> {
@@ -75,28 +76,28 @@ pub(super) async fn read(
     if record.counted == wanted {
         return Ok((record, Sums::stored(hours, until)));
     }
-    store.delete(Delete::new(KeyRange::prefix(prefix(id)))).await?;
+    store.write_fenced(fence, vec![Op::Delete(Delete::new(KeyRange::prefix(prefix(id))))]).await?;
     Ok((Record { counted: wanted, ..Record::default() }, Sums::default()))
 }
 
 /// Writes the state and the changed hours, and removes those that are older than the window.
 pub(super) async fn write(
     store: &Client,
+    fence: &Comparison,
     id: &(String, String),
     record: &Record,
     sums: &mut Sums,
 ) -> Result<(), ClientError> {
     let text = |value: serde_json::Result<Vec<u8>>| value.expect("numbers and texts are written as JSON");
-    let mut txn = Txn::new().then(Op::put(format!("{}state", prefix(id)), text(serde_json::to_vec(record))));
+    let mut ops = vec![Op::put(format!("{}state", prefix(id)), text(serde_json::to_vec(record)))];
     for (hour, counts) in sums.unsaved() {
-        txn =
-            txn.then(Op::put(hour_key(id, hour), text(serde_json::to_vec(&Hour { counts, until: sums.open_from() }))));
+        ops.push(Op::put(hour_key(id, hour), text(serde_json::to_vec(&Hour { counts, until: sums.open_from() }))));
     }
     if let Some(first) = sums.first_hour() {
         let old = KeyRange::Between(hour_key(id, 0).into(), hour_key(id, first).into());
-        txn = txn.then(Op::Delete(Delete::new(old)));
+        ops.push(Op::Delete(Delete::new(old)));
     }
-    store.txn(txn).await?;
+    store.write_fenced(fence, ops).await?;
     sums.saved();
     Ok(())
 }

@@ -1,0 +1,69 @@
+//! Work that only one member of a cluster does at a time.
+//!
+//! - The leader of the work holds a [`Lock`](crate::Lock). It need not be Raft's leader.
+//! - A leader may lose the lock without noticing in time. So each of its writes carries a fence: the condition that it still
+//!   holds the lock. The store refuses the writes of a deposed leader.
+
+use crate::{Client, ClientError, Code, Comparison, Op, Txn};
+use std::time::Duration;
+use tasks::Backoff;
+use tokio::time::Instant;
+use tracing::{debug, warn};
+
+/// The delays after a failure of the store or of the work.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(4));
+
+impl Client {
+    /// Competes for the lock `name` whenever `needed` has returned, and runs `work` while it holds the lock. Never returns.
+    ///
+    /// `work` gets the fence that each of its writes must carry. It returns when there is nothing left to do, and is dropped when
+    /// the lock is lost. After an error, all members compete again. `ttl`: another member takes over this long after a leader has
+    /// died. While `needed` waits, nothing is written to the store.
+    pub async fn run_as_leader<N, W>(
+        &self,
+        name: &str,
+        ttl: Duration,
+        needed: impl Fn() -> N,
+        work: impl Fn(Comparison) -> W,
+    ) where
+        N: Future<Output = ()>,
+        W: Future<Output = Result<(), ClientError>>,
+    {
+        let mut backoff = RETRY;
+        loop {
+            needed().await;
+            let started = Instant::now();
+            if let Err(error) = Box::pin(self.lead_once(name, ttl, &work)).await {
+                warn!(lock = name, %error, "leader-only work failed, will try again");
+                backoff.reset_if_stable(started.elapsed());
+                backoff.sleep().await;
+            }
+        }
+    }
+
+    async fn lead_once<W>(&self, name: &str, ttl: Duration, work: impl Fn(Comparison) -> W) -> Result<(), ClientError>
+    where
+        W: Future<Output = Result<(), ClientError>>,
+    {
+        let mut session = self.session(ttl).await?;
+        let lock = session.lock(name).await?;
+        debug!(lock = name, "this member leads");
+        let outcome = tokio::select! {
+            outcome = work(lock.is_held()) => outcome,
+            _ = session.lost() => return Ok(()),
+        };
+        outcome.and(session.close().await)
+    }
+
+    /// Runs `ops` in one transaction, if `fence` still holds.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] with [`Code::FailedPrecondition`] if the caller was deposed. Else see [`Client::txn`].
+    pub async fn write_fenced(&self, fence: &Comparison, ops: Vec<Op>) -> Result<(), ClientError> {
+        let txn = ops.into_iter().fold(Txn::new().when(fence.clone()), Txn::then);
+        if self.txn(txn).await?.succeeded {
+            return Ok(());
+        }
+        Err(ClientError::Refused { code: Code::FailedPrecondition, text: "another member has taken over".to_owned() })
+    }
+}
