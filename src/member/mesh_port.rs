@@ -198,19 +198,21 @@ impl MeshPort {
             .add_service(for_callers(have_certificates, observe.spans().server()));
         let tls = tls::server_config(&credentials, ClientAuth::Optional, federation.clients(), tls::H2);
         info!(address = %listener.local_addr()?, trust_domain = %credentials.trust_domain(), "mesh port is open");
-        background.spawn(observe.clone().run());
+        let tasks = tasks::Supervisor::default().group(CancellationToken::new());
+        observe.start(&tasks);
         background.spawn(ca::keep_authorities(Arc::clone(&identity.issuer), custody, lagging_proxies));
         let known = Some(credentials.clone());
         background.spawn(identity.renew(credentials));
         let [grpc, federated] = [routes, federation.routes_for_peers()].map(GrpcService::uncounted).map(Some);
         let services = Services { grpc, http: None, federated };
-        background.spawn(federation.run());
+        federation.start(&tasks);
         let server = HttpServer { credentials: known, ..limits.http_server(Security::Mesh(tls)) };
         let serving = tokio::spawn(server.serve(services, listener, stop.clone()));
         stop.cancelled().await;
         // This ends all xDS streams, so that the connections can finish.
         control.shutdown().await;
         observe.flush(FLUSH_MAX).await;
+        tasks.shutdown().await;
         background.shutdown().await;
         Ok(serving.await.context("the mesh port panicked")??)
     }

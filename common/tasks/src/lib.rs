@@ -7,7 +7,9 @@
 //! - Tasks of one connection or one request are not supervised: their owner closes what they served.
 
 mod backoff;
+mod children;
 mod supervisor;
 
 pub use backoff::Backoff;
+pub use children::propagate_failure;
 pub use supervisor::{Supervisor, TaskFailure, TaskGroup};

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use ca::Issuer;
 use control::federation::Peer;
 use net::Connector;
 use rand::seq::SliceRandom;
@@ -12,7 +11,7 @@ use tonic::{
     Response, Status,
     transport::{Channel, Endpoint},
 };
-use types::{Namespace, ServiceAccount};
+use types::{Namespace, ServiceAccount, SpiffeId};
 
 use crate::{Config, excerpt};
 
@@ -22,29 +21,18 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time that a peer gets while a command waits. It is shorter than the command's own timeout, so that it learns the reason.
 pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The account of the servers, in every cluster.
-pub(crate) fn server_account(config: &Config) -> (Namespace, ServiceAccount) {
-    let id = Issuer::server_id(&config.credentials.trust_domain());
-    let (namespace, account) = id.account().expect("servers have a service account");
-    (namespace.clone(), account.clone())
-}
-
 /// Connects to any server of `peer`, by mutual TLS. `learned`: the servers that the peer has named.
 pub(crate) async fn peer(config: &Config, peer: &Peer, learned: Vec<String>) -> Result<Channel, String> {
-    let server = Expect::OneOf(vec![Issuer::server_id(peer.trust_domain())]);
+    let server = Expect::OneOf(vec![SpiffeId::server(peer.trust_domain().clone())]);
     // `Connector::mesh` would believe a peer that calls our own certificate revoked.
     let connector = Connector::tls(tls::client_config(&config.credentials, server, tls::H2));
     any([peer.addresses().servers, learned].concat(), &connector).await
 }
 
 /// Connects to any server of a cluster that is known by its invitation only.
-pub(crate) async fn inviting(
-    config: &Config,
-    servers: Vec<String>,
-    authority: AuthorityHash,
-) -> Result<Channel, String> {
-    let (namespace, account) = server_account(config);
-    let connector = Connector::tls(tls::pinned_client_config(authority, namespace, account, tls::H2));
+pub(crate) async fn inviting(servers: Vec<String>, authority: AuthorityHash) -> Result<Channel, String> {
+    let connector =
+        Connector::tls(tls::pinned_client_config(authority, Namespace::system(), ServiceAccount::server(), tls::H2));
     let silent = format!("{} does not answer: is a firewall in the way?", servers.join(", "));
     timeout(COMMAND_TIMEOUT, any(servers, &connector)).await.map_err(|_| excerpt(&silent))?
 }

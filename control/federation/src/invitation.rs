@@ -68,7 +68,7 @@ pub(crate) async fn join(
     check_free(config, &name, &trust_domain).await?;
     let request = AcceptRequest { secret, introduction: Some(introduction(config, own).await?) };
     let failed = |reason| Status::failed_precondition(format!("cannot join {name}: {reason}"));
-    let channel = dial::inviting(config, servers, authority).await.map_err(failed)?;
+    let channel = dial::inviting(servers, authority).await.map_err(failed)?;
     let mut inviting = InvitationsClient::new(channel).max_decoding_message_size(BYTES_MAX);
     let other = dial::answer(inviting.accept(request)).await.map_err(failed)?;
     if other.trust_domain != trust_domain {

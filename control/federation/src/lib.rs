@@ -35,13 +35,15 @@ use proto::{
     mesh::ProxiesResponse,
 };
 use sha2::{Digest, Sha256};
+use tasks::TaskGroup;
 use tls::{Credentials, Expect, Revocations};
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, service::Routes};
+use types::{Namespace, ServiceAccount};
 
 pub use status::{PeerDescription, Statuses};
 
-/// The prefix of this room's own keys in the store.
+/// The prefix of this crate's own keys in the store.
 const KEY_PREFIX: &str = "/mesh/federation/";
 /// The longest time between two updates of a stream.
 const HEARTBEAT: Duration = Duration::from_secs(1);
@@ -99,20 +101,22 @@ pub struct Config {
 pub struct Federation(Arc<Config>);
 
 impl Federation {
-    /// Starts nothing: see [`Self::run`].
+    /// Starts nothing: see [`Self::start`].
     pub fn new(config: Config) -> Self {
         Self(Arc::new(config))
     }
 
-    /// Follows the peers until it is dropped. Without peers, it neither writes nor connects.
-    pub async fn run(self) {
-        tokio::join!(supervisor::trust_peers(&self.0), supervisor::keep_links(self.0.clone()));
+    /// Follows the peers until `tasks` stops. Without peers, it neither writes nor connects.
+    pub fn start(&self, tasks: &TaskGroup) {
+        // Without this task, the mesh port would go on accepting a removed or revoked peer.
+        tasks.spawn("federation-trust", supervisor::trust_peers(self.0.clone()));
+        let config = self.0.clone();
+        tasks.spawn_restarting("federation-links", move || supervisor::keep_links(config.clone()));
     }
 
     /// The clients that the mesh port accepts: everybody of this cluster, and the servers of peers.
     pub fn clients(&self) -> Expect {
-        let (namespace, account) = dial::server_account(&self.0);
-        Expect::OwnTrustDomainOr(namespace, account)
+        Expect::OwnTrustDomainOr(Namespace::system(), ServiceAccount::server())
     }
 
     /// All services for clients of other trust domains. The mesh port must offer them no others.

@@ -15,7 +15,7 @@ use crate::{Config, KEY_PREFIX, TXN_OPS_MAX, link, status::Record};
 const LOCK_TTL: Duration = Duration::from_secs(3);
 
 /// Keeps the roots and revocations of the peers in the server's credentials.
-pub(crate) async fn trust_peers(config: &Config) {
+pub(crate) async fn trust_peers(config: Arc<Config>) {
     let (mut configuration, mut trusted) = (config.configuration.clone(), Vec::new());
     loop {
         let peers = configuration.current().await.peers();
@@ -66,6 +66,9 @@ async fn run_links(config: &Arc<Config>, fence: Comparison) -> Result<(), Client
         for (peer, forget) in view.leftovers(TXN_OPS_MAX) {
             config.store.txn(forget.when(fence.clone()).then(Op::delete(Record::key(&peer)))).await?;
         }
-        configuration.changed().await;
+        tokio::select! {
+            () = configuration.changed() => {}
+            () = tasks::propagate_failure(links.values_mut().collect()) => {}
+        }
     }
 }

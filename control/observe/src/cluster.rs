@@ -10,10 +10,10 @@ use proto::mesh::{ObserveRequest, ObservedMember, observe_client::ObserveClient}
 use tls::{Credentials, Expect};
 use tokio::time::timeout;
 use tonic::{
-    Code, Response, Status,
+    Response, Status,
     transport::{Channel, Endpoint},
 };
-use types::{Namespace, ServiceAccount, SpiffeId};
+use types::SpiffeId;
 
 /// Bytes of another member's answer.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
@@ -27,11 +27,7 @@ pub(crate) struct Others {
 
 impl Others {
     pub(crate) fn new(credentials: &Credentials, answer_max: Duration) -> Self {
-        let server = SpiffeId::new(
-            credentials.trust_domain(),
-            Namespace::parse("meshstore-system").expect("a valid namespace"),
-            ServiceAccount::parse("server").expect("a valid service account"),
-        );
+        let server = SpiffeId::server(credentials.trust_domain());
         let connector = Connector::mesh(credentials, Expect::OneOf(vec![server]));
         Self { connector, answer_max, channels: Mutex::default() }
     }
@@ -55,7 +51,11 @@ impl Others {
                             .await;
                     answer.map_or_else(
                         |_| Err(format!("does not answer within {:?}", self.answer_max)),
-                        |answer| answer.map(Response::into_inner).map_err(|status| refusal(&status)),
+                        |answer| {
+                            answer
+                                .map(Response::into_inner)
+                                .map_err(|status| format!("does not answer: {}", call_error(&status)))
+                        },
                     )
                 }
                 Err(problem) => Err(problem),
@@ -86,13 +86,5 @@ impl Others {
         let channel = endpoint.connect_with_connector_lazy(self.connector.clone());
         channels.insert(address.to_owned(), channel.clone());
         Ok(channel)
-    }
-}
-
-/// Why a member gave no answer, in words.
-fn refusal(status: &Status) -> String {
-    match status.code() {
-        Code::Unimplemented => "runs an older release, which does not report its proxies".to_owned(),
-        _ => format!("does not answer: {}", call_error(status)),
     }
 }

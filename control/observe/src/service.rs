@@ -9,6 +9,7 @@ use proto::mesh::{
     ServicesResponse, SignInRequest, SignInResponse, TapOrder, TapRequest, TrafficResponse,
     observe_server::{Observe, ObserveServer},
 };
+use tasks::TaskGroup;
 use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -120,15 +121,12 @@ impl ObserveService {
         Spans(Arc::clone(&self.0))
     }
 
-    /// Sends telemetry to back ends, and computes the objectives. Runs until dropped.
-    pub async fn run(self) {
-        let shared = &self.0;
-        let read = {
-            let shared = Arc::downgrade(shared);
-            move || shared.upgrade().map(|shared| shared.own_series()).unwrap_or_default()
-        };
-        let metrics = MetricsSource { member: shared.own_server.server.name.clone(), read: Arc::new(read) };
-        tokio::join!(shared.backends.run(shared.settings.clone(), metrics), objectives::run(Arc::clone(shared)),);
+    /// Sends telemetry to back ends and evaluates SLOs, until `tasks` stops. Each of the two is restarted on its own.
+    pub fn start(&self, tasks: &TaskGroup) {
+        let shared = Arc::clone(&self.0);
+        tasks.spawn_restarting("telemetry-export", move || export(Arc::clone(&shared)));
+        let shared = Arc::clone(&self.0);
+        tasks.spawn_restarting("slo-evaluator", move || objectives::run(Arc::clone(&shared)));
     }
 
     /// Sends what waits for back ends, for at most this time.
@@ -140,4 +138,11 @@ impl ObserveService {
     pub async fn all_proxies(&self) -> ProxiesResponse {
         self.0.proxies().await
     }
+}
+
+async fn export(shared: Arc<Shared>) {
+    let source = Arc::clone(&shared);
+    let metrics =
+        MetricsSource { member: shared.own_server.server.name.clone(), read: Arc::new(move || source.own_series()) };
+    shared.backends.run(shared.settings.clone(), metrics).await;
 }

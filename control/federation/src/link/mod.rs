@@ -16,6 +16,7 @@ use client::{ClientError, Comparison, Op, Txn};
 use control::federation::{Learned, Peer};
 use parking_lot::Mutex;
 use proto::federation::Gateway;
+use tasks::Backoff;
 use tls::TrustBundle;
 use tokio::{sync::watch, time::sleep};
 use tonic::transport::Channel;
@@ -24,8 +25,10 @@ use types::RateLimiter;
 
 use crate::{Config, TXN_OPS_MAX, dial, ledger::KnownLedger, status::Record};
 
-/// The pause after a failure of the store.
-const RETRY: Duration = Duration::from_millis(500);
+/// The delays after a failure of the store.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(2));
+/// The shortest wait for the budget of writes.
+const BUDGET_WAIT_MIN: Duration = Duration::from_millis(500);
 /// The shortest time between two checks of a growing ledger.
 const AUDIT_PAUSE: Duration = Duration::from_secs(5);
 /// A ledger of unchanged size is checked after this time, since its content may have changed.
@@ -57,10 +60,13 @@ struct Link<'a> {
 /// Runs the link until it is dropped. `has_lock`: the condition of all its writes.
 pub(crate) async fn run(config: Arc<Config>, peer: Peer, has_lock: Comparison) {
     let budget = Mutex::new(RateLimiter::new(config.limits.peer_written_bytes_max, Duration::from_hours(1), 1));
+    let mut backoff = RETRY;
     loop {
+        let started = Instant::now();
         let Err(error) = Box::pin(run_once(&config, &peer, &has_lock, &budget)).await;
         warn!(peer = peer.name(), %error, "cannot store what another cluster has sent");
-        sleep(RETRY).await;
+        backoff.reset_if_stable(started.elapsed());
+        backoff.sleep().await;
     }
 }
 
@@ -132,7 +138,7 @@ impl Link<'_> {
             || self.budget.lock().take(&(), bytes.min(self.config.limits.peer_written_bytes_max), Instant::now());
         while let Err(wait) = take() {
             warn!(peer = self.peer.name(), "updates of another cluster wait for the limit peer-written-bytes-max");
-            sleep(wait.max(RETRY)).await;
+            sleep(wait.max(BUDGET_WAIT_MIN)).await;
         }
     }
 

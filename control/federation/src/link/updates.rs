@@ -12,8 +12,9 @@ use client::Op;
 use control::federation::{ADDRESSES_MAX, Import, is_host_port};
 use prost::Message;
 use proto::federation::{ExportedService, FollowRequest, Topology, Trust, Update, peering_client::PeeringClient};
+use tasks::Backoff;
 use tls::TrustBundle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 use tonic::Streaming;
 use tracing::{info, warn};
 
@@ -22,8 +23,10 @@ use crate::{HEARTBEAT, MESSAGE_BYTES_MAX, dial, excerpt, status::now};
 
 /// A stream without an update for this time is broken.
 const SILENCE_MAX: Duration = HEARTBEAT.saturating_mul(4);
-/// The first and the longest wait before the next connection.
-const BACK_OFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
+/// The delays before the next connection.
+const RECONNECT: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
+/// The reasons of so many failures in a row are all stored.
+const FIRST_FAILURES: u64 = 6;
 /// While a peer is away, a new reason is stored at most this often. Each of its servers has another.
 const REASON_INTERVAL: Duration = Duration::from_secs(30);
 /// The most refused parts that are remembered.
@@ -42,20 +45,23 @@ pub(super) async fn follow(link: &Link<'_>) -> Result<Infallible, LinkError> {
     let imports = link.peer.read_imports(&link.config.store).await?;
     let imports = imports.into_iter().map(|import| (import.service.clone(), import)).collect();
     let mut receiver = Receiver { link, imports, refused: BTreeMap::new() };
-    let (mut wait, mut next_reason) = (BACK_OFF.0, Instant::now());
+    let mut backoff = RECONNECT;
+    let mut failures = 0;
+    let mut next_reason = Instant::now();
     loop {
         let reason = receiver.receive().await?;
         if link.record.borrow().connected {
             warn!(peer = link.peer.name(), reason, "lost the link to another cluster, keeping what it has sent");
-            wait = BACK_OFF.0;
+            backoff.reset();
+            failures = 0;
         }
         // The first attempts tell more than the end of the stream does.
-        if wait < BACK_OFF.1 || next_reason <= Instant::now() {
+        if failures < FIRST_FAILURES || next_reason <= Instant::now() {
             next_reason = Instant::now() + REASON_INTERVAL;
             change(&link.record, |record| (record.connected, record.problem) = (false, reason));
         }
-        sleep(wait).await;
-        wait = (wait * 2).min(BACK_OFF.1);
+        failures += 1;
+        backoff.sleep().await;
     }
 }
 

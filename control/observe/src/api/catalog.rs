@@ -17,7 +17,7 @@ use super::{
 use crate::{counts::requests, proxies::ProxyNode};
 
 /// What proxies call hosts that no resource names, if they do not know more.
-const UNNAMED: [&str; 2] = ["PassthroughCluster", "BlackHoleCluster"];
+const UNNAMED: [&str; 2] = [types::names::PASSTHROUGH_CLUSTER, types::names::BLACK_HOLE_CLUSTER];
 
 /// Namespace and name.
 pub(crate) type Name = (String, String);

@@ -6,6 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use tasks::Backoff;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
@@ -51,7 +52,8 @@ impl Health {
 
 /// Sends what waits, until dropped. `pause_max`: the longest wait after a failure.
 pub(super) async fn run(backend: Arc<Backend>, pause_max: Duration) {
-    let Some(exporter) = &backend.exporter else { return };
+    let Some(exporter) = &backend.exporter else { return std::future::pending().await };
+    let mut backoff = Backoff::new(WAIT_MIN, pause_max);
     let mut failures = 0;
     loop {
         backend.queue.filled().await;
@@ -60,9 +62,10 @@ pub(super) async fn run(backend: Arc<Backend>, pause_max: Duration) {
         }
         if deliver(&backend, &**exporter, failures).await {
             failures = 0;
+            backoff.reset();
         } else {
             failures += 1;
-            sleep(pause(failures, pause_max)).await;
+            backoff.sleep().await;
         }
     }
 }
@@ -104,19 +107,9 @@ async fn deliver(backend: &Backend, exporter: &dyn Exporter, failures: u32) -> b
     }
 }
 
-fn pause(failures: u32, max: Duration) -> Duration {
-    WAIT_MIN.saturating_mul(1 << failures.saturating_sub(1).min(16)).min(max)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn waits_grow_up_to_the_limit() {
-        let waits = [1, 2, 3, 99].map(|failures| pause(failures, Duration::from_secs(10)).as_millis());
-        assert_eq!(waits, [200, 400, 800, 10_000]);
-    }
 
     #[test]
     fn a_back_end_is_paused_after_some_failures() {

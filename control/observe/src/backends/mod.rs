@@ -123,9 +123,10 @@ impl Backends {
             let current = running.iter().map(|(name, running)| (name.clone(), Arc::clone(&running.backend)));
             *self.current.write() = Arc::new(current.collect());
             while leaving.try_join_next().is_some() {}
-            if settings.changed().await.is_err() {
-                // The member is stopping. What waits is still sent.
-                std::future::pending::<()>().await;
+            tokio::select! {
+                // An error means that the member is stopping. What waits is still sent.
+                Ok(()) = settings.changed() => {}
+                () = tasks::propagate_failure(running.values_mut().flat_map(Running::tasks).collect()) => {}
             }
         }
     }
@@ -196,6 +197,10 @@ struct Running {
 }
 
 impl Running {
+    fn tasks(&mut self) -> impl Iterator<Item = &mut AbortOnDropHandle<()>> {
+        self.metrics.iter_mut().chain([&mut self.delivery])
+    }
+
     /// Sends what waits, and ends.
     async fn leave(self) {
         drop(self.metrics);

@@ -18,7 +18,7 @@ use proto::{
     google::protobuf::{self as pb, value::Kind},
     mesh::{LoggedRequest, Party},
 };
-use types::SpiffeId;
+use types::{SpiffeId, names::ClusterName};
 
 /// `inbound` or `outbound`.
 const DIRECTION: &str = "direction";
@@ -93,13 +93,13 @@ pub(super) fn tcp(entry: TcpAccessLogEntry, own: &Party) -> Option<LoggedRequest
 /// What both have.
 fn common(properties: AccessLogCommon, own: &Party) -> LoggedRequest {
     let tag = |name: &str| properties.custom_tags.get(name).cloned().unwrap_or_default();
-    let inbound = tag(DIRECTION) == "inbound" || properties.upstream_cluster.starts_with("inbound|");
-    let service =
-        match properties.upstream_cluster.strip_prefix("outbound|").and_then(|name| name.splitn(3, '|').nth(2)) {
-            Some(host) => host.to_owned(),
-            None if inbound => tag(SERVICE),
-            None => properties.upstream_cluster.clone(),
-        };
+    let cluster = ClusterName::parse(&properties.upstream_cluster);
+    let inbound = tag(DIRECTION) == "inbound" || matches!(cluster, Some(ClusterName::Inbound(_)));
+    let service = match cluster.and_then(ClusterName::host) {
+        Some(host) => host.to_owned(),
+        None if inbound => tag(SERVICE),
+        None => properties.upstream_cluster.clone(),
+    };
     let caller = properties.tls_properties.as_ref().and_then(|tls| tls.peer_certificate_properties.as_ref());
     let caller = caller.and_then(|caller| caller.subject_alt_name.iter().find_map(account));
     let endpoint = endpoint(&tag(DESTINATION));
