@@ -1,6 +1,7 @@
 //! The traffic that this member's proxies reported, by caller and callee.
 //!
 //! - The last hours are kept in steps: see [`steps`]. The counts since an edge is known are kept beside them.
+//! - Counts are bounded where they enter, so that no sum of them overflows: see [`COUNTS_PER_SECOND_MAX`].
 //! - When there are too many edges, those that are unused for longest make room, if they are unused for a minute.
 
 mod block;
@@ -14,13 +15,14 @@ use std::{
 };
 
 use proto::mesh::{Edge, Party, Responses, Step, Traffic, TrafficResponse};
+use tracing::debug;
 
 use self::{
     block::{Block, EdgeNumber},
     steps::Steps,
     totals::Totals,
 };
-use crate::counts::merge;
+use crate::counts::{merge, requests};
 
 pub(crate) use steps::SHORT;
 
@@ -28,6 +30,11 @@ pub(crate) use steps::SHORT;
 const COUNTED_MIN: Duration = Duration::from_secs(5);
 /// An edge without traffic for this time may be replaced by another one.
 const UNUSED: Duration = Duration::from_mins(1);
+
+/// The most that all counts of an edge may add up to in one second: some 25 million requests. Any workload can report anything,
+/// but with this bound the sum over 20,000 edges of 7 members and 6 hours stays below 2^59. Sums over longer times, and those
+/// of bytes and microseconds, saturate.
+const COUNTS_PER_SECOND_MAX: u64 = 1 << 27;
 
 /// The two ends of an edge, and how they talk.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -85,6 +92,8 @@ struct Known {
     totals: Totals,
     /// When it last had traffic.
     used: u64,
+    /// The sum of its counts in that second.
+    counted: u64,
 }
 
 /// All edges that are known.
@@ -136,6 +145,12 @@ impl History {
             }
         };
         if let Some(known) = self.edges.get_mut(&number) {
+            let before = if known.used == second { known.counted } else { 0 };
+            let counted = before.saturating_add(sum_of_counts(traffic, responses));
+            if counted > COUNTS_PER_SECOND_MAX {
+                return debug!(edge = ?known.key, "dropping a report with impossible counts");
+            }
+            known.counted = counted;
             known.used = second;
             known.totals.add(traffic, responses);
         }
@@ -147,7 +162,7 @@ impl History {
         self.last_number += 1;
         let key = Arc::new(key);
         self.numbers.insert(Arc::clone(&key), self.last_number);
-        self.edges.insert(self.last_number, Known { key, totals: Totals::default(), used: 0 });
+        self.edges.insert(self.last_number, Known { key, totals: Totals::default(), used: 0, counted: 0 });
         self.last_number
     }
 
@@ -217,6 +232,13 @@ impl History {
         });
         TrafficResponse { edges: edges.collect(), uncounted: self.uncounted, ..TrafficResponse::default() }
     }
+}
+
+fn sum_of_counts(traffic: &Traffic, responses: &[Responses]) -> u64 {
+    let buckets = traffic.durations.iter().chain(&traffic.request_sizes).chain(&traffic.response_sizes);
+    let others =
+        responses.iter().map(|response| &response.count).chain([&traffic.connections, &traffic.closed_connections]);
+    buckets.chain(others).copied().fold(requests(traffic), u64::saturating_add)
 }
 
 /// A part of the history.
@@ -322,6 +344,32 @@ mod tests {
         add(&mut history, "a", 1, START + 100);
         assert_eq!(counted(&mut history, START + 110), (vec![1], 10.0), "the silence before does not count");
         assert_eq!(history.totals(|_| true).edges[0].traffic.as_ref().expect("set").succeeded, 11);
+    }
+
+    #[test]
+    fn no_report_can_overflow_a_sum() {
+        let mut history = history(10, 10);
+        let now = Duration::from_secs(START);
+        let hostile = [
+            Traffic { succeeded: u64::MAX, connections: 1, ..Traffic::default() },
+            Traffic { durations: vec![u64::MAX, 1], ..Traffic::default() },
+        ];
+        for traffic in &hostile {
+            history.add(key("a", "orders"), traffic, &[], now);
+        }
+        add(&mut history, "orders", 7, START);
+        let edges = crate::edges::each_once(last_minute(&mut history, START).edges, &[].into());
+        let traffic = edges[0].traffic.as_ref().expect("set");
+        assert_eq!((requests(traffic), traffic.durations.iter().sum::<u64>()), (7, 7));
+    }
+
+    #[test]
+    fn an_edge_that_is_repeated_is_bounded_as_a_whole() {
+        let mut history = history(10, 10);
+        for second in [START, START, START, START + 1] {
+            add(&mut history, "orders", COUNTS_PER_SECOND_MAX / 2, second);
+        }
+        assert_eq!(counted(&mut history, START + 1).0, [COUNTS_PER_SECOND_MAX]);
     }
 
     #[test]

@@ -19,8 +19,8 @@ pub(super) struct Counts {
 
 impl Counts {
     pub(super) fn add(&mut self, more: Self) {
-        self.good += more.good;
-        self.all += more.all;
+        self.good = self.good.saturating_add(more.good);
+        self.all = self.all.saturating_add(more.all);
     }
 
     pub(super) fn bad(self) -> u64 {
