@@ -16,6 +16,9 @@ use serde::Serialize;
 
 use super::{answers::Answers, error::ApiError, view::too_many};
 
+/// The prefix of the documents that need no session. They take no parameters.
+const PUBLIC_PATHS: &str = "/v1/prometheus/";
+
 /// A document.
 #[derive(Clone, Debug)]
 pub(super) struct Document {
@@ -43,7 +46,10 @@ impl Document {
 
 /// What a client asks for, and how it takes the answer.
 pub(super) struct Question {
-    path_and_query: String,
+    /// The path, and the query unless the path is public.
+    key: String,
+    /// The path needs no session.
+    is_public: bool,
     pub(super) takes_gzip: bool,
 }
 
@@ -53,11 +59,26 @@ impl<S: Sync> FromRequestParts<S> for Question {
     async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, Infallible> {
         let encodings = parts.headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
         let takes_gzip = encodings.flat_map(|value| value.split(',')).any(|one| one.trim().starts_with("gzip"));
-        Ok(Self { path_and_query: parts.uri.to_string(), takes_gzip })
+        let is_public = parts.uri.path().starts_with(PUBLIC_PATHS);
+        let key = if is_public { parts.uri.path().to_owned() } else { parts.uri.to_string() };
+        Ok(Self { key, is_public, takes_gzip })
     }
 }
 
-impl Answers<String, Result<Document, ApiError>> {
+/// The documents of the last second. Callers without a session have a cache of their own, and cannot fill it: only routes reach
+/// it, and their query does not count.
+#[derive(Debug)]
+pub(super) struct DocumentCache {
+    signed_in: Answers<String, Result<Document, ApiError>>,
+    public: Answers<String, Result<Document, ApiError>>,
+}
+
+impl DocumentCache {
+    /// `max`: different requests of signed-in callers in a second.
+    pub(super) fn new(max: usize) -> Self {
+        Self { signed_in: Answers::new(max), public: Answers::new(usize::MAX) }
+    }
+
     /// The answer to a question as JSON. Within a second, it is the same for everybody.
     pub(super) async fn respond<T: Serialize>(
         &self,
@@ -73,7 +94,8 @@ impl Answers<String, Result<Document, ApiError>> {
         question: Question,
         compute: impl Future<Output = Result<Document, ApiError>>,
     ) -> Result<Response, ApiError> {
-        let document = self.get(question.path_and_query, compute).await;
+        let cache = if question.is_public { &self.public } else { &self.signed_in };
+        let document = cache.get(question.key, compute).await;
         let Document { content_type, plain, gzip } = document.unwrap_or_else(|| too_many().map_err(ApiError::from))?;
         let headers =
             [(header::CONTENT_TYPE, content_type), (header::CACHE_CONTROL, HeaderValue::from_static("no-store"))];
@@ -81,5 +103,28 @@ impl Answers<String, Result<Document, ApiError>> {
             return Ok((headers, [(header::CONTENT_ENCODING, "gzip")], gzip).into_response());
         }
         Ok((headers, plain).into_response())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn callers_without_a_session_cannot_lock_others_out() {
+        let cache = DocumentCache::new(1);
+        let computed = AtomicUsize::new(0);
+        let get = async |uri: String| {
+            let (mut parts, ()) = http::Request::get(uri).body(()).unwrap().into_parts();
+            let Ok(question) = Question::from_request_parts(&mut parts, &()).await;
+            cache.respond(question, async { Ok(computed.fetch_add(1, Relaxed)) }).await.map(drop)
+        };
+        for number in 0..260 {
+            assert_eq!(get(format!("/v1/prometheus/targets?{number}")).await, Ok(()));
+        }
+        assert!(computed.load(Relaxed) < 100, "each query asks all members again");
+        assert_eq!(get("/v1/mesh/status".to_owned()).await, Ok(()));
     }
 }

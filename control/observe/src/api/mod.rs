@@ -39,8 +39,7 @@ use tower::ServiceExt;
 
 use self::{
     answers::Answers,
-    error::ApiError,
-    json::Document,
+    json::DocumentCache,
     view::{Time, View},
 };
 use crate::{Shared, metrics::OBJECTIVES};
@@ -57,14 +56,13 @@ pub(crate) use {
 pub(crate) struct RecentAnswers {
     views: Answers<Time, Result<Arc<View>, Status>>,
     proxies: Answers<(), Arc<ProxiesResponse>>,
-    /// By path and query.
-    documents: Answers<String, Result<Document, ApiError>>,
+    documents: DocumentCache,
 }
 
 impl RecentAnswers {
     /// `max`: different questions in a second.
     pub(crate) fn new(max: usize) -> Self {
-        Self { views: Answers::new(max), proxies: Answers::new(1), documents: Answers::new(max) }
+        Self { views: Answers::new(max), proxies: Answers::new(1), documents: DocumentCache::new(max) }
     }
 }
 
