@@ -77,8 +77,14 @@ impl Keeper<'_> {
     /// Computes the objectives until there are none, or the store does not answer.
     async fn run(mut self) -> Result<(), ClientError> {
         let mut settings = self.shared.settings.clone();
+        let mut known = None;
         loop {
             let wanted = Arc::clone(&settings.borrow_and_update());
+            let ids: Vec<_> = wanted.objectives.keys().cloned().collect();
+            if known.as_ref() != Some(&ids) {
+                record::delete_others(&self.clients.store, &self.fence, &ids).await?;
+                known = Some(ids);
+            }
             if wanted.objectives.is_empty() {
                 return Ok(());
             }

@@ -3,14 +3,18 @@
 //! - `/mesh/objectives/NAMESPACE/NAME/hours/HOUR`: the requests of an hour of Unix time.
 //! - `/mesh/objectives/NAMESPACE/NAME/state`: what a [`Record`] has.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, iter::once};
 
 use client::{Client, ClientError, Comparison, Delete, Get, Op};
-use control::ObjectiveSettings;
+use control::{Goal, ObjectiveSettings};
 use serde::{Deserialize, Serialize};
 use types::KeyRange;
 
 use super::{goal::Counts, sums::Sums};
+
+const PREFIX: &str = "/mesh/objectives/";
+/// The most operations in one transaction.
+const TXN_OPS_MAX: usize = 100;
 
 /// The state of an objective, beside its counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,13 +43,16 @@ struct Hour {
     until: u64,
 }
 
-/// What the counts are of. Counts of something else are worth nothing.
+/// What the counts are of. Counts of something else are deleted, so this text must never change.
 pub(super) fn counted(settings: &ObjectiveSettings) -> String {
-    format!("{} {:?}", settings.host, settings.goal)
+    match settings.goal {
+        Goal::Availability => format!("{} availability", settings.host),
+        Goal::Latency(limit) => format!("{} latency {}us", settings.host, limit.as_micros()),
+    }
 }
 
 fn prefix((namespace, name): &(String, String)) -> String {
-    format!("/mesh/objectives/{namespace}/{name}/")
+    format!("{PREFIX}{namespace}/{name}/")
 }
 
 fn hour_key(id: &(String, String), hour: u64) -> String {
@@ -100,4 +107,66 @@ pub(super) async fn write(
     store.write_fenced(fence, ops).await?;
     sums.saved();
     Ok(())
+}
+
+/// Deletes what is stored of all objectives but `kept`.
+pub(super) async fn delete_others(
+    store: &Client,
+    fence: &Comparison,
+    kept: &[(String, String)],
+) -> Result<(), ClientError> {
+    for ranges in ranges_of_others(kept).chunks(TXN_OPS_MAX) {
+        store.write_fenced(fence, ranges.iter().cloned().map(Delete::new).map(Op::Delete).collect()).await?;
+    }
+    Ok(())
+}
+
+/// The gaps between the keys of `kept`. Deleting them needs no list of the keys, of which each objective has hundreds.
+fn ranges_of_others(kept: &[(String, String)]) -> Vec<KeyRange> {
+    // In ASCII, 0 follows the slash.
+    let end_of = |prefix: &str| format!("{}0", &prefix[..prefix.len() - 1]);
+    let mut prefixes: Vec<_> = kept.iter().map(prefix).collect();
+    prefixes.sort();
+    let starts = once(PREFIX.to_owned()).chain(prefixes.iter().map(|prefix| end_of(prefix)));
+    let ends = prefixes.iter().cloned().chain(once(end_of(PREFIX)));
+    starts.zip(ends).map(|(start, end)| KeyRange::Between(start.into(), end.into())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn the_stored_identity_is_spelled_out() {
+        let identity = |goal| {
+            counted(&ObjectiveSettings {
+                host: "orders".into(),
+                goal,
+                target: 0.99,
+                window: Duration::ZERO,
+                rollback: None,
+            })
+        };
+        assert_eq!(identity(Goal::Availability), "orders availability");
+        assert_eq!(identity(Goal::Latency(Duration::from_millis(300))), "orders latency 300000us");
+    }
+
+    #[test]
+    fn only_the_keys_of_deleted_objectives_are_deleted() {
+        let ranges = ranges_of_others(&["a", "a-b", "c"].map(|name| ("shop".to_owned(), name.to_owned())));
+        for (key, is_deleted) in [
+            ("/mesh/objectives/shop/a/state", false),
+            ("/mesh/objectives/shop/a-b/hours/0000000001", false),
+            ("/mesh/objectives/shop/c/state", false),
+            ("/mesh/objectives-member/1", false),
+            ("/mesh/objectives/other/a/state", true),
+            ("/mesh/objectives/shop/a0/state", true),
+            ("/mesh/objectives/shop/b/state", true),
+            ("/mesh/objectives/shop/d/state", true),
+        ] {
+            assert_eq!(ranges.iter().any(|range| range.contains(key.as_bytes())), is_deleted, "{key}");
+        }
+    }
 }
