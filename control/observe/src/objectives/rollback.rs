@@ -1,6 +1,7 @@
 //! Sets a `VirtualService` back, if a change of it burns the error budget of an objective.
 //!
 //! - A change counts if the fast burn began after it, within an hour.
+//! - A rollback that fails is tried again at each evaluation, as long as the change is to blame.
 //! - It happens once for each change. The change that sets the resource back is none.
 
 use client::{
@@ -30,7 +31,6 @@ pub(super) async fn follow(mesh: &Client, route: &Id, record: &mut Record, now: 
     let before = record.clone();
     note_change(record, current.mod_revision, now);
     if is_to_blame(record, now) {
-        record.decided = record.route_revision;
         set_back(mesh, route, &current, record).await;
     }
     *record != before
@@ -64,10 +64,15 @@ async fn set_back(mesh: &Client, route: &Id, current: &Resource, record: &mut Re
             warn!(objective = %record.counted, "{text}");
             text
         }
-        Ok(None) => format!("{name} burns the error budget, but there is no earlier version of it"),
+        Ok(None) => {
+            record.decided = changed;
+            format!("{name} burns the error budget, but there is no earlier version of it")
+        }
         Err(problem) => {
             let text = format!("{name} burns the error budget, and could not be set back: {problem}");
-            error!(objective = %record.counted, "{text}");
+            if text != record.rollout {
+                error!(objective = %record.counted, "{text}");
+            }
             text
         }
     };
@@ -112,5 +117,16 @@ mod tests {
         assert!(is_to_blame(&record, 2100) && !is_to_blame(&record, 2000 + BLAMED));
         record.decided = 12;
         assert!(!is_to_blame(&record, 2100));
+    }
+
+    #[tokio::test]
+    async fn a_failed_rollback_is_tried_again() {
+        let mut record = Record { state: FAST.to_owned(), since: 2060, route_revision: 10, ..Record::default() };
+        note_change(&mut record, 12, 2000);
+        let failing = Client::in_process(tonic::service::Routes::default());
+        let current = Resource { create_revision: 10, mod_revision: 12, ..Resource::default() };
+        set_back(&failing, &Id::default(), &current, &mut record).await;
+        assert!(record.rollout.contains("could not be"), "{}", record.rollout);
+        assert!(is_to_blame(&record, 2100));
     }
 }
