@@ -56,6 +56,13 @@ pub fn requests(traffic: &Traffic) -> u64 {
     [*client_errors, *server_errors, *unanswered].into_iter().fold(*succeeded, u64::saturating_add)
 }
 
+/// The percentage of requests without a response, or with a server error. `None` without requests.
+#[expect(clippy::cast_precision_loss, reason = "a share for people")]
+pub fn error_percent(traffic: &Traffic) -> Option<f64> {
+    let all = requests(traffic);
+    (all > 0).then(|| 100.0 * traffic.server_errors.saturating_add(traffic.unanswered) as f64 / all as f64)
+}
+
 /// Whether a connection to the other side was made.
 pub fn was_connected(traffic: &Traffic) -> bool {
     traffic.succeeded > 0 || traffic.client_errors > 0 || traffic.connections > 0

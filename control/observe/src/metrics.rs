@@ -44,8 +44,7 @@ type Family = (&'static str, &'static str, fn(&Edge, &Traffic) -> Vec<(Labels, S
 const FAMILIES: [Family; 8] = [
     ("istio_requests_total", "Requests.", |edge, _| edge.responses.iter().map(response).collect()),
     ("istio_request_duration_milliseconds", "Time until the response was sent.", |edge, traffic| {
-        let sum = number(traffic.duration_micros) / 1000.0;
-        histogram(edge, &traffic.durations, if sum > 0.0 { sum } else { estimated_sum(&traffic.durations) })
+        histogram(edge, &traffic.durations, number(traffic.duration_micros) / 1000.0)
     }),
     ("istio_request_bytes", "Request body sizes.", |edge, traffic| {
         histogram(edge, &traffic.request_sizes, number(traffic.request_bytes))
@@ -81,7 +80,7 @@ fn protocol(grpc: bool) -> String {
     if grpc { "grpc" } else { "http" }.to_owned()
 }
 
-/// Nothing for an edge without requests, or whose proxy does not report these counts.
+/// Nothing for an edge without requests.
 fn histogram(edge: &Edge, counts: &[u64], sum: f64) -> Vec<(Labels, Sample)> {
     if counts.iter().all(|count| *count == 0) {
         return Vec::new();
@@ -91,12 +90,6 @@ fn histogram(edge: &Edge, counts: &[u64], sum: f64) -> Vec<(Labels, Sample)> {
     counts.resize(Durations::MESH.len() + 1, 0);
     let grpc = edge.responses.iter().any(|response| response.grpc);
     vec![(vec![("request_protocol", protocol(grpc))], Sample::Histogram(Histogram { bounds, counts, sum }))]
-}
-
-/// For proxies that do not report the sum of the durations: each takes half of its bucket's bound.
-fn estimated_sum(durations: &[u64]) -> f64 {
-    let bounds = Durations::MESH.iter().chain(Durations::MESH.last()).map(|bound| bound.as_secs_f64() * 500.0);
-    bounds.zip(durations).map(|(half, count)| half * number(*count)).sum()
 }
 
 /// The bytes of requests and connections cannot be told apart, so connections count only without requests.

@@ -80,10 +80,8 @@ impl Row {
     }
 
     /// The share of requests without a response or with one from 500, in percent.
-    #[expect(clippy::cast_precision_loss, reason = "a share to print")]
     fn errors(&self) -> f64 {
-        let failed = self.traffic.server_errors + self.traffic.unanswered;
-        100.0 * failed as f64 / self.requests().max(1) as f64
+        observe::error_percent(&self.traffic).unwrap_or_default()
     }
 
     fn quantile(&self, share: f64) -> Option<Duration> {

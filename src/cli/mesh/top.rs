@@ -102,10 +102,9 @@ impl Numbers {
     fn of(service: &ServiceState, seconds: f64) -> Self {
         let traffic = counts(service);
         let all = observe::requests(&traffic) as f64;
-        let failed = (traffic.server_errors + traffic.unanswered) as f64;
         Self {
             rate: if seconds > 0.0 { all / seconds } else { 0.0 },
-            success: (all > 0.0).then(|| 100.0 * (1.0 - failed / all)),
+            success: observe::error_percent(&traffic).map(|errors| 100.0 - errors),
             p50: observe::quantile(&traffic.durations, 0.5),
             p99: observe::quantile(&traffic.durations, 0.99),
         }

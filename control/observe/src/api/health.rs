@@ -7,7 +7,7 @@ use std::time::Duration;
 use proto::mesh::Traffic;
 
 use super::types::{Health, Numbers};
-use crate::counts::{quantile, requests};
+use crate::counts::{error_percent, quantile, requests};
 
 /// Percent of failed requests from which a service is degraded, and above which it fails.
 const ERRORS: [f64; 2] = [1.0, 10.0];
@@ -25,7 +25,7 @@ impl Numbers {
         let milliseconds = |share| quantile(&traffic.durations, share).map(milliseconds);
         Self {
             requests_per_second: rate(all),
-            error_percent: percent(traffic.server_errors + traffic.unanswered),
+            error_percent: error_percent(traffic).map_or(0.0, rounded),
             client_error_percent: percent(traffic.client_errors),
             p50_ms: milliseconds(0.5),
             p99_ms: milliseconds(0.99),

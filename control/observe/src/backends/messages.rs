@@ -120,8 +120,7 @@ fn attributes(request: &LoggedRequest) -> Vec<KeyValue> {
 
 /// The bytes of 32 hexadecimal digits.
 fn trace_id(digits: &str) -> Option<Vec<u8>> {
-    let number = u128::from_str_radix(digits, 16).ok().filter(|_| digits.len() == 32)?;
-    Some(number.to_be_bytes().to_vec())
+    const_hex::decode_to_array::<_, 16>(digits).ok().map(Vec::from)
 }
 
 /// The metrics of a member.

@@ -33,18 +33,6 @@ impl Totals {
             let flags = flags.chars().take(FLAGS_LENGTH_MAX).collect();
             self.respond(Response { code: *code, grpc: *grpc, grpc_status: *grpc_status, flags }, *count);
         }
-        if responses.is_empty() {
-            self.add_classes(traffic);
-        }
-    }
-
-    /// For proxies of release 0.2, which report no single codes.
-    fn add_classes(&mut self, traffic: &Traffic) {
-        let Traffic { succeeded, client_errors, server_errors, unanswered, .. } = *traffic;
-        let classes = [(200, succeeded), (400, client_errors), (500, server_errors), (0, unanswered)];
-        for (code, count) in classes.into_iter().filter(|(_, count)| *count > 0) {
-            self.respond(Response { code, grpc: false, grpc_status: 0, flags: "-".to_owned() }, count);
-        }
     }
 
     fn respond(&mut self, response: Response, count: u64) {
@@ -81,14 +69,5 @@ mod tests {
         let responses = totals.responses();
         assert!(responses.len() <= RESPONSES_MAX + 10);
         assert_eq!(responses.iter().map(|one| one.count).sum::<u64>(), 500);
-    }
-
-    #[test]
-    fn proxies_that_report_no_codes_count_by_class() {
-        let mut totals = Totals::default();
-        totals.add(&Traffic { succeeded: 3, unanswered: 1, ..Traffic::default() }, &[]);
-        let mut counts: Vec<_> = totals.responses().into_iter().map(|one| (one.code, one.count)).collect();
-        counts.sort_unstable();
-        assert_eq!(counts, [(0, 1), (200, 3)]);
     }
 }
