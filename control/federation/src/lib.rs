@@ -41,7 +41,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Status, service::Routes};
 use types::{Namespace, ServiceAccount};
 
-pub use status::{PeerDescription, Statuses};
+pub use status::Statuses;
 
 /// The prefix of this crate's own keys in the store.
 const KEY_PREFIX: &str = "/mesh/federation/";

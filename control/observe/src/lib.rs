@@ -38,7 +38,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use types::TrustDomain;
 
-pub use api::{Dashboard, is_dashboard_path};
+pub use api::{Dashboard, PeerDescription, is_dashboard_path};
 pub use counts::{error_percent, merge, quantile, requests, was_connected};
 pub use objectives::Clients;
 pub use proxies::{ConfigState, ProxyNode, proxy_problems};

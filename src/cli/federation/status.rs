@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use client::federation::{ListPeersResponse, PeerStatus};
-use federation::PeerDescription;
+use observe::PeerDescription;
 use serde_json::json;
 
 use crate::cli::{

@@ -16,6 +16,7 @@ mod handlers;
 mod health;
 mod json;
 mod pages;
+mod peer;
 mod search;
 mod series;
 mod service_page;
@@ -44,6 +45,7 @@ use self::{
 };
 use crate::{Shared, metrics::OBJECTIVES};
 
+pub use peer::PeerDescription;
 pub(crate) use service_page::ServiceHealth;
 #[cfg(test)]
 pub(crate) use {

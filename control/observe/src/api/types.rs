@@ -232,7 +232,7 @@ pub(crate) struct MeshStatus {
     pub(crate) revision: i64,
     pub(crate) trust_domain: String,
     pub(crate) members: Vec<Member>,
-    pub(crate) peers: Vec<federation::PeerDescription>,
+    pub(crate) peers: Vec<super::peer::PeerDescription>,
     pub(crate) proxies: Vec<Proxy>,
     pub(crate) backends: Vec<Backend>,
     pub(crate) objectives: Vec<Objective>,

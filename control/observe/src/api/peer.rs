@@ -1,0 +1,62 @@
+//! Another cluster of the federation, for people.
+
+use proto::federation::PeerStatus;
+use serde::Serialize;
+
+/// A peer, as the command line and the dashboard show it.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PeerDescription {
+    /// What this cluster calls it.
+    pub name: String,
+    /// Its trust domain.
+    pub trust_domain: String,
+    /// `connected`, `unreachable`, or `connecting` if it has never answered.
+    pub state: &'static str,
+    /// The age of what this cluster knows of it.
+    pub lag_seconds: Option<u64>,
+    /// The addresses of its east-west gateways.
+    pub gateways: Vec<String>,
+    /// How many of them have passed the last probe.
+    pub reachable_gateways: usize,
+    /// The hosts that it exports to this cluster.
+    pub imports: Vec<String>,
+    /// The services that it may call.
+    pub exports: Vec<String>,
+    /// The entries of its ledger at the last check.
+    pub ledger_size: u64,
+    /// Everything that needs attention.
+    pub problems: Vec<String>,
+}
+
+impl From<PeerStatus> for PeerDescription {
+    fn from(peer: PeerStatus) -> Self {
+        let PeerStatus { name, trust_domain, lag_seconds, gateways, imports, exports, ledger_size, .. } = peer;
+        let mut problems: Vec<_> =
+            [peer.problem, peer.ledger_problem].into_iter().filter(|one| !one.is_empty()).collect();
+        let lost = gateways.iter().filter(|gateway| gateway.unreachable);
+        problems.extend(lost.map(|gateway| format!("its gateway {} does not answer", gateway.address)));
+        if gateways.is_empty() && !imports.is_empty() {
+            problems.push("it exports services, but has no east-west gateway at an address for other hosts".to_owned());
+        }
+        let state = match (peer.connected, lag_seconds) {
+            (true, _) => "connected",
+            (false, Some(_)) => "unreachable",
+            (false, None) => "connecting",
+        };
+        let reachable_gateways = gateways.iter().filter(|gateway| !gateway.unreachable).count();
+        let gateways = gateways.into_iter().map(|gateway| gateway.address).collect();
+        Self {
+            name,
+            trust_domain,
+            state,
+            lag_seconds,
+            gateways,
+            reachable_gateways,
+            imports,
+            exports,
+            ledger_size,
+            problems,
+        }
+    }
+}
