@@ -67,7 +67,7 @@ pub(crate) async fn follow(
 }
 
 /// The configuration, if it names an issuer or has the keys of one.
-fn snapshot_with_issuers(compiled: &watch::Receiver<Option<Arc<Compiled>>>) -> Option<Arc<Snapshot>> {
+fn snapshot_with_issuers(compiled: &watch::Receiver<Option<Arc<Compiled>>>) -> Option<Snapshot> {
     let snapshot = compiled.borrow().as_ref()?.snapshot.clone();
     (snapshot.issuer_keys.keys().next().is_some() || !key_urls(&snapshot).is_empty()).then_some(snapshot)
 }

@@ -90,7 +90,6 @@ impl LivePeers {
 mod tests {
     use rustls::{CertificateError, Error};
 
-    use super::*;
     use crate::{
         ClientAuth, Credentials, Expect, H2, Revocations, TrustBundle, client_config, server_config,
         testing::{Authority, handshake},

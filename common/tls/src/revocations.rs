@@ -45,7 +45,6 @@ impl Revocations {
 
     /// These and one more.
     #[must_use]
-    #[must_use]
     pub fn with(&self, serial: [u8; 16]) -> Self {
         let serials = self.0.keys().copied().chain([serial]);
         Self(Arc::new(serials.map(|serial| (serial, AtomicBool::new(false))).collect()))
