@@ -35,6 +35,7 @@ mod http;
 mod identities_guide;
 mod identity;
 mod large_mesh;
+mod leader;
 #[cfg(target_os = "linux")]
 mod memory;
 mod observe;

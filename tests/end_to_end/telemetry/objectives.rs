@@ -61,6 +61,17 @@ async fn a_rollout_that_burns_the_budget_is_set_back() {
     assert!(after["rollout"].as_str().unwrap().contains("was set back"), "{after}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_history_is_deleted_with_its_objective() {
+    let mesh = Mesh::start(&[]).await;
+    let store = client::Client::connect(&client::Config::new([mesh.client_address().to_string()])).unwrap();
+    let keys = || async { store.get(client::Get::prefix("/mesh/objectives/")).await.unwrap().count };
+    mesh.apply_text("objective.yaml", &OBJECTIVE.replace("  rollback: {virtualService: ratings}\n", "")).await;
+    eventually("the stored state", || async { (keys().await > 0).then_some(()) }).await;
+    mesh.mesh(&["delete", "objective", "ratings"]).await.unwrap();
+    eventually("the end of the history", || async { (keys().await == 0).then_some(()) }).await;
+}
+
 async fn objective(mesh: &Mesh) -> Option<Value> {
     let all: Value = serde_json::from_str(&mesh.mesh(&["objectives", "-o", "json"]).await.ok()?).ok()?;
     all.get(0).cloned()

@@ -1,0 +1,41 @@
+//! Work that one member does at a time, against a real store.
+
+use std::{future::pending, time::Duration};
+
+use client::{Client, Code, Config, Delete, Get, Op};
+use tokio::sync::mpsc;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::harness::{Server, eventually};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deposed_leaders_write_fails() {
+    let server = Server::start().await;
+    let store = Client::connect(&Config::new([server.endpoint()])).unwrap();
+    let (elected, mut fences) = mpsc::channel(2);
+    let _candidates = [(); 2].map(|()| {
+        let store = store.clone();
+        let elected = elected.clone();
+        AbortOnDropHandle::new(tokio::spawn(async move {
+            let work = |fence| async {
+                elected.send(fence).await.unwrap();
+                pending().await
+            };
+            store.run_as_leader("lock", Duration::from_mins(1), || async {}, work).await;
+        }))
+    });
+    let first = fences.recv().await.unwrap();
+    store.write_fenced(&first, vec![Op::put("state", "first")]).await.unwrap();
+    let queued = || async { store.get(Get::prefix("lock/")).await.ok().filter(|found| found.count == 2) };
+    let queue = eventually("both candidates", queued).await.kvs;
+    assert!(fences.is_empty(), "only one candidate leads");
+
+    // As after a long pause: the first leader has lost the lock, and does not know it.
+    let holder = queue.into_iter().min_by_key(|kv| kv.create_revision).unwrap();
+    store.delete(Delete::key(holder.key)).await.unwrap();
+    let second = fences.recv().await.unwrap();
+    store.write_fenced(&second, vec![Op::put("state", "second")]).await.unwrap();
+    let refused = store.write_fenced(&first, vec![Op::put("state", "stale")]).await.unwrap_err();
+    assert_eq!(refused.code(), Some(Code::FailedPrecondition));
+    assert_eq!(store.get(Get::key("state")).await.unwrap().kvs[0].value, "second");
+}
