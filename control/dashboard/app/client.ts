@@ -1,13 +1,16 @@
 // Requests to the member that serves this page.
 import { signal } from "@preact/signals";
 import { useEffect, useState } from "preact/hooks";
-import type { Session } from "./api";
+import type { Session } from "./api.generated";
 
 /** Undefined until the member has answered; null when nobody is signed in. */
 export const session = signal<Session | null | undefined>(undefined);
 
 /** When the member stopped answering, in milliseconds of Unix time; null while it answers. */
 export const silentSince = signal<number | null>(null);
+
+/** Why the member answered the last poll with a 5xx; null if it did not. */
+export const memberFailure = signal<string | null>(null);
 
 /** A request that the member answered with an error. */
 export class Refused extends Error {
@@ -30,8 +33,9 @@ async function send(path: string, options: RequestInit): Promise<Response> {
   try {
     // The member answers DELETE and the like only with a header that other sites cannot send.
     const response = await fetch(path, { ...options, headers: { ...options.headers, "x-requested-with": "dashboard" } });
-    // From a member that fails, or from a proxy in front of one that has stopped.
-    if (response.status >= 500) throw new Error(response.statusText);
+    // A member explains its errors in JSON. Any other 5xx is from a proxy in front of a member that has stopped.
+    const isExplained = response.headers.get("content-type")?.startsWith("application/json");
+    if (response.status >= 500 && !isExplained) throw new Error(response.statusText);
     silentSince.value = null;
     return response;
   } catch (error) {
@@ -67,11 +71,20 @@ function poll<T>(path: string, everyMs: number, onAnswer: (answer: Polled<T>) =>
     if (!document.hidden) await once();
     if (!stop.signal.aborted) timer = setTimeout(next, everyMs);
   };
+  // Several polls run at once. Each takes back only its own failure.
+  let failure: string | null = null;
+  const setFailure = (message: string | null) => {
+    if (message !== null || memberFailure.value === failure) memberFailure.value = message;
+    failure = message;
+  };
   const once = async () => {
     try {
       onAnswer({ value: await ask<T>(path, { signal: stop.signal }), refused: undefined });
+      setFailure(null);
     } catch (error) {
-      if (error instanceof Refused) onAnswer({ refused: error });
+      if (!(error instanceof Refused)) return;
+      onAnswer({ refused: error });
+      setFailure(error.status >= 500 ? error.message : null);
     }
   };
   const onVisible = () => {
@@ -83,6 +96,7 @@ function poll<T>(path: string, everyMs: number, onAnswer: (answer: Polled<T>) =>
   void next();
   return () => {
     stop.abort();
+    setFailure(null);
     clearTimeout(timer);
     document.removeEventListener("visibilitychange", onVisible);
   };

@@ -1,6 +1,6 @@
 // The mesh itself: members, proxies, certificates, back ends for telemetry, objectives.
 import { useMemo, useState } from "preact/hooks";
-import type { Backend, MeshStatus, Proxy } from "./api";
+import type { Backend, MeshStatus, Proxy } from "./api.generated";
 import { usePolled } from "./client";
 import { duration, plural, short, size } from "./format";
 import { Command } from "./parts/command";

@@ -1,5 +1,5 @@
 // The other clusters of a federation, and the link to each.
-import type { Peer } from "./api";
+import type { Peer } from "./api.generated";
 import { duration } from "./format";
 import { type Column, Table } from "./parts/table";
 

@@ -1,6 +1,6 @@
 // The search box: "/" goes there, arrows choose, Enter opens.
 import { useEffect, useRef, useState } from "preact/hooks";
-import type { SearchResults } from "./api";
+import type { SearchResults } from "./api.generated";
 import { ask } from "./client";
 import { Icon } from "./parts/icons";
 

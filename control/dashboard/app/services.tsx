@@ -1,6 +1,6 @@
 // All services in a table.
 import { useMemo, useState } from "preact/hooks";
-import type { Health, Services, ServiceSummary } from "./api";
+import type { Health, Services, ServiceSummary } from "./api.generated";
 import { usePolled } from "./client";
 import { milliseconds, percent, plural, rate } from "./format";
 import { HealthMark } from "./parts/health";

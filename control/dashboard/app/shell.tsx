@@ -1,6 +1,6 @@
 // What surrounds each page: navigation, search, the banner of a silent member.
-import { useEffect, useState } from "preact/hooks";
-import { ask, session, silentSince } from "./client";
+import { useEffect, useErrorBoundary, useState } from "preact/hooks";
+import { ask, memberFailure, session, silentSince } from "./client";
 import { time } from "./format";
 import { MapPage } from "./map/page";
 import { MeshPage } from "./mesh";
@@ -24,9 +24,27 @@ export function App() {
       <Header />
       <Silence />
       <main id="content" tabIndex={-1}>
-        <Page route={route.value} />
+        <PageOrError />
       </main>
     </>
+  );
+}
+
+/** The error boundary: a page that throws leaves the navigation usable. */
+function PageOrError() {
+  const [error, reset] = useErrorBoundary(console.error);
+  useEffect(() => {
+    if (error) reset();
+  }, [route.value]);
+  if (!error) return <Page route={route.value} />;
+  return (
+    <div class="page" role="alert">
+      <h1>This page has failed</h1>
+      <p class="note failing">{String(error)}</p>
+      <button type="button" onClick={reset}>
+        Try again
+      </button>
+    </div>
   );
 }
 
@@ -111,7 +129,7 @@ function ThemeSwitch() {
   );
 }
 
-/** Shown while the member does not answer. Each page asks again by itself. */
+/** Shown while the member does not answer, or fails. Each page asks again by itself. */
 function Silence() {
   const [isLong, setLong] = useState(false);
   const since = silentSince.value;
@@ -120,6 +138,13 @@ function Silence() {
     const timer = setTimeout(() => setLong(true), 800);
     return () => clearTimeout(timer);
   }, [since]);
+  if (since === null && memberFailure.value !== null) {
+    return (
+      <div class="silence" role="alert">
+        <b>The member reports an error: {memberFailure.value}.</b> The numbers may be old. This page keeps trying.
+      </div>
+    );
+  }
   if (since === null || !isLong) return null;
   return (
     <div class="silence" role="alert">

@@ -1,6 +1,6 @@
 // Signing in by the link that the command line prints.
 import { signal } from "@preact/signals";
-import type { Session } from "./api";
+import type { Session } from "./api.generated";
 import { ask, Refused, session } from "./client";
 import { Command } from "./parts/command";
 
@@ -31,8 +31,8 @@ async function findSession(): Promise<void> {
   try {
     session.value = await ask<Session>("/v1/session");
   } catch (error) {
-    // A refusal means that nobody is signed in, which `ask` has noted.
-    if (!(error instanceof Refused)) setTimeout(findSession, RETRY_MS);
+    // A 401 means that nobody is signed in, which `ask` has noted.
+    if (!(error instanceof Refused) || error.status >= 500) setTimeout(findSession, RETRY_MS);
   }
 }
 

@@ -1,4 +1,4 @@
-// Answers the API of app/api.ts from a sample mesh. The numbers change with time, and are the same for each time.
+// Answers the API of app/api.generated.ts from a sample mesh. The numbers change with time, and are the same for each time.
 import { appliedResources, certificates, splits, tappedRequest } from "./details.mjs";
 
 const NODES_MAX = 100;

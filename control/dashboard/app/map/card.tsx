@@ -1,5 +1,5 @@
 // A card of the map: a service with its versions, or another party.
-import type { GraphNode } from "../api";
+import type { GraphNode } from "../api.generated";
 import { plural } from "../format";
 import { failures, HealthMark, p99, traffic } from "../parts/health";
 import { Icon, type IconName } from "../parts/icons";

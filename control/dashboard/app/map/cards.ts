@@ -1,5 +1,5 @@
 // From the member's graph to what is drawn: a card for each service with a row for each version, and links between rows.
-import type { Graph, GraphEdge, GraphNode } from "../api";
+import type { Graph, GraphEdge, GraphNode } from "../api.generated";
 import { groupBy } from "./group";
 
 /** The main direction of the calls. */

@@ -1,6 +1,6 @@
 // The drawing of the mesh. Cards and numbers are HTML, lines are SVG below them.
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
-import type { Graph } from "../api";
+import type { Graph } from "../api.generated";
 import { Icon, type IconName } from "../parts/icons";
 import { CardView } from "./card";
 import { type Direction, draw, type Drawing, focus, type Link } from "./cards";
@@ -60,17 +60,21 @@ function useDirection(): Direction {
   return isNarrow ? "down" : "right";
 }
 
-/** The newest layout. It is computed again only when cards or links come or go. */
+/** The newest layout. It is computed again only when cards or links come or go. A failure goes to the error boundary. */
 function useLayout(drawing: Drawing, box: { current: HTMLElement | null }): Layout | undefined {
   const [layout, setLayout] = useState<Layout>();
+  const [failure, setFailure] = useState<Error>();
   const worker = useRef<Worker>(undefined);
   useEffect(() => {
     const started = new Worker("layout.js", { type: "module" });
     started.onmessage = (event: MessageEvent<Layout>) => setLayout(event.data);
+    // A script that cannot be loaded gives an event without a message.
+    started.onerror = (event) => setFailure(new Error(`cannot arrange the map: ${event.message ?? "layout.js did not load"}`));
     worker.current = started;
     return () => started.terminate();
   }, []);
   useEffect(() => worker.current?.postMessage(layoutRequest(drawing, box.current!)), [drawing.key]);
+  if (failure) throw failure;
   return layout;
 }
 

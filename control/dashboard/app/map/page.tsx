@@ -1,6 +1,6 @@
 // The first page: who calls whom, how fast, and what fails.
 import { useEffect, useState } from "preact/hooks";
-import type { Graph } from "../api";
+import type { Graph } from "../api.generated";
 import { usePolled } from "../client";
 import { milliseconds, percent, rate } from "../format";
 import { Command } from "../parts/command";

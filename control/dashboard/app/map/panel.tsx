@@ -1,5 +1,5 @@
 // Details of the selected card or link, beside the graph.
-import type { Graph, GraphEdge, GraphNode, Numbers } from "../api";
+import type { Graph, GraphEdge, GraphNode, Numbers } from "../api.generated";
 import { milliseconds, percent, rate, size } from "../format";
 import { Command } from "../parts/command";
 import { HealthMark, HealthPill, Lock, traffic } from "../parts/health";

@@ -1,6 +1,6 @@
 // What a person has chosen on the map. It stays while other pages are open.
 import { signal } from "@preact/signals";
-import type { GraphNode } from "../api";
+import type { GraphNode } from "../api.generated";
 
 /** The ID of a node or a link. */
 export const selected = signal<string | null>(null);

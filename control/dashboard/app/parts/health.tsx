@@ -1,5 +1,5 @@
 // Health, by colour, shape and word.
-import type { Health, Numbers } from "../api";
+import type { Health, Numbers } from "../api.generated";
 import { milliseconds, percent, rate } from "../format";
 import { Icon } from "./icons";
 

@@ -1,5 +1,5 @@
 import { useMemo } from "preact/hooks";
-import type { Series } from "../api";
+import type { Series } from "../api.generated";
 import { milliseconds, percent, rate } from "../format";
 import { Chart, type Line } from "../parts/chart";
 

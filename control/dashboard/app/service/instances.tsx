@@ -1,4 +1,4 @@
-import type { Instance } from "../api";
+import type { Instance } from "../api.generated";
 import { milliseconds, percent, rate } from "../format";
 import { type Column, Table } from "../parts/table";
 

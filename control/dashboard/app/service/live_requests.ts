@@ -1,6 +1,6 @@
 // Receives the requests of a service as they happen.
 import { useEffect, useState } from "preact/hooks";
-import type { TappedRequest } from "../api";
+import type { TappedRequest } from "../api.generated";
 
 const SHOWN_MAX = 100;
 /** New requests are shown this often: a busy service has thousands a second. */

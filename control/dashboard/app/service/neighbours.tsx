@@ -1,4 +1,4 @@
-import type { Neighbour, Service } from "../api";
+import type { Neighbour, Service } from "../api.generated";
 import { milliseconds } from "../format";
 import { failures, HealthMark, Lock, traffic } from "../parts/health";
 import { serviceLink } from "../route";

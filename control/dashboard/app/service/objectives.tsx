@@ -1,4 +1,4 @@
-import type { Objective } from "../api";
+import type { Objective } from "../api.generated";
 import { duration, percent } from "../format";
 import { serviceLink } from "../route";
 

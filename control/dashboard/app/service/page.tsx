@@ -1,5 +1,5 @@
 // Everything about one service.
-import type { Service } from "../api";
+import type { Service } from "../api.generated";
 import { usePolled } from "../client";
 import { plural } from "../format";
 import { HealthPill } from "../parts/health";

@@ -1,4 +1,4 @@
-import type { AppliedResource } from "../api";
+import type { AppliedResource } from "../api.generated";
 
 /** What changes the requests of this service: routes, policies and limits, with their YAML on a click. */
 export function Resources({ resources }: { resources: AppliedResource[] }) {

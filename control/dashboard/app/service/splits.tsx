@@ -1,4 +1,4 @@
-import type { Split } from "../api";
+import type { Split } from "../api.generated";
 import { percent } from "../format";
 
 /** For each route: the shares that were asked for, beside those that are seen. */

@@ -1,6 +1,6 @@
 // Requests of a service as they happen.
 import { useEffect, useRef, useState } from "preact/hooks";
-import type { TappedRequest } from "../api";
+import type { TappedRequest } from "../api.generated";
 import { milliseconds, timeWithSeconds } from "../format";
 import { type Shown, useTap } from "./live_requests";
 

@@ -2,7 +2,7 @@
 //!
 //! Owns: the paths below `/dashboard/` and `/v1/`.
 //! In:   HTTP requests of the client port.
-//! Out:  the files of the crate `dashboard`, and JSON as `control/dashboard/app/api.ts` describes it.
+//! Out:  the files of the crate `dashboard`, and JSON as [`types`] describes it.
 //!
 //! - An answer covers the whole mesh, and is used for a second, however many browsers ask.
 //! - Everything but the files and the metrics needs a session: see [`access`].

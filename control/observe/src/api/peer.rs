@@ -5,6 +5,7 @@ use serde::Serialize;
 
 /// A peer, as the command line and the dashboard show it.
 #[derive(Clone, Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS), ts(rename = "Peer"))]
 #[serde(rename_all = "camelCase")]
 pub struct PeerDescription {
     /// What this cluster calls it.
@@ -12,8 +13,9 @@ pub struct PeerDescription {
     /// Its trust domain.
     pub trust_domain: String,
     /// `connected`, `unreachable`, or `connecting` if it has never answered.
+    #[cfg_attr(test, ts(type = r#""connected" | "connecting" | "unreachable""#))]
     pub state: &'static str,
-    /// The age of what this cluster knows of it.
+    /// The age of what this cluster knows of it; null if it has never answered.
     pub lag_seconds: Option<u64>,
     /// The addresses of its east-west gateways.
     pub gateways: Vec<String>,

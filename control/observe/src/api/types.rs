@@ -1,22 +1,32 @@
-//! The documents of the JSON API. `control/dashboard/app/api.ts` describes each field.
+//! The documents of the JSON API. The dashboard's `app/api.generated.ts` is made from them: see the test below.
+//!
+//! All times are seconds of Unix time. All requests need the session cookie; without it the status is 401. A refused request has
+//! the body `{ "error": string }`. Every document covers the whole cluster.
 
 use serde::Serialize;
 
+/// What was counted in a time, between two parties or of one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Numbers {
     pub(crate) requests_per_second: f64,
+    /// Percent of requests without a response, with a status from 500, or with a gRPC status other than OK.
     pub(crate) error_percent: f64,
+    /// Percent of requests with a status from 400 to 499.
     pub(crate) client_error_percent: f64,
+    /// Milliseconds; null without requests.
     pub(crate) p50_ms: Option<f64>,
     pub(crate) p99_ms: Option<f64>,
+    /// TCP connections that carry no HTTP.
     pub(crate) connections_per_second: f64,
     pub(crate) request_bytes_per_second: f64,
     pub(crate) response_bytes_per_second: f64,
 }
 
-/// In order: the worse comes later.
+/// In order: the worse comes later. "idle": no requests in the time. "down": no endpoint answers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Health {
     #[default]
@@ -40,25 +50,38 @@ impl Health {
 }
 
 #[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 pub(crate) struct MemberProblem {
     pub(crate) name: String,
+    /// Why the answer of this member is missing or out of date.
     pub(crate) problem: String,
 }
 
+/// `GET /v1/mesh/graph?until=UNIX&seconds=60&expand=NAMESPACE,…&service=NAMESPACE/NAME`
+///
+/// `until`: the end of the time, by default now. `expand`: namespaces to show in full, although the graph is large. `service`:
+/// only this service with its callers and callees.
 #[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Graph {
     pub(crate) until: u64,
+    /// The length of the time that was counted.
     pub(crate) seconds: u64,
+    /// Of the whole mesh; each request counts once.
     pub(crate) total: Numbers,
     pub(crate) nodes: Vec<GraphNode>,
     pub(crate) edges: Vec<GraphEdge>,
+    /// Proxies that are behind, refuse configuration, or are gone.
     pub(crate) proxies_with_problems: usize,
     pub(crate) proxies: usize,
     pub(crate) problems: Vec<MemberProblem>,
 }
 
+/// "namespace": a whole namespace with all its services. "version": one version of a service. "outside": a host outside the
+/// mesh. "client": a caller without a proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum NodeKind {
     Client,
@@ -70,48 +93,66 @@ pub(crate) enum NodeKind {
 }
 
 #[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 pub(crate) struct GraphNode {
+    /// Unique in the graph and the same at each refresh.
     pub(crate) id: String,
     pub(crate) kind: NodeKind,
+    /// For people: "reviews", "v2", "api.example.com".
     pub(crate) name: String,
     pub(crate) namespace: String,
+    /// The ID of the service node that a version belongs to.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, ts(optional))]
     pub(crate) parent: Option<String>,
+    /// For a namespace: how many services it stands for.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, ts(optional))]
     pub(crate) services: Option<usize>,
     pub(crate) health: Health,
+    /// Why the health is not "healthy", in a sentence.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, ts(optional))]
     pub(crate) reason: Option<String>,
+    /// Of the requests that it received.
     pub(crate) numbers: Numbers,
 }
 
 #[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct GraphEdge {
     pub(crate) from: String,
     pub(crate) to: String,
+    /// null: no connection was made.
     pub(crate) mutual_tls: Option<bool>,
     pub(crate) health: Health,
     pub(crate) numbers: Numbers,
 }
 
+/// `GET /v1/mesh/services?seconds=60`
 #[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 pub(crate) struct Services {
     pub(crate) services: Vec<ServiceSummary>,
 }
 
 #[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 pub(crate) struct ServiceSummary {
     pub(crate) namespace: String,
     pub(crate) name: String,
     pub(crate) health: Health,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, ts(optional))]
     pub(crate) reason: Option<String>,
     pub(crate) endpoints: usize,
     pub(crate) numbers: Numbers,
 }
 
+/// `GET /v1/mesh/services/NAMESPACE/NAME?until=UNIX&seconds=900`
 #[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 pub(crate) struct Service {
     #[serde(flatten)]
     pub(crate) summary: ServiceSummary,
@@ -127,47 +168,59 @@ pub(crate) struct Service {
 }
 
 #[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 pub(crate) struct Port {
     pub(crate) name: String,
     pub(crate) number: u16,
     pub(crate) protocol: String,
 }
 
+/// Equal steps; index 0 begins at `start`.
 #[derive(Debug, Default, PartialEq, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Series {
     pub(crate) start: u64,
     pub(crate) step_seconds: u64,
+    /// Requests in each step.
     pub(crate) succeeded: Vec<u64>,
     pub(crate) client_errors: Vec<u64>,
     pub(crate) server_errors: Vec<u64>,
     pub(crate) unanswered: Vec<u64>,
+    /// Milliseconds.
     pub(crate) p50_ms: Vec<Option<f64>>,
     pub(crate) p99_ms: Vec<Option<f64>>,
 }
 
 #[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Neighbour {
     pub(crate) namespace: String,
     pub(crate) name: String,
+    /// Whether it has a page of its own.
     pub(crate) is_service: bool,
     pub(crate) mutual_tls: Option<bool>,
     pub(crate) health: Health,
     pub(crate) numbers: Numbers,
 }
 
+/// One route that forwards requests to this service: what was asked for, beside what is seen.
 #[derive(Debug, PartialEq, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 pub(crate) struct Split {
+    /// The `VirtualService`, or the route of the Gateway API.
     pub(crate) kind: String,
     pub(crate) namespace: String,
     pub(crate) resource: String,
+    /// For example "all requests", or "header end-user is jason".
     #[serde(rename = "match")]
     pub(crate) matches: String,
     pub(crate) destinations: Vec<SplitDestination>,
 }
 
 #[derive(Debug, PartialEq, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct SplitDestination {
     pub(crate) name: String,
@@ -175,27 +228,36 @@ pub(crate) struct SplitDestination {
     pub(crate) seen_percent: Option<f64>,
 }
 
+/// A resource that changes what happens to requests of this service.
 #[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 pub(crate) struct AppliedResource {
     pub(crate) kind: String,
     pub(crate) namespace: String,
     pub(crate) name: String,
+    /// What it does here, in a sentence.
     pub(crate) effect: String,
+    /// The resource as YAML.
     pub(crate) yaml: String,
 }
 
 #[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 pub(crate) struct Instance {
     pub(crate) workload: String,
     pub(crate) version: String,
+    /// `IP:PORT`.
     pub(crate) address: String,
     pub(crate) state: InstanceState,
+    /// Why callers avoid it.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, ts(optional))]
     pub(crate) reason: Option<String>,
     pub(crate) numbers: Numbers,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum InstanceState {
     Serving,
@@ -204,29 +266,39 @@ pub(crate) enum InstanceState {
 }
 
 #[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Objective {
     pub(crate) namespace: String,
     pub(crate) name: String,
+    /// Its host name.
     pub(crate) service: String,
+    /// For example "99.9 % of requests succeed in 30 days".
     pub(crate) goal: String,
     pub(crate) target_percent: f64,
     pub(crate) seen_percent: Option<f64>,
+    /// Percent of the error budget; below 0 when it is overspent.
     pub(crate) budget_left_percent: f64,
     pub(crate) burn_rates: Vec<BurnRate>,
+    #[cfg_attr(test, ts(type = r#""ok" | "slow burn" | "fast burn" | "no traffic""#))]
     pub(crate) state: String,
+    /// What a bound rollout did; absent without one.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, ts(optional))]
     pub(crate) rollout: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct BurnRate {
     pub(crate) window_seconds: u32,
     pub(crate) rate: f64,
 }
 
+/// `GET /v1/mesh/status`
 #[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct MeshStatus {
     pub(crate) revision: i64,
@@ -239,6 +311,7 @@ pub(crate) struct MeshStatus {
 }
 
 #[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 pub(crate) struct Member {
     pub(crate) name: String,
     pub(crate) address: String,
@@ -246,6 +319,7 @@ pub(crate) struct Member {
 }
 
 #[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Proxy {
     pub(crate) namespace: String,
@@ -253,42 +327,55 @@ pub(crate) struct Proxy {
     pub(crate) kind: String,
     pub(crate) spiffe_id: String,
     pub(crate) member: String,
+    /// "synced", "updating", "refused", "stopping" or "gone".
     pub(crate) state: &'static str,
     pub(crate) problems: Vec<String>,
+    /// The revision of its configuration.
     pub(crate) revision: i64,
+    /// When its certificate expires; null if it reports none, as an Envoy.
     pub(crate) certificate_ends: Option<i64>,
 }
 
+/// A back end for telemetry, at one member.
 #[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Backend {
     pub(crate) name: String,
     pub(crate) member: String,
+    #[cfg_attr(test, ts(type = r#""working" | "failing" | "paused""#))]
     pub(crate) state: String,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, ts(optional))]
     pub(crate) error: Option<String>,
-    /// Bytes.
+    /// Bytes that wait.
     pub(crate) queued: u64,
+    /// The most bytes that may wait.
     pub(crate) queue_max: u64,
     pub(crate) sent: u64,
     pub(crate) dropped: u64,
 }
 
+/// `GET /v1/mesh/search?q=TEXT`: finds services, workloads, SPIFFE IDs and resources.
 #[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 pub(crate) struct SearchResults {
     pub(crate) results: Vec<Found>,
 }
 
 #[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 pub(crate) struct Found {
     pub(crate) kind: FoundKind,
     pub(crate) name: String,
     pub(crate) namespace: String,
     pub(crate) detail: String,
+    /// A path of the dashboard, for example "#/service/default/reviews".
     pub(crate) link: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum FoundKind {
     Service,
@@ -296,7 +383,9 @@ pub(crate) enum FoundKind {
     Resource,
 }
 
+/// `GET /v1/mesh/tap?service=NAMESPACE/NAME&failed=true`: the data of each server-sent event.
 #[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct TappedRequest {
     pub(crate) time: f64,
@@ -306,23 +395,96 @@ pub(crate) struct TappedRequest {
     pub(crate) method: String,
     pub(crate) authority: String,
     pub(crate) path: String,
+    /// 0 without a response.
     pub(crate) response_code: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, ts(optional))]
     pub(crate) grpc_status: Option<u32>,
     pub(crate) response_flags: String,
+    /// Why a proxy refused it, for example the policy.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, ts(optional))]
     pub(crate) details: Option<String>,
     pub(crate) duration_ms: f64,
     pub(crate) route: String,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, ts(optional))]
     pub(crate) upstream: Option<String>,
     pub(crate) request_id: String,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, ts(optional))]
     pub(crate) trace_id: Option<String>,
 }
 
+/// `GET /v1/session`, or 401. `DELETE` signs out. `POST` with `{ "token": string }` signs in and sets the cookie. The token is
+/// in the link that `meshstore dashboard` prints: `/dashboard/#token=…`.
 #[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 pub(crate) struct Session {
     pub(crate) member: String,
     pub(crate) release: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{env, fs};
+
+    use ts_rs::{Config, TS};
+
+    use super::*;
+    use crate::api::PeerDescription;
+
+    const GENERATED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../dashboard/app/api.generated.ts");
+    const REGENERATE: &str = "UPDATE_API_TYPES=1 cargo test -p meshstore-observe the_dashboards_types";
+
+    fn declaration<T: TS>() -> String {
+        // JSON.parse reads 64-bit integers as numbers.
+        let declaration = T::decl(&Config::new().with_large_int("number"));
+        format!("\n{}export {declaration}\n", T::docs().unwrap_or_default()).replace(" \n", "\n")
+    }
+
+    #[test]
+    fn the_dashboards_types_are_up_to_date() {
+        let expected = [
+            format!(
+                "// Generated from control/observe/src/api/types.rs. Do not edit. To regenerate:\n// {REGENERATE}\n"
+            ),
+            declaration::<Numbers>(),
+            declaration::<Health>(),
+            declaration::<MemberProblem>(),
+            declaration::<Graph>(),
+            declaration::<NodeKind>(),
+            declaration::<GraphNode>(),
+            declaration::<GraphEdge>(),
+            declaration::<Services>(),
+            declaration::<ServiceSummary>(),
+            declaration::<Service>(),
+            declaration::<Port>(),
+            declaration::<Series>(),
+            declaration::<Neighbour>(),
+            declaration::<Split>(),
+            declaration::<SplitDestination>(),
+            declaration::<AppliedResource>(),
+            declaration::<Instance>(),
+            declaration::<InstanceState>(),
+            declaration::<Objective>(),
+            declaration::<BurnRate>(),
+            declaration::<MeshStatus>(),
+            declaration::<Member>(),
+            declaration::<Proxy>(),
+            declaration::<Backend>(),
+            declaration::<SearchResults>(),
+            declaration::<Found>(),
+            declaration::<FoundKind>(),
+            declaration::<TappedRequest>(),
+            declaration::<Session>(),
+            declaration::<PeerDescription>(),
+        ]
+        .concat();
+        if env::var_os("UPDATE_API_TYPES").is_some() {
+            fs::write(GENERATED, &expected).unwrap();
+        }
+        let is_current = fs::read_to_string(GENERATED).is_ok_and(|committed| committed == expected);
+        assert!(is_current, "{GENERATED} is out of date. Run: {REGENERATE}");
+    }
 }
