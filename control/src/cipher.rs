@@ -2,15 +2,10 @@
 
 use std::{fmt, sync::Arc};
 
-use crate::model::{Id, Resource, UnreadableResource};
+use resources::{CipherError, Id, Resource, UnreadableResource};
 
 /// Transforms a value that belongs to a key of the store.
 type Transform = dyn Fn(&str, &[u8]) -> Result<Vec<u8>, CipherError> + Send + Sync;
-
-/// Why a value cannot be encrypted or decrypted. The text never contains the value.
-#[derive(Clone, Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct CipherError(pub String);
 
 /// Encrypts resources that clients of the store may not read, such as private keys. The default refuses to store them.
 #[derive(Clone)]

@@ -13,6 +13,7 @@ mod fetch;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use client::{Client, ClientError, Delete, Put};
+use config::{Compiled, Snapshot, key_urls};
 use futures_util::{StreamExt, stream};
 use tokio::{
     sync::watch,
@@ -21,7 +22,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::{Limits, compile::Compiled, kinds::request_authentication::key_urls, mesh::Snapshot};
+use crate::Limits;
 use fetch::Fetcher;
 
 /// The prefix of all fetched keys in the store. It begins as that of the configuration, so that one watch has both.

@@ -9,30 +9,24 @@
 //! - Every change goes through the mesh API, which validates the whole configuration that results.
 //! - Each service requires a client certificate of the mesh. The listener in front of it need not.
 
-mod access;
 mod ads;
-mod analyze;
 mod api;
 mod callers;
 mod cipher;
-mod compile;
-mod describe;
 mod directory;
 pub mod federation;
 #[cfg(any(test, feature = "fuzzing"))]
-pub mod fuzzing;
+pub use ads::discovery;
 mod issuer_keys;
-mod kinds;
-mod mesh;
 mod metrics;
-mod model;
 mod peer;
+mod registry;
 mod source;
+mod status;
 mod telemetry;
 #[cfg(test)]
 mod testing;
 mod trust;
-mod validate;
 mod workloads;
 
 use std::{sync::Arc, time::Duration};
@@ -46,23 +40,28 @@ use tokio::{sync::watch, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 use types::TrustDomain;
 
-pub use access::{Callee, callees};
 pub use ads::Ads;
-pub use analyze::{Level, Message, analyze, declared_resources};
 pub use api::{ConnectedProxies, MeshApi};
 use callers::LogLimiter;
 pub use callers::{OpenStream, StreamLimiter};
-pub use cipher::{Cipher, CipherError};
-pub use describe::{
-    DestinationDescription, EndpointDescription, FoundResource, MeshDescription, PortDescription, ResourceDescription,
-    ServiceDescription, SplitDescription,
+pub use cipher::Cipher;
+pub use config::{
+    Callee, DestinationDescription, EndpointDescription, FoundResource, Level, MeshDescription, Message,
+    PortDescription, ResourceDescription, ServiceDescription, SplitDescription, TelemetrySettings, analyze, callees,
+    declared_resources,
 };
 pub use directory::{Directory, OwnServer, ServerEntry};
 use federation::FederationWatch;
 pub use metrics::Metrics;
 pub use peer::{caller, require_admin, require_operator};
+pub use resources::{
+    CipherError,
+    kinds::{
+        objective::{Goal, ObjectiveSettings},
+        telemetry_backend::{BackendSettings, BackendTarget},
+    },
+};
 use source::Source;
-pub use telemetry::{BackendSettings, BackendTarget, Goal, ObjectiveSettings, TelemetrySettings};
 pub use trust::Trust;
 pub use workloads::{LabelPolicy, Registrations, Workloads};
 
@@ -179,10 +178,11 @@ impl Control {
         let issuers = issuer_keys::follow(client.clone(), compiled.clone(), limits.clone(), stop.clone());
         let (settings, telemetry) = watch::channel(Arc::default());
         let publishing = telemetry::follow(compiled.clone(), settings, stop.clone());
+        let newest = compiled.clone();
         let log = LogLimiter::new(&limits);
         Self {
             registrations: Registrations(compiled.clone()),
-            description: MeshDescription::new(compiled.clone()),
+            description: MeshDescription::new(move || newest.borrow().clone()),
             federation: FederationWatch(compiled.clone()),
             connected: ConnectedProxies::new(registry.clone(), compiled.clone()),
             ads: Ads::new(ads::Config {

@@ -13,10 +13,12 @@ use std::{
     time::Duration,
 };
 
+use config::ResourceType;
 use parking_lot::Mutex;
+use resources::Id;
 use types::{Durations, prometheus::Page};
 
-use crate::{ads::Registry, compile::ResourceType, model::Id};
+use crate::registry::Registry;
 
 /// Upper bounds of the sizes of responses, bytes. Source: Istio.
 const SIZES: [u64; 7] = [1, 10_000, 1_000_000, 4_000_000, 10_000_000, 40_000_000, 100_000_000];
@@ -191,8 +193,9 @@ fn as_float(bytes: u64) -> f64 {
 
 #[cfg(test)]
 mod tests {
+    use resources::Kind;
+
     use super::*;
-    use crate::kinds::Kind;
 
     #[test]
     fn the_page_has_what_istios_dashboard_queries() {

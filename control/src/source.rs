@@ -11,7 +11,9 @@
 use std::{sync::Arc, time::Duration};
 
 use client::{Client, ClientError, Event, Get, KeyValue, Watch, WatchBatch, WatchOptions};
+use config::{Compiled, Snapshot};
 use futures_util::{FutureExt, StreamExt};
+use resources::{Id, Stored};
 use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -19,11 +21,8 @@ use types::{KeyRange, Revision, TrustDomain};
 
 use crate::{
     cipher::Cipher,
-    compile::Compiled,
     issuer_keys,
-    mesh::{Snapshot, Stored},
     metrics::{Change, Metrics},
-    model::Id,
 };
 
 /// The prefix of the configuration and of the issuers' keys.

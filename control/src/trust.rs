@@ -5,9 +5,8 @@
 
 use std::sync::Arc;
 
+use config::{Encoded, Named, named, roots_secret};
 use types::Revision;
-
-use crate::compile::{Encoded, Named, named, roots_secret};
 
 /// The roots of the mesh and the revocation lists, ready to be sent. Clones share them.
 #[derive(Clone, Debug, Default)]

@@ -22,6 +22,7 @@ mod registrations;
 use std::{collections::BTreeMap, pin::Pin, sync::Arc, time::Duration};
 
 use client::{Client, ClientError, Code, Compare, Get, KeyValue, Op, Put, Txn};
+use config::{Compiled, TLS_MODE_LABEL, complete_entry, validate_workload};
 use futures_util::{Stream, stream};
 use parking_lot::Mutex;
 use proto::mesh::{
@@ -29,6 +30,7 @@ use proto::mesh::{
     RegistrationEntriesRequest, RegistrationEntriesResponse, Server, ServersRequest, ServersResponse, Workload,
     register_request, workloads_server,
 };
+use resources::{Id, Kind, Resource, Spec, is_dns_name, kinds::workload_entry::WorkloadEntry};
 use tls::PeerInfo;
 use tokio::{
     sync::watch,
@@ -41,26 +43,17 @@ use types::{LeaseId, RateLimiter, Revision, SpiffeId};
 
 use crate::{
     Limits,
-    ads::Registry,
-    api::status,
     callers::{KEYS_MAX, LogLimiter, OpenStream, StreamLimiter, too_much},
-    compile::{Compiled, TLS_MODE_LABEL},
     directory::{Directory, NO_LEADER, ServerEntry},
-    kinds::{
-        Kind, Spec,
-        workload_entry::WorkloadEntry,
-        workload_group::{WorkloadGroup, complete_entry},
-    },
-    model::{Id, Resource},
-    validate::{is_dns_name, validate_workload},
+    registry::Registry,
+    status::status,
 };
+use address::{check_address, check_own_address};
+use owner::{INSTANCE, check_owner};
 
-pub use self::address::kind_without_host;
-use self::{
-    address::{check_address, check_own_address},
-    owner::{INSTANCE, check_owner},
-};
-pub use self::{labels::LabelPolicy, registrations::Registrations};
+pub use address::kind_without_host;
+pub use labels::LabelPolicy;
+pub use registrations::Registrations;
 
 /// How often a registration is tried again because another client changed its key.
 const ATTEMPTS: usize = 8;
@@ -189,7 +182,7 @@ impl workloads_server::Workloads for Workloads {
         let labels = BTreeMap::from_iter(request.into_inner().labels);
         Ok(Response::new(follow::follow(&self.0.config, open, move |compiled, proxy| {
             let probe = proxy.account().and_then(|(namespace, account)| {
-                WorkloadGroup::probe_of(compiled, namespace.as_str(), account.as_str(), &labels)
+                config::probe_of(compiled, namespace.as_str(), account.as_str(), &labels)
             });
             ProbesResponse { probe }
         })))

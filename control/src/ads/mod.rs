@@ -8,13 +8,13 @@
 //! - What a proxy can make a member keep, and how often it can ask, is limited.
 //! - A slow proxy does not delay others. When it is ready, it gets the newest revision.
 
-mod registry;
 mod session;
 mod stream;
 mod wire;
 
 use std::{pin::Pin, sync::Arc};
 
+use config::Compiled;
 use futures_util::Stream;
 use proto::envoy::service::discovery::v3::{
     DeltaDiscoveryRequest, DeltaDiscoveryResponse, DiscoveryRequest, DiscoveryResponse,
@@ -27,16 +27,13 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::{
     Limits,
     callers::{LogLimiter, StreamLimiter},
-    compile::Compiled,
     directory::Directory,
     metrics::Metrics,
     trust::Trust,
 };
 
-pub(crate) use registry::{ProxyStatus, Registry};
 #[cfg(any(test, feature = "fuzzing"))]
 pub use session::fuzzing::discovery;
-pub(crate) use session::{Progress, Protocol};
 
 /// The aggregated discovery service. Source: Envoy's xDS protocol, v3.
 #[derive(Clone, Debug)]

@@ -12,14 +12,17 @@
 //! - A slow client does not get every revision, but the newest one as soon as it is ready.
 //! - The roots of the mesh are sent in a response of their own, so that its answer says whether the client has them.
 
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) mod fuzzing;
+
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
 };
 
+use crate::registry::{Progress, Protocol};
+use config::{Encoded, ProxyConfig, ROOTS, ResourceType, Resources, Stage};
 use types::Revision;
-
-use crate::compile::{Encoded, ProxyConfig, ROOTS, ResourceType, Resources, Stage};
 
 /// The most unanswered responses of one type. After that, sending waits for an answer.
 const UNANSWERED_MAX: usize = 32;
@@ -31,13 +34,6 @@ const LEFT_MAX: usize = 1000;
 const BYTES_PER_NAME: usize = 100;
 /// The name that subscribes to all resources of a type.
 const WILDCARD: &str = "*";
-
-/// The two variants of the xDS protocol.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Protocol {
-    Delta,
-    StateOfTheWorld,
-}
 
 /// A request of either protocol.
 #[derive(Clone, Debug, Default)]
@@ -73,15 +69,6 @@ pub(super) struct Response {
     pub(super) revision: Revision,
     pub(super) resources: Vec<Arc<Encoded>>,
     pub(super) removed: Vec<String>,
-}
-
-/// What a client has acknowledged of one type.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Progress {
-    pub(crate) sent: Option<Revision>,
-    pub(crate) acknowledged: Option<Revision>,
-    /// The revision that the client's last answer rejected, and the reason.
-    pub(crate) rejected: Option<(Revision, String)>,
 }
 
 /// The resource that a client has under a name, or will have when the responses on their way arrive. `None`: some other
@@ -516,7 +503,5 @@ impl Subscription {
     }
 }
 
-#[cfg(any(test, feature = "fuzzing"))]
-pub(crate) mod fuzzing;
 #[cfg(test)]
 mod tests;

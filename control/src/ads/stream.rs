@@ -2,6 +2,7 @@
 
 use std::{collections::VecDeque, pin::Pin, sync::Arc, time::Duration};
 
+use config::{Compiled, Proxy, ResourceType, Role, with_secrets_from};
 use futures_util::{Stream, stream};
 use prost::Message;
 use proto::envoy::config::core::v3::Node;
@@ -15,16 +16,10 @@ use types::{RateLimiter, SpiffeId};
 
 use super::{
     Config,
-    registry::Entry,
     session::{Names, Session},
     wire::Flavor,
 };
-use crate::{
-    callers::OpenStream,
-    compile::{Compiled, Proxy, ResourceType, Role, with_secrets_from},
-    directory::NO_LEADER,
-    trust::Trust,
-};
+use crate::{callers::OpenStream, directory::NO_LEADER, registry::Entry, trust::Trust};
 
 /// The most unsent responses to requests for unsupported types. After that, the stream ends.
 const UNSUPPORTED_MAX: usize = 64;

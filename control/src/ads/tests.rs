@@ -7,6 +7,10 @@ use std::{
     time::Duration,
 };
 
+use config::{
+    ResourceType, Snapshot,
+    testing::{BOOKINFO, mesh, trust_domain, with},
+};
 use proto::{
     envoy::{
         config::core::v3::Node,
@@ -24,10 +28,9 @@ use types::{Revision, SpiffeId};
 
 use super::*;
 use crate::{
-    compile::ResourceType,
     directory,
-    mesh::Snapshot,
-    testing::{BOOKINFO, Store, mesh, trust_domain, with},
+    registry::{ProxyStatus, Registry},
+    testing::Store,
 };
 
 /// The timeout of every step.

@@ -7,7 +7,8 @@ use proto::envoy::{
     },
 };
 
-use super::session::{Names, Protocol, Request, Response};
+use super::session::{Names, Request, Response};
+use crate::registry::Protocol;
 
 /// The name of the control plane in responses.
 const CONTROL_PLANE: &str = concat!("meshstore/", env!("CARGO_PKG_VERSION"));

@@ -5,19 +5,13 @@ use std::{
     sync::Arc,
 };
 
+use config::{Dependents, Snapshot, Verdict, validate_affected};
 use proto::mesh::change::Action;
+use resources::{CipherError, Id, Origin, Parsed, Problem, Stored, did_you_mean};
 use types::Revision;
 
-use super::{
-    transactions::{TXN_BYTES_MAX, Write},
-    wire,
-};
-use crate::{
-    cipher::{Cipher, CipherError},
-    mesh::{Snapshot, Stored},
-    model::{Id, Origin, Parsed, Problem},
-    validate::{Dependents, Verdict, did_you_mean, validate_affected},
-};
+use super::transactions::{TXN_BYTES_MAX, Write};
+use crate::cipher::Cipher;
 
 /// A change of one resource.
 #[derive(Clone, Debug)]
@@ -136,7 +130,10 @@ impl Plan {
             let created = stored.as_ref().map_or(now, |stored| stored.created.get());
             let modified = stored.as_ref().map_or(now, |stored| stored.modified.get());
             let modified = if *action == Action::Unchanged { modified } else { now };
-            proto::mesh::Change { action: (*action).into(), resource: Some(wire::named(id, created, modified)) }
+            proto::mesh::Change {
+                action: (*action).into(),
+                resource: Some(config::resource_name(id, created, modified)),
+            }
         });
         report.collect()
     }

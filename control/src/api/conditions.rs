@@ -1,20 +1,13 @@
 //! Adds the `status` to the resources of the Gateway API that a client reads.
 
 use client::{Client, ClientError};
+use config::{Catalog, Resolver};
 use proto::mesh::Resource;
+use resources::{Id, Kind, kinds::gateway_api::GROUP};
 use serde_json::Value;
 use types::Revision;
 
-use crate::{
-    cipher::Cipher,
-    kinds::{
-        Kind,
-        gateway_api::{GROUP, Resolver},
-    },
-    mesh::Catalog,
-    model::Id,
-    source,
-};
+use crate::{cipher::Cipher, source};
 
 /// Adds the statuses that `resources` had at `revision`.
 pub(super) async fn add(

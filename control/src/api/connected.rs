@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use config::Compiled;
 use proto::mesh::ProxyState;
 use tokio::sync::watch;
 use types::Revision;
 
 use super::wire;
-use crate::{ads::Registry, compile::Compiled};
+use crate::registry::Registry;
 
 /// The connected proxies, and the revisions that they are sent.
 #[derive(Clone, Debug)]

@@ -8,6 +8,7 @@
 use std::{sync::Arc, time::Duration};
 
 use client::{Client, ClientError, Code};
+use config::{Compiled, Dependents, Mesh};
 use tokio::{
     sync::{Mutex, watch},
     time::timeout,
@@ -18,7 +19,7 @@ use super::{
     change::{Change, Outcome, Plan},
     transactions::{batches, last_change, store},
 };
-use crate::{cipher::Cipher, compile::Compiled, mesh::Mesh, source, validate::Dependents};
+use crate::{cipher::Cipher, source};
 
 /// How often a change is validated again because of other clients' changes, before it fails.
 const ATTEMPTS: usize = 16;

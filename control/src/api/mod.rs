@@ -8,35 +8,27 @@ mod change;
 mod conditions;
 mod connected;
 mod editor;
-mod status;
 mod transactions;
 pub(crate) mod wire;
 
 use std::sync::Arc;
 
 use client::{Client, Get};
+use config::{Compiled, validate_alone};
 use proto::mesh::{
     ApplyRequest, ApplyResponse, DeleteRequest, DeleteResponse, GetRequest, GetResponse, ProxyStatusRequest,
     ProxyStatusResponse, mesh_server::Mesh,
 };
+use resources::{Documents, Id, KEY_PREFIX, Kind, KindFilter, Problem, SourceText, parse};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 use types::{Revision, TrustDomain};
 
-use crate::{
-    cipher::Cipher,
-    compile::Compiled,
-    kinds::{Kind, KindFilter},
-    metrics::Metrics,
-    model::{Documents, Id, KEY_PREFIX, Problem, SourceText, parse},
-    peer,
-    validate::validate_alone,
-};
+use crate::{cipher::Cipher, metrics::Metrics, peer, status::status};
 use change::Change;
 use editor::{Editor, blocking};
 
 pub use connected::ConnectedProxies;
-pub(crate) use status::status;
 
 /// The namespace of resources if neither they nor the caller name one.
 const DEFAULT_NAMESPACE: &str = "default";
@@ -76,7 +68,7 @@ impl Mesh for MeshApi {
     async fn apply(&self, request: Request<ApplyRequest>) -> Result<Response<ApplyResponse>, Status> {
         peer::require_admin(&request)?;
         let ApplyRequest { sources, dry_run, default_namespace } = request.into_inner();
-        let read = blocking(move || Documents::read(&wire::sources(sources), namespace(&default_namespace)));
+        let read = blocking(move || Documents::read(&config::sources(sources), namespace(&default_namespace)));
         let Documents { parsed, deleted, passed_over, mut problems } = read.await.map_err(|error| status(&error))?;
         if !problems.is_empty() {
             self.metrics.validated(false);
@@ -122,7 +114,7 @@ impl Mesh for MeshApi {
         peer::require_admin(&request)?;
         let DeleteRequest { names, sources, default_namespace, dry_run } = request.into_inner();
         let (ids, problems) =
-            ids_to_delete(&self.client, names, wire::sources(sources), namespace(&default_namespace)).await?;
+            ids_to_delete(&self.client, names, config::sources(sources), namespace(&default_namespace)).await?;
         if !problems.is_empty() {
             return Ok(Response::new(DeleteResponse { problems: wire::problems(problems), ..Default::default() }));
         }

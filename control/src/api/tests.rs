@@ -2,12 +2,14 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
+use crate::testing::cipher;
+use config::testing::{BOOKINFO, secret, trust_domain};
 use proto::mesh::{ResourceName, Source, change::Action};
 use tls::PeerInfo;
 use types::SpiffeId;
 
 use super::*;
-use crate::testing::{BOOKINFO, Store, cipher, secret, trust_domain};
+use crate::{Config, Control, testing::Store};
 
 const ADMIN: &str = "spiffe://cluster.local/ns/meshstore-system/sa/admin";
 
@@ -27,8 +29,7 @@ fn sources(text: &str) -> Vec<Source> {
 
 /// The API of another member.
 fn api(store: &Store, cipher: Cipher, txn_ops_max: usize) -> MeshApi {
-    crate::Control::start(store.client(), crate::Config { txn_ops_max, cipher, ..crate::Config::new(trust_domain()) })
-        .mesh
+    Control::start(store.client(), Config { txn_ops_max, cipher, ..Config::new(trust_domain()) }).mesh
 }
 
 struct Bench {

@@ -5,9 +5,8 @@
 //! - A change is one transaction, unless it exceeds the store's limits for one.
 
 use client::{Client, ClientError, Compare, Get, Op, Txn};
+use resources::Id;
 use types::Revision;
-
-use crate::model::Id;
 
 /// Its revision is that of the last change through the mesh API. It has no value.
 const LAST_CHANGE: &str = "/mesh/last-change";

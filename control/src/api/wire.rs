@@ -1,43 +1,21 @@
 //! Converts messages of the mesh API.
 
 use client::KeyValue;
+use config::{ResourceType, problem, resource_name};
 use proto::mesh::{self, ProxyState, TypeStatus};
+use resources::{Id, Problem};
 use serde_json::json;
 use types::Revision;
 
 use crate::{
-    ads::{Progress, Protocol, ProxyStatus},
     cipher::Cipher,
-    compile::ResourceType,
-    model::{Id, Problem, SourceText},
+    registry::{Progress, Protocol, ProxyStatus},
 };
-
-pub(crate) fn sources(sources: Vec<mesh::Source>) -> Vec<SourceText> {
-    sources.into_iter().map(|source| SourceText { name: source.name, text: source.text }).collect()
-}
 
 /// Converts problems, in the order of files and lines.
 pub(super) fn problems(mut problems: Vec<Problem>) -> Vec<mesh::Problem> {
     problems.sort();
     problems.into_iter().map(problem).collect()
-}
-
-pub(crate) fn problem(problem: Problem) -> mesh::Problem {
-    let Problem { source, line, field, message, suggestion, resource, .. } = problem;
-    mesh::Problem { source, line, field, message, suggestion, resource }
-}
-
-/// A resource without its content.
-pub(crate) fn named(id: &Id, created: i64, modified: i64) -> mesh::Resource {
-    mesh::Resource {
-        group: id.kind.group().to_owned(),
-        kind: id.kind.name().to_owned(),
-        namespace: id.namespace.clone(),
-        name: id.name.clone(),
-        json: String::new(),
-        create_revision: created,
-        mod_revision: modified,
-    }
 }
 
 /// A resource with its content, but for what nobody may read.
@@ -51,7 +29,7 @@ pub(super) fn stored(id: &Id, kv: &KeyValue, cipher: &Cipher) -> mesh::Resource 
     } else {
         String::from_utf8_lossy(&kv.value).into_owned()
     };
-    mesh::Resource { json, ..named(id, kv.create_revision.get(), kv.mod_revision.get()) }
+    mesh::Resource { json, ..resource_name(id, kv.create_revision.get(), kv.mod_revision.get()) }
 }
 
 pub(super) fn proxy(status: ProxyStatus) -> ProxyState {

@@ -9,34 +9,26 @@
 mod imports;
 mod peer;
 
-use std::{net::SocketAddr, sync::Arc};
+use std::sync::Arc;
 
 use client::{Compare, Op, Txn};
+use config::Compiled;
 use proto::federation::{ExportedService, Gateway};
+use resources::{
+    Id, KEY_PREFIX, Kind,
+    kinds::{config_map::DEFAULT_TRUST_DOMAIN, peer_state::PeerState, service_export::ServiceExport},
+};
 use tokio::sync::watch;
 use types::Revision;
 
-use crate::{
-    compile::{Compiled, east_west},
-    kinds::{Kind, config_map::DEFAULT_TRUST_DOMAIN, peer_state::PeerState, service_export::ServiceExport},
-    model::{Id, KEY_PREFIX},
-    validate::is_dns_name,
-};
-
 pub use crate::workloads::kind_without_host;
-pub use imports::Import;
-pub use peer::{Learned, Peer};
-
-/// The namespace of `ClusterPeer`s.
-pub const PEERS_NAMESPACE: &str = "meshstore-system";
-/// The namespace of east-west gateways.
-pub const GATEWAY_NAMESPACE: &str = crate::mesh::ROOT_NAMESPACE;
-/// Their service account.
-pub const GATEWAY_ACCOUNT: &str = "east-west-gateway";
-/// The name under which they register their port.
-pub const GATEWAY_PORT_NAME: &str = "east-west";
-/// The most servers, and the most gateways, of one peer.
-pub const ADDRESSES_MAX: usize = 32;
+pub use config::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, GATEWAY_PORT_NAME, Learned, Peer};
+pub use imports::{Import, put_import, read_imports};
+pub use peer::{is_unchanged, put_learned, read_learned};
+pub use resources::{
+    is_label,
+    kinds::cluster_peer::{ADDRESSES_MAX, PEERS_NAMESPACE, is_host_port},
+};
 
 /// Follows the configuration. Each clone remembers which revision it has seen.
 #[derive(Clone, Debug)]
@@ -91,12 +83,12 @@ impl FederationView {
 
     /// The east-west gateways of this cluster.
     pub fn gateways(&self) -> Vec<Gateway> {
-        east_west::gateways(&self.0.snapshot)
+        config::gateways(&self.0.snapshot)
     }
 
     /// The services that `peer` may call, without their digests. Takes time in proportion to their workloads.
     pub fn exports(&self, peer: &Peer) -> Vec<ExportedService> {
-        east_west::exports(&self.0, peer)
+        config::exports(&self.0, peer)
     }
 
     /// `NAMESPACE/NAME` of the exports for `peer`.
@@ -116,7 +108,7 @@ impl FederationView {
         let snapshot = &self.0.snapshot;
         let states = snapshot.all::<PeerState>().map(|(stored, _)| stored.id());
         let forget = |state: &Id| {
-            let is_removed = Compare::version(peer::id(Kind::ClusterPeer, &state.name).key()).equal(0);
+            let is_removed = Compare::version(Id { kind: Kind::ClusterPeer, ..state.clone() }.key()).equal(0);
             let imports = imports::in_snapshot(snapshot, &state.name);
             let ops = imports.iter().map(Import::delete).chain([Op::delete(state.key())]).take(ops_max);
             (state.name.clone(), ops.fold(Txn::new().when(is_removed), Txn::then))
@@ -127,17 +119,6 @@ impl FederationView {
 
 fn key_prefix(kind: Kind) -> String {
     format!("{KEY_PREFIX}{}/{}/", kind.key_group(), kind.name())
-}
-
-/// Whether `text` is one label of a DNS name.
-pub fn is_label(text: &str) -> bool {
-    is_dns_name(text) && !text.contains('.')
-}
-
-/// Whether `text` is an IP address or a DNS name, with a port.
-pub fn is_host_port(text: &str) -> bool {
-    let is_named = |(host, port): (&str, &str)| is_dns_name(host) && port.parse::<u16>().is_ok();
-    text.parse::<SocketAddr>().is_ok() || text.split_once(':').is_some_and(is_named)
 }
 
 #[cfg(test)]

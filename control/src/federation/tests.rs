@@ -1,16 +1,11 @@
 //! What a peer may send, and which of its callers policies match. `tests/end_to_end/federation/` has the traffic.
 
-use proto::{
-    envoy::r#type::matcher::v3::string_matcher::MatchPattern,
-    federation::{ExportedPort, ExportedSubset},
-};
+use config::testing::{mesh, problems, trust_domain};
+use proto::federation::{ExportedPort, ExportedSubset};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, SanType};
+use resources::kinds::cluster_peer::PEERS_NAMESPACE;
 
 use super::*;
-use crate::{
-    kinds::authorization_policy::{Condition, OfCaller, Port, rule_conditions},
-    testing::{mesh, problems, trust_domain},
-};
 
 /// A peer whose root states the trust domain `stated`.
 fn peer(name: &str, trust_domain: &str, stated: &str) -> String {
@@ -50,7 +45,7 @@ fn a_peer_declares_only_hosts_below_its_own_name() {
             ports: vec![ExportedPort { number: 80, subsets, ..Default::default() }],
             ..Default::default()
         };
-        west.put_import(service).ok().map(|(import, _)| import.host)
+        put_import(&west, service).ok().map(|(import, _)| import.host)
     };
     assert_eq!(host(["shop", "cart", "cart", "a.peer"]).as_deref(), Some("cart.shop.west.mesh"));
     for place in 0..4 {
@@ -86,60 +81,4 @@ fn only_workloads_that_check_their_callers_are_exported() {
     };
     assert_eq!(endpoints("PERMISSIVE"), [None, Some(1)]);
     assert_eq!(endpoints("DISABLE"), [None, Some(0)]);
-}
-
-/// Whether a caller with this identity fits. Its address and its token fit every test.
-fn fits(condition: &Condition<OfCaller>, id: &str) -> bool {
-    match condition {
-        Condition::Always(always) => *always,
-        Condition::All(inner) => inner.iter().all(|one| fits(one, id)),
-        Condition::Any(inner) => inner.iter().any(|one| fits(one, id)),
-        Condition::Not(inner) => !fits(inner, id),
-        Condition::Test(OfCaller::Identity(matcher)) => match matcher.match_pattern.as_ref().unwrap() {
-            MatchPattern::Exact(text) => id == text,
-            MatchPattern::Prefix(text) => id.starts_with(text),
-            MatchPattern::Suffix(text) => id.ends_with(text),
-            MatchPattern::SafeRegex(text) => regex::Regex::new(&format!("^{}$", text.regex)).unwrap().is_match(id),
-            other => panic!("{other:?}"),
-        },
-        Condition::Test(_) => true,
-    }
-}
-
-#[test]
-fn a_peers_caller_gains_only_by_rules_that_name_its_trust_domain() {
-    let domains = ["own", "west", "north"].map(str::to_owned);
-    let port = Port { numbers: &[80], is_http: true, trust_domains: &domains[..1], federated: &domains[1..] };
-    let from = |source: &str| format!("{{from: [{{source: {{{source}}}}}]}}");
-    let (allows, denies) = (true, false);
-    for (action, rule, expected) in [
-        (allows, "{}".to_owned(), "own"),
-        (allows, from("namespaces: [shop]"), "own"),
-        (allows, from("serviceAccounts: [cart]"), "own"),
-        (allows, from("notNamespaces: [bank]"), "own"),
-        (allows, from("ipBlocks: [10.0.0.0/8]"), "own"),
-        (allows, from("trustDomains: ['*']"), "own"),
-        (allows, from("notTrustDomains: [west]"), "own"),
-        (allows, from("principals: ['*', '*/sa/cart', 'we*', cluster.local/ns/shop/sa/cart]"), "own"),
-        (allows, from("principals: ['*', west/ns/shop/sa/other]"), "own"),
-        (allows, from("principals: ['west/*']"), "west"),
-        (allows, from("trustDomains: [west], namespaces: [shop]"), "west"),
-        (
-            allows,
-            "{from: [{source: {namespaces: [shop]}}, {source: {trustDomains: [west], namespaces: [b]}}]}".to_owned(),
-            "own",
-        ),
-        (allows, "{when: [{key: source.namespace, values: [shop]}]}".to_owned(), "own"),
-        (allows, "{when: [{key: source.trustDomain, values: [north]}]}".to_owned(), "north"),
-        (denies, from("namespaces: [shop]"), "own west north"),
-        (denies, from("notNamespaces: [shop]"), "west north"),
-        (denies, from("notPrincipals: ['*', west/ns/shop/sa/cart]"), "north"),
-        (denies, from("trustDomains: [west], notNamespaces: [shop]"), ""),
-        (denies, from("notRequestPrincipals: ['*']"), ""),
-        (denies, "{when: [{key: source.namespace, notValues: [shop]}]}".to_owned(), "west north"),
-    ] {
-        let caller = rule_conditions(&serde_saphyr::from_str(&rule).unwrap(), "shop", port, action).unwrap().caller;
-        let matched = domains.iter().filter(|domain| fits(&caller, &format!("spiffe://{domain}/ns/shop/sa/cart")));
-        assert_eq!(matched.cloned().collect::<Vec<_>>().join(" "), expected, "allows: {action}, {rule}");
-    }
 }

@@ -11,6 +11,7 @@ use http::{Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use resources::kinds::request_authentication::public_keys;
 use serde::Deserialize;
 use tls::web::{Trust, client_config};
 use tokio::{
@@ -21,7 +22,7 @@ use tokio::{
 };
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 
-use crate::{Limits, kinds::request_authentication::public_keys, workloads::kind_without_host};
+use crate::{Limits, workloads::kind_without_host};
 
 /// Why an issuer's keys are not available.
 #[derive(Debug, thiserror::Error)]

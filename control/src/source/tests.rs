@@ -1,10 +1,12 @@
 //! Watches a store in memory.
 
+use crate::testing::cipher;
 use client::{Op, Put, Txn};
+use config::testing::{BOOKINFO, read, trust_domain};
 use tokio::time::timeout;
 
 use super::*;
-use crate::testing::{BOOKINFO, Store, cipher, read, trust_domain};
+use crate::testing::Store;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 

@@ -1,11 +1,12 @@
 //! Streams that follow a part of the configuration.
 
+use config::Compiled;
 use futures_util::stream;
 use tonic::Status;
 use types::SpiffeId;
 
 use super::{Config, Responses};
-use crate::{callers::OpenStream, compile::Compiled, directory::NO_LEADER};
+use crate::{callers::OpenStream, directory::NO_LEADER};
 
 /// What `read` finds for the stream's proxy: at once, and again after each change.
 pub(super) fn follow<T: Clone + PartialEq + Send + 'static>(

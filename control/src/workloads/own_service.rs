@@ -4,18 +4,16 @@
 //! - An existing Service is never changed.
 
 use client::{Client, Compare, Get, Op, Put, Txn};
+use config::validate_alone;
+use resources::{
+    Resource, SourceText, Spec,
+    kinds::workload_entry::{WorkloadEntry, app_ports},
+    parse,
+};
 use serde_json::json;
 use tonic::Status;
 
-use crate::{
-    api::status,
-    kinds::{
-        Spec,
-        workload_entry::{WorkloadEntry, app_ports},
-    },
-    model::{Resource, SourceText, parse},
-    validate::validate_alone,
-};
+use crate::status::status;
 
 /// A workload with this label asks for the Service.
 const LABEL: &str = "meshstore.io/create-service";

@@ -7,12 +7,8 @@
 //! - Proxies of earlier releases have no instance. They take a name from each other.
 
 use client::KeyValue;
+use resources::{Resource, Typed, kinds::workload_entry::WorkloadEntry};
 use tonic::Status;
-
-use crate::{
-    kinds::{Typed, workload_entry::WorkloadEntry},
-    model::Resource,
-};
 
 /// The annotation with the workload's instance.
 pub(super) const INSTANCE: &str = "meshstore.io/instance";

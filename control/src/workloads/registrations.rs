@@ -2,19 +2,13 @@
 
 use std::sync::Arc;
 
+use config::{Compiled, Registered, granting, registered};
 use proto::mesh::{RegistrationEntriesResponse, RegistrationEntry};
 use tokio::sync::watch;
 use types::SpiffeId;
 
 use super::{Config, Responses};
-use crate::{
-    callers::OpenStream,
-    compile::Compiled,
-    kinds::{
-        host_grant::granting,
-        registration_entry::{Registered, registered},
-    },
-};
+use crate::callers::OpenStream;
 
 /// Decides which identity a proxy may hand out, by the `RegistrationEntry` and `HostGrant` resources.
 #[derive(Clone, Debug)]

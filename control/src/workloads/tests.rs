@@ -2,19 +2,13 @@
 
 use std::net::Ipv4Addr;
 
+use config::testing::trust_domain;
 use proto::mesh::{KeepAlive, Leave, workloads_client::WorkloadsClient, workloads_server::WorkloadsServer};
-use tls::PeerInfo;
-use tokio::{net::TcpListener, sync::mpsc, time::timeout};
+use tokio::{net::TcpListener, sync::mpsc};
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 
 use super::*;
-use crate::{
-    cipher::Cipher,
-    directory,
-    metrics::Metrics,
-    source,
-    testing::{Store, trust_domain},
-};
+use crate::{cipher::Cipher, directory, metrics::Metrics, source, testing::Store};
 
 const KEY: &str = "/mesh/config/networking.istio.io/WorkloadEntry/default/reviews-1.reviews";
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -68,7 +68,7 @@ async fn run_once(
     has_lock: &Comparison,
     budget: &Mutex<RateLimiter<()>>,
 ) -> Result<Infallible, LinkError> {
-    let learned = peer.read_learned(&config.store).await?;
+    let learned = control::federation::read_learned(peer, &config.store).await?;
     let link = Link {
         config,
         peer,
@@ -81,11 +81,11 @@ async fn run_once(
     };
     if learned.trust.digest.is_empty() {
         // It precedes all other keys, since it is the sign that a removed peer has left something behind.
-        link.write(&[peer.put_learned(learned)]).await?;
+        link.write(&[control::federation::put_learned(peer, learned)]).await?;
     }
     let put_record = |record| Op::put(Record::key(peer.name()), serde_json::json!(record).to_string());
     tokio::select! {
-        failed = link.keep_stored(link.learned.subscribe(), |learned| peer.put_learned(learned)) => failed,
+        failed = link.keep_stored(link.learned.subscribe(), |learned| control::federation::put_learned(peer, learned)) => failed,
         failed = link.keep_stored(link.record.subscribe(), put_record) => failed,
         failed = updates::follow(&link) => failed,
         never = gateways::keep_probing(&link) => Ok(never),
@@ -115,7 +115,7 @@ impl Link<'_> {
         for ops in ops.chunks(TXN_OPS_MAX) {
             let bytes = |op: &Op| if let Op::Put(put) = op { put.key.len() + put.value.len() } else { 0 };
             self.spend(ops.iter().map(bytes).sum::<usize>() as u64).await;
-            let txn = Txn::new().when(self.has_lock.clone()).when(self.peer.is_unchanged());
+            let txn = Txn::new().when(self.has_lock.clone()).when(control::federation::is_unchanged(self.peer));
             let txn = ops.iter().cloned().fold(txn, Txn::then);
             if !self.config.store.txn(txn).await?.succeeded {
                 return Err(LinkError::Replaced);

@@ -39,7 +39,7 @@ struct Receiver<'a> {
 
 /// Follows the peer, and connects again whenever the stream ends.
 pub(super) async fn follow(link: &Link<'_>) -> Result<Infallible, LinkError> {
-    let imports = link.peer.read_imports(&link.config.store).await?;
+    let imports = control::federation::read_imports(link.peer, &link.config.store).await?;
     let imports = imports.into_iter().map(|import| (import.service.clone(), import)).collect();
     let mut receiver = Receiver { link, imports, refused: BTreeMap::new() };
     let (mut wait, mut next_reason) = (BACK_OFF.0, Instant::now());
@@ -163,7 +163,7 @@ impl Receiver<'_> {
         if !self.imports.contains_key(name) && self.imports.len() >= self.link.config.limits.peer_services_max {
             return Err("it exceeds the limit peer-services-max".to_owned());
         }
-        let (import, op) = self.link.peer.put_import(service)?;
+        let (import, op) = control::federation::put_import(self.link.peer, service)?;
         self.imports.insert(import.service.clone(), import);
         Ok(op)
     }

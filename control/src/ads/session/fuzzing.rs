@@ -5,11 +5,12 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
-use super::{Names, Protocol, Request, Response, Session, WILDCARD};
-use crate::{
-    compile::{Compiled, Encoded, ProxyConfig, ResourceType, Role},
+use config::{
+    Compiled, Encoded, ProxyConfig, ResourceType, Role,
     fuzzing::{mesh, proxy, trust_domain},
 };
+
+use super::{Names, Protocol, Request, Response, Session, WILDCARD};
 
 /// More responses than a session ever sends without a change of the configuration.
 const RESPONSES_MAX: usize = 200;

@@ -1,11 +1,12 @@
 //! Tests of each rule of xDS, without a socket.
 
-use super::*;
-use crate::{
-    compile::{Compiled, names::PASSTHROUGH},
-    mesh::Snapshot,
+use config::{
+    Compiled, Snapshot,
     testing::{gateway, mesh, sidecar, trust_domain, with},
 };
+
+use super::*;
+use crate::trust::Trust;
 
 const MESH: &str = "apiVersion: v1\nkind: Service\nmetadata: {name: a}\nspec: {selector: {app: a}, ports: [{name: http, port: 80}]}\n---\napiVersion: v1\nkind: Service\nmetadata: {name: b}\nspec: {selector: {app: b}, ports: [{name: http, port: 80}]}\n";
 const A: &str = "outbound|80||a.default.svc.cluster.local";
@@ -75,7 +76,7 @@ impl Bench {
         while let Some(response) = self.session.next() {
             self.answer(&response, None);
             let names = response.resources.iter().map(|resource| resource.name.clone());
-            let names = names.filter(|name| name != PASSTHROUGH).collect();
+            let names = names.filter(|name| name != types::names::PASSTHROUGH_CLUSTER).collect();
             sent.push((response.resource_type, names, response.removed));
         }
         sent
@@ -405,7 +406,7 @@ fn the_roots_of_the_mesh_have_a_version_of_their_own() {
     for protocol in BOTH {
         let mut bench = Bench::new(protocol);
         let publish = |bench: &mut Bench, version, roots: &str| {
-            let trust = crate::Trust::new(Revision::new(version).expect("positive"), roots, "");
+            let trust = Trust::new(Revision::new(version).expect("positive"), roots, "");
             let config = bench.session.config().with_shared_secrets(trust.secrets);
             bench.session.set_config(Arc::new(config));
         };

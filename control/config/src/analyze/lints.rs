@@ -1,0 +1,130 @@
+//! Finds configuration that is valid, but probably not what its author meant.
+
+use resources::{
+    Code, Id, Parsed, Problem, Spec, covers, full_name,
+    kinds::{
+        destination_rule::DestinationRule,
+        gateway::{Gateway, Server, gateway_id},
+        service::Service,
+        sidecar::Sidecar,
+        virtual_service::{HttpMatch, HttpRoute, VirtualService},
+    },
+    selects,
+};
+
+use crate::mesh::Mesh;
+
+/// The findings about one resource of `mesh`.
+pub(super) fn check(mesh: &Mesh, parsed: &Parsed) -> Vec<Problem> {
+    let mut lints = Lints { mesh, parsed, id: &parsed.resource.id, found: Vec::new() };
+    match &parsed.resource.spec {
+        Spec::Service(service) => lints.protocols(service),
+        Spec::DestinationRule(rule) => lints.rule_host(rule),
+        Spec::Sidecar(sidecar) => lints.other_sidecars(sidecar),
+        Spec::VirtualService(service) => {
+            lints.gateway_hosts(service);
+            lints.unreachable(&service.http);
+        }
+        _ => {}
+    }
+    lints.found
+}
+
+struct Lints<'a> {
+    mesh: &'a Mesh,
+    parsed: &'a Parsed,
+    id: &'a Id,
+    found: Vec<Problem>,
+}
+
+impl Lints<'_> {
+    fn note(&mut self, code: Code, field: &str, message: String, suggestion: &str) {
+        let problem = self.parsed.origin.problem(self.id, field, message, suggestion.to_owned());
+        self.found.push(Problem { code: Some(code), ..problem });
+    }
+
+    fn protocols(&mut self, service: &Service) {
+        for (index, port) in service.ports.iter().enumerate() {
+            if port.is_tcp() && port.declared_protocol().is_none() {
+                let message = format!("port {} declares no protocol, so proxies have to detect it", port.port);
+                self.note(Code::UndeclaredProtocol, &format!("spec.ports[{index}]"), message, "set appProtocol");
+            }
+        }
+    }
+
+    fn rule_host(&mut self, rule: &DestinationRule) {
+        let (host, catalog) = (full_name(&rule.host, &self.id.namespace), &self.mesh.catalog);
+        if catalog.first(&host).is_none() && !catalog.names().any(|name| covers(&host, name)) {
+            let message = format!("there is no Service or ServiceEntry with host {host:?}");
+            self.note(Code::UnknownRuleHost, "spec.host", message, "");
+        }
+    }
+
+    fn other_sidecars(&mut self, sidecar: &Sidecar) {
+        let (mesh, id) = (self.mesh, self.id);
+        let before = mesh.snapshot.all::<Sidecar>().take_while(|(stored, _)| stored.id() != id);
+        for (stored, other) in before.filter(|(stored, _)| stored.id().namespace == id.namespace) {
+            let code = match (sidecar.labels(), other.labels()) {
+                (None, None) => Code::SeveralDefaultSidecars,
+                (Some(own), Some(other)) if selects(own, other) || selects(other, own) => Code::ConflictingSidecars,
+                _ => continue,
+            };
+            let message = format!("{} is for the same workloads, and only the older one counts", stored.id());
+            return self.note(code, "spec.workloadSelector", message, "join the two");
+        }
+    }
+
+    fn gateway_hosts(&mut self, service: &VirtualService) {
+        let hosts: Vec<_> = service.hosts.iter().map(|host| full_name(host, &self.id.namespace)).collect();
+        let is_routed = |served| hosts.iter().any(|host| covers(served, host) || covers(host, served));
+        for (index, name) in service.gateways.iter().enumerate() {
+            let id = gateway_id(name, &self.id.namespace);
+            let Some(gateway) = self.mesh.snapshot.get(&id).and_then(|stored| stored.spec::<Gateway>()) else {
+                continue;
+            };
+            if !gateway.servers.iter().flat_map(Server::host_names).any(is_routed) {
+                let message = format!("{id} serves none of spec.hosts");
+                self.note(
+                    Code::HostNotInGateway,
+                    &format!("spec.gateways[{index}]"),
+                    message,
+                    "add them to one of its servers",
+                );
+            }
+        }
+    }
+
+    fn unreachable(&mut self, entries: &[HttpRoute]) {
+        const REORDER: &str = "put the more specific entry first";
+        for (index, entry) in entries.iter().enumerate() {
+            let taken_by = |matched: &HttpMatch| entries[..index].iter().position(|earlier| takes(earlier, matched));
+            let everything = [HttpMatch::default()];
+            let matches = if entry.r#match.is_empty() { &everything[..] } else { &entry.r#match };
+            let taken: Vec<_> =
+                matches.iter().enumerate().filter_map(|(at, matched)| Some((at, taken_by(matched)?))).collect();
+            if taken.len() == matches.len() {
+                let message = "earlier entries take all requests of this one".to_owned();
+                self.note(Code::UnreachableRule, &format!("spec.http[{index}]"), message, REORDER);
+                continue;
+            }
+            for (at, earlier) in taken {
+                let message = format!("spec.http[{earlier}] takes all requests of this match");
+                self.note(Code::IneffectiveMatch, &format!("spec.http[{index}].match[{at}]"), message, REORDER);
+            }
+        }
+    }
+}
+
+/// Whether an entry certainly takes all requests that fit `later`. One that delegates takes only some.
+fn takes(entry: &HttpRoute, later: &HttpMatch) -> bool {
+    let rest = |matched: &HttpMatch| HttpMatch { name: String::new(), uri: None, ..matched.clone() };
+    let path = later.uri.as_ref().map_or(Some("/"), |uri| uri.prefix.as_deref().or(uri.exact.as_deref()));
+    let includes = |earlier: &HttpMatch| {
+        let prefix = earlier.uri.as_ref().map_or(Some(""), |uri| uri.prefix.as_deref());
+        let has_path =
+            earlier.uri == later.uri || prefix.zip(path).is_some_and(|(prefix, path)| path.starts_with(prefix));
+        has_path && (rest(earlier) == rest(later) || rest(earlier) == HttpMatch::default() && !later.ignore_uri_case)
+    };
+    let has_action = !entry.route.is_empty() || entry.redirect.is_some() || entry.direct_response.is_some();
+    has_action && (entry.r#match.is_empty() || entry.r#match.iter().any(includes))
+}

@@ -1,0 +1,104 @@
+//! Checks files without a server, as if they were the whole configuration.
+//!
+//! - Every problem and warning of `mesh apply` is a message. [`lints`] adds what is valid, but probably not meant.
+//! - Codes and levels are those of `istioctl analyze`.
+
+mod lints;
+
+use std::sync::Arc;
+
+use proto::mesh;
+use resources::{Code, Documents, Parsed, Problem, Stored, kinds::config_map::DEFAULT_TRUST_DOMAIN};
+use types::{Revision, TrustDomain};
+
+use crate::{
+    mesh::{Mesh, Snapshot},
+    validate::{validate, validate_alone},
+    wire,
+};
+
+/// How serious a [`Message`] is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Level {
+    /// Good to know.
+    Info,
+    /// Something has no effect, or another one than it seems.
+    Warning,
+    /// The files are refused, or traffic will fail.
+    Error,
+}
+
+/// One result of [`analyze`].
+#[derive(Clone, Debug)]
+pub struct Message {
+    /// Istio's code, such as `IST0101`.
+    pub code: String,
+    /// How serious it is.
+    pub level: Level,
+    /// The place and the text.
+    pub problem: mesh::Problem,
+}
+
+/// Checks the files. Returns the messages in the order of files and lines.
+#[must_use]
+pub fn analyze(sources: Vec<mesh::Source>, default_namespace: &str) -> Vec<Message> {
+    let Documents { parsed, mut problems, passed_over, .. } =
+        Documents::read(&wire::sources(sources), default_namespace);
+    let mut warnings = Vec::new();
+    if problems.is_empty() {
+        [problems, warnings] = check_together(&parsed);
+    } else {
+        // References to the resources that could not be read would seem broken.
+        problems.extend(validate_alone(&parsed, &problems));
+    }
+    let errors = problems.into_iter().map(|problem| (Level::Error, problem));
+    let warnings = warnings.into_iter().map(|warning| (warning.code.map_or(Level::Warning, level), warning));
+    let mut all: Vec<_> =
+        errors.chain(warnings).chain(passed_over.into_iter().map(|note| (Level::Info, note))).collect();
+    all.sort_by(|(_, left), (_, right)| left.cmp(right));
+    all.into_iter().map(|(level, problem)| message(level, problem)).collect()
+}
+
+/// The resources that the files declare, without their content. Documents that cannot be read are left out.
+#[must_use]
+pub fn declared_resources(sources: Vec<mesh::Source>, default_namespace: &str) -> Vec<mesh::Resource> {
+    let Documents { parsed, deleted, .. } = Documents::read(&wire::sources(sources), default_namespace);
+    parsed.iter().chain(&deleted).map(|parsed| wire::resource_name(&parsed.resource.id, 0, 0)).collect()
+}
+
+/// The problems and the warnings of a mesh that consists of these resources.
+fn check_together(parsed: &[Parsed]) -> [Vec<Problem>; 2] {
+    let revision = Revision::FIRST.next();
+    let (before, mut after) = (Snapshot::empty(Revision::FIRST), Snapshot::empty(revision));
+    for Parsed { resource, .. } in parsed {
+        after.put(Arc::new(Stored { resource: resource.clone(), created: revision, modified: revision }));
+    }
+    let trust_domain =
+        TrustDomain::parse(&after.settings.trust_domain).or_else(|_| TrustDomain::parse(DEFAULT_TRUST_DOMAIN));
+    let mut verdict = validate(parsed, &before, &after, &trust_domain.expect("the default trust domain is valid"));
+    let mesh = Mesh::new(after, None);
+    verdict.warnings.extend(parsed.iter().flat_map(|parsed| lints::check(&mesh, parsed)));
+    [verdict.problems, verdict.warnings]
+}
+
+fn message(level: Level, problem: Problem) -> Message {
+    let code = problem.code.unwrap_or(if level == Level::Error { Code::Invalid } else { Code::WithoutEffect });
+    Message { code: code.to_string(), level, problem: wire::problem(problem) }
+}
+
+fn level(code: Code) -> Level {
+    match code {
+        Code::UndeclaredProtocol | Code::IneffectiveMatch => Level::Info,
+        Code::UnreachableRule | Code::HostNotInGateway | Code::WithoutEffect | Code::UnknownRuleHost => Level::Warning,
+        Code::NotFound
+        | Code::Invalid
+        | Code::ConflictingHosts
+        | Code::ConflictingSidecars
+        | Code::SeveralDefaultSidecars
+        | Code::PortRequired
+        | Code::ConflictingGateways => Level::Error,
+    }
+}
+
+#[cfg(test)]
+mod tests;

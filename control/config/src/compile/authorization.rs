@@ -1,0 +1,261 @@
+//! The filters that enforce a workload's authorization policies: Envoy's RBAC for HTTP requests and for connections. On HTTP
+//! ports, the filter that verifies tokens precedes them.
+
+mod condition;
+mod rule;
+
+use std::collections::{BTreeMap, HashMap};
+
+use proto::envoy::{
+    config::{
+        listener::v3::Filter,
+        rbac::v3::{
+            Permission, Policy, Principal, Rbac,
+            permission::{self, Rule},
+            principal::{self, Authenticated, Identifier},
+            rbac,
+        },
+    },
+    extensions::filters::{
+        http::rbac::v3::Rbac as HttpRbac,
+        network::{http_connection_manager::v3::HttpFilter, rbac::v3::Rbac as NetworkRbac},
+    },
+    r#type::matcher::v3::{PathMatcher, path_matcher},
+};
+use resources::{
+    Protocol,
+    kinds::{authorization_policy::Action, cluster_peer::ClusterPeer},
+};
+use types::TrustDomain;
+
+use super::{
+    external::{self, Asking, Providers},
+    http_filters,
+    listener::network_filter,
+    tokens::{self, claim_matcher},
+    wire::{any, starting_with},
+};
+use crate::{
+    mesh::{
+        Catalog, Snapshot,
+        policies::{AppliedPolicy, authorization_policies},
+    },
+    proxy::Role,
+};
+use condition::OfRequest;
+
+pub(crate) use condition::{Condition, OfCaller};
+pub(crate) use rule::{Port, rule_conditions};
+
+const HTTP: &str = "envoy.filters.http.rbac";
+const NETWORK: &str = "envoy.filters.network.rbac";
+/// As in Istio, so that its dashboards find the results of dry runs.
+const DRY_RUN_PREFIX: &str = "istio_dry_run_";
+
+/// The policies that hold for a proxy.
+pub(crate) struct Authorization {
+    policies: Vec<AppliedPolicy>,
+    providers: Providers,
+    /// Verifies the tokens of users.
+    tokens: Option<HttpFilter>,
+    /// The names of the mesh's trust domain.
+    trust_domains: Vec<String>,
+    /// The trust domains of peers, unless they are among these names.
+    federated: Vec<String>,
+}
+
+/// The rules of one action: the enforced ones, and those of dry runs.
+struct Rules {
+    name: &'static str,
+    enforced: Option<Rbac>,
+    dry_run: Option<Rbac>,
+}
+
+impl Authorization {
+    /// `namespace` and `labels` are those of the workload.
+    pub(crate) fn of(
+        snapshot: &Snapshot,
+        catalog: &Catalog,
+        namespace: &str,
+        labels: &BTreeMap<String, String>,
+        trust_domain: &TrustDomain,
+        role: Role,
+    ) -> Self {
+        let policies = authorization_policies(snapshot, namespace, labels);
+        let trust_domains = snapshot.settings.trust_domains(trust_domain);
+        let peers = snapshot.all::<ClusterPeer>().map(|(_, peer)| peer.trust_domain.clone());
+        Self {
+            providers: Providers::new(&policies, snapshot, catalog),
+            policies,
+            tokens: tokens::filter(snapshot, namespace, labels, role == Role::Gateway),
+            federated: peers.filter(|peer| !trust_domains.contains(peer)).collect(),
+            trust_domains,
+        }
+    }
+
+    /// The names of the policies of which one has to allow a request, if there is any.
+    pub(crate) fn allowing(&self) -> Vec<String> {
+        let enforced = self.policies.iter().filter(|one| one.policy().action == Action::Allow && !one.is_dry_run);
+        enforced.map(AppliedPolicy::name).collect()
+    }
+
+    /// The filters for the requests of an HTTP port. `ports`: the numbers by which a policy may name it. As in Istio,
+    /// providers decide first.
+    pub(crate) fn http(&self, ports: &[u16]) -> Vec<HttpFilter> {
+        let filter = |Rules { name, enforced, dry_run }| {
+            let config = HttpRbac {
+                rules: enforced,
+                shadow_rules_stat_prefix: prefix(name, dry_run.as_ref()),
+                shadow_rules: dry_run,
+                ..HttpRbac::default()
+            };
+            http_filters::filter(HTTP, any(&config))
+        };
+        let ask = |Asking { rules, provider }| {
+            let Some(provider) = provider else { return vec![filter(Rules::refusing(rules))] };
+            let marking = HttpRbac {
+                shadow_rules: Some(rules),
+                shadow_rules_stat_prefix: provider.marks.to_owned(),
+                ..HttpRbac::default()
+            };
+            vec![
+                http_filters::filter(HTTP, any(&marking)),
+                http_filters::filter(external::HTTP, any(&provider.http(HTTP))),
+            ]
+        };
+        let port =
+            Port { numbers: ports, is_http: true, trust_domains: &self.trust_domains, federated: &self.federated };
+        let asked =
+            self.providers.asking(&self.policies, |applying| rules_of(applying, port)).into_iter().flat_map(ask);
+        asked.chain(self.tokens.iter().cloned()).chain(self.rules(port).map(filter)).collect()
+    }
+
+    /// The filters for the connections of a TCP port.
+    pub(super) fn tcp(&self, ports: &[u16], declared: Protocol) -> Vec<Filter> {
+        let filter = |Rules { name, enforced, dry_run }| {
+            let config = NetworkRbac {
+                rules: enforced,
+                shadow_rules_stat_prefix: prefix(name, dry_run.as_ref()),
+                shadow_rules: dry_run,
+                stat_prefix: "tcp.".to_owned(),
+                ..NetworkRbac::default()
+            };
+            network_filter(NETWORK, any(&config))
+        };
+        let ask = |Asking { rules, provider }| {
+            let Some(provider) = provider else { return vec![filter(Rules::refusing(rules))] };
+            let Some(asking) = provider.tcp(NETWORK) else {
+                // On an undeclared port, a caller could evade a provider for HTTP by posing as another protocol.
+                return if declared == Protocol::Unknown && !provider.is_on_trial() {
+                    vec![filter(Rules::refusing(rules))]
+                } else {
+                    Vec::new()
+                };
+            };
+            let marking = NetworkRbac {
+                shadow_rules: Some(rules),
+                shadow_rules_stat_prefix: provider.marks.to_owned(),
+                stat_prefix: "tcp.".to_owned(),
+                ..NetworkRbac::default()
+            };
+            vec![network_filter(NETWORK, any(&marking)), network_filter(external::NETWORK, any(&asking))]
+        };
+        let port =
+            Port { numbers: ports, is_http: false, trust_domains: &self.trust_domains, federated: &self.federated };
+        let asked =
+            self.providers.asking(&self.policies, |applying| rules_of(applying, port)).into_iter().flat_map(ask);
+        asked.chain(self.rules(port).map(filter)).collect()
+    }
+
+    /// The filter that refuses a certificate of the peer with this trust domain if it names another known one, too. Our proxy
+    /// accepts one identity only. Envoy accepts several, and a policy would match any of them.
+    pub(super) fn sole_identity(&self, peer: &TrustDomain) -> Filter {
+        let others = self.trust_domains.iter().chain(&self.federated).filter(|other| *other != peer.as_str());
+        let claims =
+            others.map(|other| Condition::Test(OfCaller::Identity(starting_with(format!("spiffe://{other}/")))));
+        let (permissions, principals) = (vec![permission(Condition::Always(true))], claims.map(principal).collect());
+        let policies = [("second-identity".to_owned(), Policy { permissions, principals, ..Policy::default() })].into();
+        let rules = Some(Rbac { action: rbac::Action::Deny.into(), policies, ..Rbac::default() });
+        network_filter(NETWORK, any(&NetworkRbac { rules, stat_prefix: "peer.".to_owned(), ..NetworkRbac::default() }))
+    }
+
+    /// In Istio's order: an audited request may still be refused, and those that refuse precede those that allow.
+    fn rules(&self, port: Port<'_>) -> impl Iterator<Item = Rules> {
+        let actions = [
+            ("audit_", Action::Audit, rbac::Action::Log),
+            ("deny_", Action::Deny, rbac::Action::Deny),
+            ("allow_", Action::Allow, rbac::Action::Allow),
+        ];
+        actions.into_iter().filter_map(move |(name, action, wire)| {
+            let of_action = |is_dry_run| {
+                let policies = self.policies.iter().filter(|applying| applying.policy().action == action);
+                let mut policies = policies.filter(|applying| applying.is_dry_run == is_dry_run).peekable();
+                // Without a policy there is nothing to enforce. With one that matches nothing, there is.
+                policies.peek()?;
+                let policies: HashMap<_, _> = policies.flat_map(|applying| rules_of(applying, port)).collect();
+                Some(Rbac { action: wire.into(), policies, ..Rbac::default() })
+            };
+            let (enforced, dry_run) = (of_action(false), of_action(true));
+            (enforced.is_some() || dry_run.is_some()).then_some(Rules { name, enforced, dry_run })
+        })
+    }
+}
+
+impl Rules {
+    /// Rules that refuse what they match.
+    fn refusing(rules: Rbac) -> Self {
+        Self { name: "deny_", enforced: Some(rules), dry_run: None }
+    }
+}
+
+fn prefix(name: &str, dry_run: Option<&Rbac>) -> String {
+    dry_run.map(|_| format!("{DRY_RUN_PREFIX}{name}")).unwrap_or_default()
+}
+
+/// The rules of a policy by their names.
+fn rules_of(applying: &AppliedPolicy, port: Port<'_>) -> Vec<(String, Policy)> {
+    let policy = applying.policy();
+    let rules = policy.rules.iter().enumerate().filter_map(|(index, rule)| {
+        let conditions = rule_conditions(rule, applying.namespace(), port, policy.action == Action::Allow)?;
+        let (permissions, principals) = (vec![permission(conditions.request)], vec![principal(conditions.caller)]);
+        Some((applying.rule_name(index), Policy { permissions, principals, ..Policy::default() }))
+    });
+    rules.collect()
+}
+
+fn permission(condition: Condition<OfRequest>) -> Permission {
+    let set = |inner: Vec<_>| permission::Set { rules: inner.into_iter().map(permission).collect() };
+    let rule = match condition {
+        Condition::Always(true) => Rule::Any(true),
+        Condition::Always(false) => Rule::NotRule(Box::new(permission(Condition::Always(true)))),
+        Condition::All(inner) => Rule::AndRules(set(inner)),
+        Condition::Any(inner) => Rule::OrRules(set(inner)),
+        Condition::Not(inner) => Rule::NotRule(Box::new(permission(*inner))),
+        Condition::Test(OfRequest::Header(matcher)) => Rule::Header(matcher),
+        Condition::Test(OfRequest::Path(path)) => {
+            Rule::UrlPath(PathMatcher { rule: Some(path_matcher::Rule::Path(path)) })
+        }
+        Condition::Test(OfRequest::LocalIp(range)) => Rule::DestinationIp(range),
+        Condition::Test(OfRequest::ServerName(matcher)) => Rule::RequestedServerName(matcher),
+    };
+    Permission { rule: Some(rule) }
+}
+
+fn principal(condition: Condition<OfCaller>) -> Principal {
+    let set = |inner: Vec<_>| principal::Set { ids: inner.into_iter().map(principal).collect() };
+    let identifier = match condition {
+        Condition::Always(true) => Identifier::Any(true),
+        Condition::Always(false) => Identifier::NotId(Box::new(principal(Condition::Always(true)))),
+        Condition::All(inner) => Identifier::AndIds(set(inner)),
+        Condition::Any(inner) => Identifier::OrIds(set(inner)),
+        Condition::Not(inner) => Identifier::NotId(Box::new(principal(*inner))),
+        Condition::Test(OfCaller::Identity(name)) => {
+            Identifier::Authenticated(Authenticated { principal_name: Some(name) })
+        }
+        Condition::Test(OfCaller::PeerIp(range)) => Identifier::DirectRemoteIp(range),
+        Condition::Test(OfCaller::ClientIp(range)) => Identifier::RemoteIp(range),
+        #[expect(deprecated, reason = "releases of Envoy before `sourced_metadata` do not know its successor")]
+        Condition::Test(OfCaller::Claim { path, value }) => Identifier::Metadata(claim_matcher(&path, &value)),
+    };
+    Principal { identifier: Some(identifier) }
+}

@@ -1,0 +1,114 @@
+//! Conditions on callers and requests, before they become Envoy's principals and permissions.
+
+use proto::envoy::{
+    config::{core::v3::CidrRange, route::v3::HeaderMatcher},
+    r#type::matcher::v3::StringMatcher,
+};
+
+/// A condition, composed of tests.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Condition<T> {
+    /// The same for all requests.
+    Always(bool),
+    All(Vec<Self>),
+    Any(Vec<Self>),
+    Not(Box<Self>),
+    Test(T),
+}
+
+/// A property of the caller.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum OfCaller {
+    /// The SPIFFE ID.
+    Identity(StringMatcher),
+    /// The address of the connection's other end.
+    PeerIp(CidrRange),
+    /// The address of the client, which proxies may have forwarded.
+    ClientIp(CidrRange),
+    /// A claim of the user's token: a text, or a list of texts.
+    Claim { path: Vec<String>, value: StringMatcher },
+}
+
+/// A property of the request, or of its connection.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum OfRequest {
+    Header(HeaderMatcher),
+    /// The path without its query.
+    Path(StringMatcher),
+    /// The address to which the caller connected.
+    LocalIp(CidrRange),
+    /// The name that the client asked for in its TLS handshake.
+    ServerName(StringMatcher),
+}
+
+/// The conditions of a rule. Both have to hold.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct RuleConditions {
+    pub(crate) caller: Condition<OfCaller>,
+    pub(crate) request: Condition<OfRequest>,
+}
+
+impl<T> Condition<T> {
+    /// All must hold. Without conditions, that is always so.
+    pub(super) fn all(conditions: Vec<Self>) -> Self {
+        match <[Self; 1]>::try_from(conditions) {
+            Ok([one]) => one,
+            Err(conditions) if conditions.is_empty() => Self::Always(true),
+            Err(conditions) => Self::All(conditions),
+        }
+    }
+
+    /// Whether it holds in any case.
+    pub(crate) fn is_always(&self) -> bool {
+        match self {
+            Self::Always(always) => *always,
+            Self::All(inner) => inner.iter().all(Self::is_always),
+            Self::Any(inner) => inner.iter().any(Self::is_always),
+            Self::Not(_) | Self::Test(_) => false,
+        }
+    }
+
+    /// One must hold.
+    pub(super) fn any(conditions: Vec<Self>) -> Self {
+        match <[Self; 1]>::try_from(conditions) {
+            Ok([one]) => one,
+            Err(conditions) => Self::Any(conditions),
+        }
+    }
+
+    /// One of `some` must hold, and none of `none`. An empty list means no condition.
+    pub(super) fn values(some: &[String], none: &[String], condition: impl Fn(&str) -> Self) -> Vec<Self> {
+        let any = |values: &[String]| {
+            (!values.is_empty()).then(|| Self::any(values.iter().map(|value| condition(value)).collect()))
+        };
+        [any(some), any(none).map(|any| Self::Not(Box::new(any)))].into_iter().flatten().collect()
+    }
+}
+
+/// Whether a test depends on an HTTP request.
+pub(super) trait IsHttp {
+    fn is_http(&self) -> bool;
+}
+
+impl IsHttp for OfCaller {
+    fn is_http(&self) -> bool {
+        matches!(self, Self::Claim { .. })
+    }
+}
+
+impl IsHttp for OfRequest {
+    fn is_http(&self) -> bool {
+        matches!(self, Self::Header(_) | Self::Path(_))
+    }
+}
+
+impl<T: IsHttp> IsHttp for Condition<T> {
+    fn is_http(&self) -> bool {
+        match self {
+            Self::Always(_) => false,
+            Self::All(inner) | Self::Any(inner) => inner.iter().any(Self::is_http),
+            Self::Not(inner) => inner.is_http(),
+            Self::Test(test) => test.is_http(),
+        }
+    }
+}

@@ -1,0 +1,360 @@
+//! Turns a rule into conditions.
+
+use futures_util::future::Either;
+use proto::envoy::{
+    config::{
+        core::v3::CidrRange,
+        route::v3::{HeaderMatcher, header_matcher::HeaderMatchSpecifier},
+    },
+    r#type::matcher::v3::{StringMatcher, string_matcher::MatchPattern},
+};
+use resources::kinds::{
+    authorization_policy::{Operation, Rule, Source, When, cidr, claim_path, header_name},
+    config_map::DEFAULT_TRUST_DOMAIN,
+};
+
+use super::condition::{Condition, IsHttp, OfCaller, OfRequest, RuleConditions};
+use crate::compile::wire::whole_text;
+
+/// The port for which a rule is compiled.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Port<'a> {
+    /// The numbers by which a policy may name it.
+    pub(crate) numbers: &'a [u16],
+    /// It carries HTTP requests.
+    pub(crate) is_http: bool,
+    /// The names of the mesh's trust domain. In principals, `cluster.local` and each of them mean all.
+    pub(crate) trust_domains: &'a [String],
+    /// The trust domains of other clusters, unless they are among these names.
+    pub(crate) federated: &'a [String],
+}
+
+/// What the names in a rule depend on.
+#[derive(Clone, Copy)]
+struct Names<'a> {
+    /// The policy's.
+    namespace: &'a str,
+    port: Port<'a>,
+}
+
+/// The conditions of a rule, without those on HTTP if the port does not carry it. `None`: the rule never matches there.
+///
+/// Without HTTP, an `ALLOW` rule with such conditions matches no connection, and any other rule matches more. So a mistake
+/// refuses connections and never opens a port.
+pub(crate) fn rule_conditions(rule: &Rule, namespace: &str, port: Port<'_>, allows: bool) -> Option<RuleConditions> {
+    let names = Names { namespace, port };
+    let sources = rule.from.iter().flatten().filter_map(|from| from.source.as_ref());
+    let operations = rule.to.iter().flatten().filter_map(|to| to.operation.as_ref());
+    let mut callers = vec![
+        sources
+            .clone()
+            .map(|source| names.confine(of_source(source, names), &[source], rule, allows))
+            .collect::<Vec<_>>(),
+    ];
+    let sources: Vec<_> = sources.collect();
+    if sources.is_empty() && allows {
+        callers[0].extend(names.intended(&[], rule).map(|intended| vec![intended]));
+    }
+    let mut requests = vec![operations.map(|operation| of_operation(operation, names)).collect::<Vec<_>>()];
+    for when in &rule.when {
+        match names.condition(when) {
+            Some(Either::Left(caller)) => callers.push(vec![names.confine(caller, &sources, rule, allows)]),
+            Some(Either::Right(request)) => requests.push(vec![request]),
+            // Validation refuses such a key.
+            None => return None,
+        }
+    }
+    if !port.is_http {
+        let dropped = [without_http(&mut callers), without_http(&mut requests)].contains(&true);
+        if allows && dropped {
+            return None;
+        }
+    }
+    Some(RuleConditions { caller: one_of_each(callers), request: one_of_each(requests) })
+}
+
+/// Drops the conditions on HTTP requests. Whether there were any.
+fn without_http<T: IsHttp>(lists: &mut [Vec<Vec<T>>]) -> bool {
+    let all = lists.iter_mut().flatten();
+    all.fold(false, |dropped, fields| {
+        let before = fields.len();
+        fields.retain(|field| !field.is_http());
+        dropped || fields.len() < before
+    })
+}
+
+/// From each list that is not empty, all fields of one entry must match.
+fn one_of_each<T>(lists: Vec<Vec<Vec<Condition<T>>>>) -> Condition<T> {
+    let given = lists.into_iter().filter(|alternatives| !alternatives.is_empty());
+    Condition::all(given.map(|all| Condition::any(all.into_iter().map(Condition::all).collect())).collect())
+}
+
+fn of_source(source: &Source, names: Names<'_>) -> Vec<Condition<OfCaller>> {
+    let fields = [
+        Condition::values(&source.principals, &source.not_principals, |id| names.principal(id)),
+        Condition::values(&source.namespaces, &source.not_namespaces, in_namespace),
+        Condition::values(&source.trust_domains, &source.not_trust_domains, |name| names.trust_domain(name)),
+        Condition::values(&source.service_accounts, &source.not_service_accounts, |name| names.service_account(name)),
+        Condition::values(&source.ip_blocks, &source.not_ip_blocks, |block| network(block, OfCaller::PeerIp)),
+        Condition::values(&source.remote_ip_blocks, &source.not_remote_ip_blocks, |block| {
+            network(block, OfCaller::ClientIp)
+        }),
+        Condition::values(&source.request_principals, &source.not_request_principals, token_principal),
+    ];
+    fields.into_iter().flatten().collect()
+}
+
+fn of_operation(operation: &Operation, names: Names<'_>) -> Vec<Condition<OfRequest>> {
+    let fields = [
+        Condition::values(&operation.hosts, &operation.not_hosts, |host| header(":authority", host)),
+        Condition::values(&operation.ports, &operation.not_ports, |port| names.port(port)),
+        Condition::values(&operation.methods, &operation.not_methods, |method| header(":method", method)),
+        Condition::values(&operation.paths, &operation.not_paths, |path| {
+            Condition::Test(OfRequest::Path(path_matcher(path)))
+        }),
+    ];
+    fields.into_iter().flatten().collect()
+}
+
+/// The condition of a `when`: on the caller, or on the request.
+type OfWhen = Either<Vec<Condition<OfCaller>>, Vec<Condition<OfRequest>>>;
+
+impl Names<'_> {
+    /// `None` for an unknown key.
+    fn condition(self, when: &When) -> Option<OfWhen> {
+        let When { key, values, not_values } = when;
+        let caller = |condition: &dyn Fn(&str) -> _| Either::Left(Condition::values(values, not_values, condition));
+        let request = |condition: &dyn Fn(&str) -> _| Either::Right(Condition::values(values, not_values, condition));
+        Some(match key.as_str() {
+            "source.ip" => caller(&|block| network(block, OfCaller::PeerIp)),
+            "remote.ip" => caller(&|block| network(block, OfCaller::ClientIp)),
+            "source.namespace" => caller(&in_namespace),
+            "source.principal" => caller(&|id| self.principal(id)),
+            "source.serviceAccount" => caller(&|name| self.service_account(name)),
+            "source.trustDomain" => caller(&|name| self.trust_domain(name)),
+            "destination.ip" => request(&|block| network(block, OfRequest::LocalIp)),
+            "destination.port" => request(&|port| self.port(port)),
+            "connection.sni" => request(&|name| Condition::Test(OfRequest::ServerName(text(name)))),
+            "request.auth.principal" => caller(&token_principal),
+            "request.auth.audiences" => caller(&|value| claim(&["aud"], text(value))),
+            "request.auth.presenter" => caller(&|value| claim(&["azp"], text(value))),
+            key => {
+                if let Some(path) = claim_path(key) {
+                    return Some(caller(&|value| claim(&path, text(value))));
+                }
+                let name = header_name(key)?;
+                request(&|value| header(name, value))
+            }
+        })
+    }
+
+    /// Keeps the callers of other clusters from gaining by conditions that were written for our own: they are not allowed by
+    /// them, and not excepted from a refusal.
+    fn confine(
+        self,
+        mut fields: Vec<Condition<OfCaller>>,
+        sources: &[&Source],
+        rule: &Rule,
+        allows: bool,
+    ) -> Vec<Condition<OfCaller>> {
+        let Some(intended) = self.intended(sources, rule) else { return fields };
+        if allows {
+            fields.push(intended);
+            return fields;
+        }
+        let narrow = |field: Condition<OfCaller>| match field {
+            // A user's token means the same from every cluster.
+            Condition::Not(excepted) if !excepted.is_http() => {
+                Condition::Not(Box::new(Condition::All(vec![*excepted, intended.clone()])))
+            }
+            other => other,
+        };
+        fields.into_iter().map(narrow).collect()
+    }
+
+    /// The callers that the author had in mind: all but those of other clusters whose trust domain is not spelled out. `None`
+    /// without other clusters.
+    fn intended(self, sources: &[&Source], rule: &Rule) -> Option<Condition<OfCaller>> {
+        let of_key = |key| {
+            rule.when.iter().filter(move |when| when.key == key).flat_map(|when| [&when.values, &when.not_values])
+        };
+        let principals = sources.iter().flat_map(|source| [&source.principals, &source.not_principals]);
+        let principals = principals.chain(of_key("source.principal")).flatten();
+        let domains = sources.iter().flat_map(|source| [&source.trust_domains, &source.not_trust_domains]);
+        let domains = domains.chain(of_key("source.trustDomain")).flatten();
+        let is_peer = |name: &str| self.port.federated.iter().any(|peer| peer == name);
+        let principals = principals.filter(|id| id.split_once('/').is_some_and(|(domain, _)| is_peer(domain)));
+        let named = principals.map(|id| self.principal(id));
+        let named = named.chain(domains.filter(|name| is_peer(name)).map(|name| self.trust_domain(name)));
+        let others = Condition::values(&[], self.port.federated, |peer| identity(text(&format!("spiffe://{peer}/*"))));
+        (!others.is_empty()).then(|| Condition::any(others.into_iter().chain(named).collect()))
+    }
+
+    fn port(self, port: &str) -> Condition<OfRequest> {
+        Condition::Always(port.parse().is_ok_and(|port| self.port.numbers.contains(&port)))
+    }
+
+    fn principal(self, id: &str) -> Condition<OfCaller> {
+        // The ID in a certificate begins with the scheme, which a suffix does not need.
+        let one = |id: &str| identity(if id.starts_with('*') { text(id) } else { text(&format!("spiffe://{id}")) });
+        let own = self.port.trust_domains;
+        match id.split_once('/') {
+            Some((domain, rest)) if domain == DEFAULT_TRUST_DOMAIN || own.iter().any(|own| own == domain) => {
+                Condition::any(own.iter().map(|own| one(&format!("{own}/{rest}"))).collect())
+            }
+            _ => one(id),
+        }
+    }
+
+    /// `*` may stand at one end. Here, `cluster.local` means only itself, as in Istio.
+    fn trust_domain(self, name: &str) -> Condition<OfCaller> {
+        let own = self.port.trust_domains;
+        if own.iter().any(|own| own == name) {
+            let one = |own: &String| identity(text(&format!("spiffe://{own}/*")));
+            return Condition::any(own.iter().map(one).collect());
+        }
+        let name = name.split('*').map(regex::escape).collect::<Vec<_>>().join("[^/]*");
+        identity(whole_text(&format!("spiffe://{name}/.*")))
+    }
+
+    /// `NAMESPACE/NAME`, or `NAME`. The ID in a certificate may go on after the account's name.
+    fn service_account(self, name: &str) -> Condition<OfCaller> {
+        let (namespace, name) = name.split_once('/').unwrap_or((self.namespace, name));
+        let (namespace, name) = (regex::escape(namespace), regex::escape(name));
+        identity(whole_text(&format!("spiffe://[^/]+/ns/{namespace}/sa/{name}(/.+)?")))
+    }
+}
+
+/// `*` may stand anywhere in the name.
+fn in_namespace(name: &str) -> Condition<OfCaller> {
+    let name = name.split('*').map(regex::escape).collect::<Vec<_>>().join("[^/]*");
+    identity(whole_text(&format!("spiffe://[^/]+/ns/{name}/.+")))
+}
+
+fn identity(matcher: StringMatcher) -> Condition<OfCaller> {
+    Condition::Test(OfCaller::Identity(matcher))
+}
+
+/// The issuer and the subject of a token, as `ISSUER/SUBJECT`. `*` may stand at one end, and for either of them.
+fn token_principal(value: &str) -> Condition<OfCaller> {
+    let (issuer, subject) = match value.rsplit_once('/') {
+        // At the other end, `*` is a plain letter.
+        Some((issuer, subject)) if issuer.starts_with('*') => (text(issuer), exact(subject)),
+        Some((issuer, subject)) => {
+            (exact(issuer), if subject.len() > 1 && subject.starts_with('*') { exact(subject) } else { text(subject) })
+        }
+        None if value.starts_with('*') => (text("*"), text(value)),
+        None if value.ends_with('*') => (text(value), text("*")),
+        None => (exact(value), exact("")),
+    };
+    Condition::All(vec![claim(&["iss"], issuer), claim(&["sub"], subject)])
+}
+
+fn claim(path: &[&str], value: StringMatcher) -> Condition<OfCaller> {
+    Condition::Test(OfCaller::Claim { path: path.iter().map(|name| (*name).to_owned()).collect(), value })
+}
+
+/// A text, `PREFIX*`, `*SUFFIX`, or `*` for any that is not empty.
+fn text(value: &str) -> StringMatcher {
+    let pattern = match (value.strip_prefix('*'), value.strip_suffix('*')) {
+        (Some(""), _) => return whole_text(".+"),
+        (Some(suffix), _) => MatchPattern::Suffix(suffix.to_owned()),
+        (None, Some(prefix)) => MatchPattern::Prefix(prefix.to_owned()),
+        (None, None) => MatchPattern::Exact(value.to_owned()),
+    };
+    StringMatcher { match_pattern: Some(pattern), ignore_case: false }
+}
+
+fn exact(value: &str) -> StringMatcher {
+    StringMatcher { match_pattern: Some(MatchPattern::Exact(value.to_owned())), ignore_case: false }
+}
+
+fn header(name: &str, value: &str) -> Condition<OfRequest> {
+    let specifier = if value == "*" {
+        HeaderMatchSpecifier::PresentMatch(true)
+    } else {
+        HeaderMatchSpecifier::StringMatch(StringMatcher { ignore_case: name == ":authority", ..text(value) })
+    };
+    let matcher =
+        HeaderMatcher { name: name.to_owned(), header_match_specifier: Some(specifier), ..HeaderMatcher::default() };
+    Condition::Test(OfRequest::Header(matcher))
+}
+
+fn network<T>(block: &str, test: fn(CidrRange) -> T) -> Condition<T> {
+    cidr(block).map_or(Condition::Always(false), |range| Condition::Test(test(range)))
+}
+
+/// The path may be a template, in which `{*}` is one segment and `{**}` any text.
+fn path_matcher(path: &str) -> StringMatcher {
+    if !path.contains(['{', '}']) {
+        return text(path);
+    }
+    let segment = |segment: &str| match segment {
+        "{*}" => "[^/]+".to_owned(),
+        "{**}" => ".*".to_owned(),
+        segment => regex::escape(segment),
+    };
+    whole_text(&path.split('/').map(segment).collect::<Vec<_>>().join("/"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether a caller with this identity fits. Its address and its token fit every test.
+    fn fits(condition: &Condition<OfCaller>, id: &str) -> bool {
+        match condition {
+            Condition::Always(always) => *always,
+            Condition::All(inner) => inner.iter().all(|one| fits(one, id)),
+            Condition::Any(inner) => inner.iter().any(|one| fits(one, id)),
+            Condition::Not(inner) => !fits(inner, id),
+            Condition::Test(OfCaller::Identity(matcher)) => match matcher.match_pattern.as_ref().unwrap() {
+                MatchPattern::Exact(text) => id == text,
+                MatchPattern::Prefix(text) => id.starts_with(text),
+                MatchPattern::Suffix(text) => id.ends_with(text),
+                MatchPattern::SafeRegex(text) => regex::Regex::new(&format!("^{}$", text.regex)).unwrap().is_match(id),
+                other => panic!("{other:?}"),
+            },
+            Condition::Test(_) => true,
+        }
+    }
+
+    #[test]
+    fn a_peers_caller_gains_only_by_rules_that_name_its_trust_domain() {
+        let domains = ["own", "west", "north"].map(str::to_owned);
+        let port = Port { numbers: &[80], is_http: true, trust_domains: &domains[..1], federated: &domains[1..] };
+        let from = |source: &str| format!("{{from: [{{source: {{{source}}}}}]}}");
+        let (allows, denies) = (true, false);
+        for (action, rule, expected) in [
+            (allows, "{}".to_owned(), "own"),
+            (allows, from("namespaces: [shop]"), "own"),
+            (allows, from("serviceAccounts: [cart]"), "own"),
+            (allows, from("notNamespaces: [bank]"), "own"),
+            (allows, from("ipBlocks: [10.0.0.0/8]"), "own"),
+            (allows, from("trustDomains: ['*']"), "own"),
+            (allows, from("notTrustDomains: [west]"), "own"),
+            (allows, from("principals: ['*', '*/sa/cart', 'we*', cluster.local/ns/shop/sa/cart]"), "own"),
+            (allows, from("principals: ['*', west/ns/shop/sa/other]"), "own"),
+            (allows, from("principals: ['west/*']"), "west"),
+            (allows, from("trustDomains: [west], namespaces: [shop]"), "west"),
+            (
+                allows,
+                "{from: [{source: {namespaces: [shop]}}, {source: {trustDomains: [west], namespaces: [b]}}]}"
+                    .to_owned(),
+                "own",
+            ),
+            (allows, "{when: [{key: source.namespace, values: [shop]}]}".to_owned(), "own"),
+            (allows, "{when: [{key: source.trustDomain, values: [north]}]}".to_owned(), "north"),
+            (denies, from("namespaces: [shop]"), "own west north"),
+            (denies, from("notNamespaces: [shop]"), "west north"),
+            (denies, from("notPrincipals: ['*', west/ns/shop/sa/cart]"), "north"),
+            (denies, from("trustDomains: [west], notNamespaces: [shop]"), ""),
+            (denies, from("notRequestPrincipals: ['*']"), ""),
+            (denies, "{when: [{key: source.namespace, notValues: [shop]}]}".to_owned(), "west north"),
+        ] {
+            let caller = rule_conditions(&serde_saphyr::from_str(&rule).unwrap(), "shop", port, action).unwrap().caller;
+            let matched = domains.iter().filter(|domain| fits(&caller, &format!("spiffe://{domain}/ns/shop/sa/cart")));
+            assert_eq!(matched.cloned().collect::<Vec<_>>().join(" "), expected, "allows: {action}, {rule}");
+        }
+    }
+}

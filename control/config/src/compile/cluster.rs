@@ -1,0 +1,283 @@
+//! Clusters. Each port of a host has one, and one more for each subset.
+
+mod balancing;
+mod health_check;
+mod http;
+mod limits;
+pub(super) mod tcp;
+pub(super) mod transport;
+
+use proto::{
+    envoy::{
+        config::{
+            cluster::v3::{
+                Cluster,
+                cluster::{
+                    ClusterDiscoveryType, CustomClusterType, DiscoveryType, DnsLookupFamily, EdsClusterConfig,
+                    LbPolicy, RefreshRate,
+                },
+            },
+            core::v3::Metadata,
+        },
+        extensions::{
+            clusters::dynamic_forward_proxy::v3::{
+                ClusterConfig as PassthroughConfig, cluster_config::ClusterImplementationSpecifier,
+            },
+            common::dynamic_forward_proxy::v3::DnsCacheConfig,
+        },
+    },
+    google::protobuf::Value,
+};
+use resources::{
+    Protocol, Resolution,
+    kinds::{
+        config_map::MeshConfig,
+        destination_rule::{ConnectionPool, SimpleLb, Subset},
+    },
+};
+use types::TrustDomain;
+
+use super::{
+    endpoint,
+    listener::{loopback_assignment, single_endpoint},
+    names::{self, outbound_cluster},
+    proxy_protocol::send,
+    remote::transports,
+    wire::{any, duration, fields, from_ads, list, metadata, structure, text},
+};
+use crate::mesh::{
+    Host, Port, Snapshot, Source, Target,
+    destination_rules::{Caller, Policy},
+    mutual_tls::Policies,
+};
+use health_check::health_check;
+use http::Version;
+
+/// The timeout for new connections. Source: Istio's `connectTimeout`.
+pub(super) const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
+/// The interval between DNS queries. Source: Istio's `dnsRefreshRate`.
+const DNS_REFRESH: std::time::Duration = std::time::Duration::from_mins(1);
+/// The first interval after a failed DNS query. It grows up to the usual interval. With Istio's default, which is the
+/// usual interval at once, one lost packet makes a host unavailable for a minute.
+const DNS_FAILURE_REFRESH: std::time::Duration = std::time::Duration::from_secs(1);
+
+/// A port of a host, for a subset or for all workloads, with everything that its cluster is compiled from.
+pub(super) struct Destination<'a> {
+    pub(super) host: &'a Host,
+    pub(super) port: &'a Port,
+    pub(super) subset: Option<&'a Subset>,
+    pub(super) policy: Policy,
+    pub(super) caller: &'a Caller,
+    /// They say which endpoints accept mutual TLS.
+    pub(super) peer_authentications: &'a Policies,
+    pub(super) snapshot: &'a Snapshot,
+    pub(super) trust_domain: &'a TrustDomain,
+}
+
+impl Destination<'_> {
+    /// The name of its cluster.
+    pub(super) fn name(&self) -> String {
+        outbound_cluster(self.port.number, self.subset_name(), &self.host.name)
+    }
+
+    pub(super) fn subset_name(&self) -> &str {
+        self.subset.map_or("", |subset| &subset.name)
+    }
+}
+
+/// The cluster of a destination.
+pub(super) fn outbound(destination: &Destination<'_>) -> Cluster {
+    let Destination { host, policy, snapshot, .. } = destination;
+    let version = Version::of(destination);
+    let protocol = version.protocol().unwrap_or(destination.port.protocol);
+    let mut cluster = Cluster {
+        outlier_detection: limits::outliers(policy),
+        health_checks: policy.health_check.iter().map(|check| health_check(check, &host.name, protocol)).collect(),
+        // Otherwise Envoy keeps a workload that has left, as long as it passes the checks.
+        ignore_health_on_host_removal: policy.health_check.is_some(),
+        metadata: Some(Metadata {
+            typed_filter_metadata: tcp::metadata(policy),
+            ..service_metadata(&[host], destination.subset_name())
+        }),
+        ..with_pool(destination.name(), version, policy, &snapshot.settings)
+    };
+    balancing::set(&mut cluster, destination);
+    set_discovery(&mut cluster, destination);
+    if host.resolution == Resolution::Requested {
+        http::name_server_by_request(&mut cluster, policy);
+    }
+    transport::set(&mut cluster, destination, version);
+    if let Some(setting) = &policy.proxy_protocol {
+        send(&mut cluster, setting.version);
+    }
+    let of_peers = transports(destination, transport::alpn(destination, version));
+    cluster.transport_socket_matches.splice(..0, of_peers);
+    cluster
+}
+
+/// The cluster by which a gateway passes on the mutual TLS of callers. It has the server name that they ask for.
+pub(super) fn by_server_name(destination: &Destination<'_>) -> Cluster {
+    let Destination { host, port, policy, snapshot, .. } = destination;
+    let name = names::server_name(port, destination.subset_name(), &host.name);
+    let mut assignment = endpoint::assignment(destination);
+    assignment.cluster_name.clone_from(&name);
+    for locality in &mut assignment.endpoints {
+        locality.lb_endpoints.retain(endpoint::accepts_mtls);
+    }
+    Cluster {
+        cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::Static.into())),
+        load_assignment: Some(assignment),
+        metadata: Some(service_metadata(&[host], destination.subset_name())),
+        ..with_pool(name, Version::of(destination), policy, &snapshot.settings)
+    }
+}
+
+/// A cluster with the settings of its connections: those of the policy, else those of the mesh.
+fn with_pool(name: String, version: Version, policy: &Policy, mesh: &MeshConfig) -> Cluster {
+    let tcp = policy.pool.tcp.clone().unwrap_or_default();
+    let connect_timeout = tcp.connect_timeout.or(mesh.connect_timeout).map_or(CONNECT_TIMEOUT, |span| span.0);
+    Cluster {
+        name,
+        connect_timeout: Some(duration(connect_timeout)),
+        circuit_breakers: Some(limits::circuit_breakers(policy)),
+        typed_extension_protocol_options: http::options(version, policy),
+        upstream_connection_options: limits::keepalive(tcp.tcp_keepalive.as_ref(), mesh.tcp_keepalive.as_ref()),
+        ..Default::default()
+    }
+}
+
+/// A cluster for connections that pass through as they are. It has no endpoints yet.
+pub(super) fn for_connections(name: String) -> Cluster {
+    Cluster {
+        lb_policy: LbPolicy::LeastRequest.into(),
+        ..with_pool(name, Version::Fixed(Protocol::Tcp), &Policy::default(), &MeshConfig::default())
+    }
+}
+
+/// The cluster of a port of the proxy's own workload. `hosts` are the hosts that the port serves.
+pub(super) fn inbound(
+    name: String,
+    app: std::net::SocketAddr,
+    protocol: Protocol,
+    hosts: &[&Host],
+    pool: &ConnectionPool,
+) -> Cluster {
+    let assignment = loopback_assignment(&name, app);
+    let policy = Policy { pool: pool.clone(), ..Policy::default() };
+    Cluster {
+        cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::Static.into())),
+        load_assignment: Some(assignment),
+        metadata: Some(service_metadata(hosts, "")),
+        ..with_pool(name, Version::of_pool(protocol, pool, false), &policy, &MeshConfig::default())
+    }
+}
+
+/// The cluster that sends a request to the address that its host names. Envoy looks the host up in an HTTP filter, see
+/// `http_filters.rs`.
+pub(super) fn passthrough(mesh: &MeshConfig) -> Cluster {
+    let name = text(names::PASSTHROUGH);
+    let service = structure(fields([("host", name.clone()), ("name", name)]));
+    Cluster {
+        lb_policy: LbPolicy::ClusterProvided.into(),
+        cluster_discovery_type: Some(by_request()),
+        metadata: Some(metadata([("istio", fields([("services", list(vec![service]))]))])),
+        ..with_pool(names::PASSTHROUGH.to_owned(), Version::OfClient, &Policy::default(), mesh)
+    }
+}
+
+/// The type of a cluster whose endpoints are the hosts that requests name.
+fn by_request() -> ClusterDiscoveryType {
+    let config = PassthroughConfig {
+        // Envoy demands it for a cluster without TLS.
+        allow_insecure_cluster_options: true,
+        cluster_implementation_specifier: Some(ClusterImplementationSpecifier::DnsCacheConfig(dns_cache())),
+        ..Default::default()
+    };
+    ClusterDiscoveryType::ClusterType(CustomClusterType {
+        name: "envoy.clusters.dynamic_forward_proxy".to_owned(),
+        typed_config: Some(any(&config)),
+    })
+}
+
+/// The DNS settings of the passthrough cluster. In Envoy, the cluster and the HTTP filter share one cache by its name.
+pub(super) fn dns_cache() -> DnsCacheConfig {
+    DnsCacheConfig {
+        name: names::PASSTHROUGH.to_owned(),
+        dns_lookup_family: DnsLookupFamily::V4Preferred.into(),
+        dns_refresh_rate: Some(duration(DNS_REFRESH)),
+        ..Default::default()
+    }
+}
+
+/// Sets how the cluster finds its endpoints.
+fn set_discovery(cluster: &mut Cluster, destination: &Destination<'_>) {
+    let Destination { host, port, policy, snapshot, .. } = destination;
+    if host.resolution == Resolution::Requested {
+        cluster.cluster_discovery_type = Some(by_request());
+        (cluster.lb_policy, cluster.lb_config, cluster.common_lb_config) =
+            (LbPolicy::ClusterProvided.into(), None, None);
+        return;
+    }
+    // A connection that passes through goes where it would go without the mesh: to the address of the name.
+    let passes_through = policy.load_balancer.simple == SimpleLb::Passthrough
+        && !host.is_service()
+        && !host.is_of_peer()
+        && !host.name.starts_with('*');
+    if host.resolution == Resolution::Static && !passes_through {
+        cluster.cluster_discovery_type = Some(ClusterDiscoveryType::Type(DiscoveryType::Eds.into()));
+        let service_name = cluster.name.clone();
+        cluster.eds_cluster_config = Some(EdsClusterConfig { eds_config: Some(from_ads()), service_name });
+        return;
+    }
+    let mut assignment = endpoint::assignment(destination);
+    if passes_through || (host.endpoints().is_empty() && !selects_workloads(host)) {
+        assignment.endpoints = single_endpoint(host.alias_of().unwrap_or(&host.name), target(port));
+    }
+    // Envoy refuses a logical DNS cluster without an endpoint, but accepts a strict one.
+    let logical = host.resolution == Resolution::DnsRoundRobin && !assignment.endpoints.is_empty();
+    let kind = if logical { DiscoveryType::LogicalDns } else { DiscoveryType::StrictDns };
+    cluster.cluster_discovery_type = Some(ClusterDiscoveryType::Type(kind.into()));
+    cluster.load_assignment = Some(assignment);
+    cluster.dns_lookup_family = DnsLookupFamily::V4Preferred.into();
+    let refresh = snapshot.settings.dns_refresh_rate.map_or(DNS_REFRESH, |span| span.0);
+    #[expect(deprecated, reason = "its replacement is a cluster extension, which proxies older than Envoy 1.33 lack")]
+    {
+        cluster.dns_refresh_rate = Some(duration(refresh));
+        cluster.dns_failure_refresh_rate = Some(RefreshRate {
+            base_interval: Some(duration(DNS_FAILURE_REFRESH.min(refresh))),
+            max_interval: Some(duration(refresh)),
+        });
+        cluster.respect_dns_ttl = true;
+    }
+}
+
+fn selects_workloads(host: &Host) -> bool {
+    matches!(&host.source, Source::Selector(selector) if !selector.is_empty()) && host.alias_of().is_none()
+}
+
+fn target(port: &Port) -> u16 {
+    match port.target {
+        Target::Number(number) => number,
+        Target::Name(_) => port.number,
+    }
+}
+
+/// The services of a cluster, in the form that Istio's telemetry reads.
+pub(super) fn service_metadata(hosts: &[&Host], subset: &str) -> Metadata {
+    let service = |host: &&Host| -> Value {
+        let (name, namespace) = if host.is_service() {
+            (host.stored.id().name.as_str(), host.namespace())
+        } else {
+            (host.name.as_str(), host.namespace())
+        };
+        structure(fields([("host", text(&host.name)), ("name", text(name)), ("namespace", text(namespace))]))
+    };
+    let mut entries = vec![("services", list(hosts.iter().map(service).collect()))];
+    if !subset.is_empty() {
+        entries.push(("subset", text(subset)));
+    }
+    metadata([("istio", fields(entries))])
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,161 @@
+//! How a proxy speaks HTTP to the endpoints of a cluster.
+
+use std::collections::HashMap;
+
+use proto::{
+    envoy::{
+        config::{
+            cluster::v3::Cluster,
+            common::matcher::v3::{HttpHeadersMatch, MatchPredicate, match_predicate::Rule},
+            core::v3::{
+                Http1ProtocolOptions, Http2ProtocolOptions, HttpProtocolOptions as CommonOptions, KeepaliveSettings,
+                UpstreamHttpProtocolOptions,
+            },
+            route::v3::{HeaderMatcher, header_matcher::HeaderMatchSpecifier},
+        },
+        extensions::upstreams::http::v3::{
+            HttpProtocolOptions,
+            http_protocol_options::{
+                ExplicitHttpConfig, OutlierDetection, UpstreamProtocolOptions, UseDownstreamHttpConfig,
+                explicit_http_config::ProtocolConfig,
+            },
+        },
+    },
+    google::protobuf::Any,
+};
+use resources::{
+    Protocol,
+    kinds::{
+        config_map::H2UpgradePolicy,
+        destination_rule::{ClientTlsMode, ConnectionPool, H2Upgrade, HttpPool},
+    },
+};
+
+use super::{
+    Destination,
+    balancing::hash_policy,
+    limits::{span, unless_zero},
+};
+use crate::{
+    compile::wire::{any, edit, whole_text},
+    mesh::destination_rules::Policy,
+};
+
+const HTTP_OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
+
+/// The version of HTTP towards endpoints.
+#[derive(Clone, Copy)]
+pub(super) enum Version {
+    Fixed(Protocol),
+    /// That of each request.
+    OfClient,
+}
+
+impl Version {
+    pub(super) fn of(destination: &Destination<'_>) -> Self {
+        // A host outside of the mesh may not know HTTP/2, so it needs a rule of its own.
+        let by_mesh = destination.snapshot.settings.h2_upgrade_policy == H2UpgradePolicy::Upgrade
+            && destination.host.is_service();
+        match (destination.port.protocol, &destination.policy.pool) {
+            (Protocol::Unknown, pool) if destination.caller.is_gateway => Self::of_pool(Protocol::Http, pool, false),
+            (declared, pool) => Self::of_pool(declared, pool, by_mesh),
+        }
+    }
+
+    /// `by_mesh`: whether HTTP/1.1 is upgraded if the pool says nothing.
+    pub(super) fn of_pool(declared: Protocol, pool: &ConnectionPool, by_mesh: bool) -> Self {
+        let http = pool.http.clone().unwrap_or_default();
+        match (declared, http.h2_upgrade_policy) {
+            (protocol, _) if protocol.is_http() && http.use_client_protocol => Self::OfClient,
+            (Protocol::Http | Protocol::Unknown, H2Upgrade::Upgrade) => Self::Fixed(Protocol::Http2),
+            (Protocol::Http, H2Upgrade::Default) if by_mesh => Self::Fixed(Protocol::Http2),
+            (Protocol::Unknown, _) => Self::OfClient,
+            (protocol, _) => Self::Fixed(protocol),
+        }
+    }
+
+    /// The protocol of all connections, if they have the same.
+    pub(super) fn protocol(self) -> Option<Protocol> {
+        match self {
+            Self::Fixed(protocol) => Some(protocol),
+            Self::OfClient => None,
+        }
+    }
+}
+
+/// The `typed_extension_protocol_options` of a cluster. Routes may send requests to any port, so one for TCP has them if the
+/// policy says something about HTTP.
+pub(super) fn options(version: Version, policy: &Policy) -> HashMap<String, Any> {
+    let (tcp, http) = (policy.pool.tcp.clone().unwrap_or_default(), policy.pool.http.clone().unwrap_or_default());
+    let common = CommonOptions {
+        idle_timeout: span(http.idle_timeout.or(tcp.idle_timeout)),
+        max_connection_duration: span(tcp.max_connection_duration),
+        max_requests_per_connection: unless_zero(http.max_requests_per_connection),
+        ..Default::default()
+    };
+    let mut options = HttpProtocolOptions {
+        common_http_protocol_options: (common != CommonOptions::default()).then_some(common),
+        hash_policy: policy.load_balancer.consistent_hash.iter().filter_map(hash_policy).collect(),
+        outlier_detection: policy.outliers.as_ref().and_then(|outliers| errors(&outliers.error_statuses)),
+        ..Default::default()
+    };
+    if version.protocol().is_some_and(|protocol| !protocol.is_http()) && options == HttpProtocolOptions::default() {
+        return HashMap::new();
+    }
+    options.upstream_protocol_options = Some(protocol_options(version, &http));
+    [(HTTP_OPTIONS.to_owned(), any(&options))].into()
+}
+
+/// With TLS, each host of a wildcard is asked for its own name and must prove it, unless the rule has names.
+pub(super) fn name_server_by_request(cluster: &mut Cluster, policy: &Policy) {
+    let tls = policy.tls.as_ref().filter(|tls| matches!(tls.mode, ClientTlsMode::Simple | ClientTlsMode::Mutual));
+    let (Some(tls), Some(options)) = (tls, cluster.typed_extension_protocol_options.get_mut(HTTP_OPTIONS)) else {
+        return;
+    };
+    edit(options, |options: &mut HttpProtocolOptions| {
+        options.upstream_http_protocol_options = Some(UpstreamHttpProtocolOptions {
+            auto_sni: tls.sni.is_empty(),
+            auto_san_validation: tls.subject_alt_names.is_empty() && !tls.insecure_skip_verify,
+            ..Default::default()
+        });
+    });
+}
+
+fn protocol_options(version: Version, pool: &HttpPool) -> UpstreamProtocolOptions {
+    let http2 = Http2ProtocolOptions {
+        allow_connect: true,
+        max_concurrent_streams: unless_zero(pool.max_concurrent_streams),
+        connection_keepalive: pool.http2_keep_alive.as_ref().map(|pings| KeepaliveSettings {
+            interval: span(pings.interval),
+            timeout: span(pings.timeout),
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    let only =
+        |config| UpstreamProtocolOptions::ExplicitHttpConfig(ExplicitHttpConfig { protocol_config: Some(config) });
+    match version {
+        Version::Fixed(protocol) if protocol.is_http2() => only(ProtocolConfig::Http2ProtocolOptions(http2)),
+        Version::Fixed(_) => only(ProtocolConfig::HttpProtocolOptions(Http1ProtocolOptions::default())),
+        Version::OfClient => UpstreamProtocolOptions::UseDownstreamProtocolConfig(UseDownstreamHttpConfig {
+            http_protocol_options: Some(Http1ProtocolOptions::default()),
+            http2_protocol_options: Some(http2),
+            ..Default::default()
+        }),
+    }
+}
+
+/// The responses that outlier detection counts as errors, if the rule lists them.
+fn errors(statuses: &[u32]) -> Option<OutlierDetection> {
+    if statuses.is_empty() {
+        return None;
+    }
+    let statuses: Vec<_> = statuses.iter().map(u32::to_string).collect();
+    let status = HeaderMatcher {
+        name: ":status".to_owned(),
+        header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(whole_text(&statuses.join("|")))),
+        ..Default::default()
+    };
+    let rule = Rule::HttpResponseHeadersMatch(HttpHeadersMatch { headers: vec![status] });
+    Some(OutlierDetection { error_matcher: Some(MatchPredicate { rule: Some(rule) }) })
+}

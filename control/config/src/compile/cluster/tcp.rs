@@ -1,0 +1,83 @@
+//! What a destination rule says about connections that are not HTTP.
+//!
+//! Envoy has these settings in the TCP proxy of a listener. Our proxy also forwards connections that have no such listener:
+//! those of CONNECT and of captured programs. It reads the same message from the metadata of the cluster.
+
+use std::collections::HashMap;
+
+use proto::{
+    envoy::{
+        config::listener::v3::{Listener, filter::ConfigType},
+        extensions::filters::network::tcp_proxy::v3::{
+            TcpProxy,
+            tcp_proxy::{ClusterSpecifier, TunnelingConfig},
+        },
+        r#type::v3::{
+            HashPolicy,
+            hash_policy::{PolicySpecifier, SourceIp},
+        },
+    },
+    google::protobuf::Any,
+};
+
+use super::limits::span;
+use crate::{
+    compile::wire::{any, edit},
+    mesh::{
+        Mesh,
+        destination_rules::{Merged, Policy},
+    },
+    proxy::Proxy,
+};
+
+/// The typed metadata of a cluster.
+pub(super) fn metadata(policy: &Policy) -> HashMap<String, Any> {
+    let mut settings = TcpProxy::default();
+    apply(policy, &mut settings);
+    let entry = (settings != TcpProxy::default()).then(|| ("meshstore.tcp_proxy".to_owned(), any(&settings)));
+    entry.into_iter().collect()
+}
+
+/// Gives each TCP proxy of an Envoy the settings of its destination. Of weighted ones the first counts, as in Istio.
+pub(in crate::compile) fn add_to_listeners(listeners: &mut [Listener], mesh: &Mesh, proxy: &Proxy) {
+    if !proxy.is_envoy {
+        return;
+    }
+    let chains = listeners.iter_mut().flat_map(|one| one.filter_chains.iter_mut().chain(&mut one.default_filter_chain));
+    for filter in chains.flat_map(|chain| &mut chain.filters) {
+        let Some(ConfigType::TypedConfig(config)) = &mut filter.config_type else { continue };
+        edit(config, |tcp: &mut TcpProxy| {
+            if let Some(policy) = policy_of(tcp, mesh, proxy) {
+                apply(&policy, tcp);
+            }
+        });
+    }
+}
+
+fn policy_of(tcp: &TcpProxy, mesh: &Mesh, proxy: &Proxy) -> Option<Policy> {
+    let cluster = match tcp.cluster_specifier.as_ref()? {
+        ClusterSpecifier::Cluster(name) => name,
+        ClusterSpecifier::WeightedClusters(weighted) => &weighted.clusters.first()?.name,
+    };
+    let ["outbound", number, subset, host] = cluster.split('|').collect::<Vec<_>>()[..] else { return None };
+    let host = mesh.catalog.find(host, &proxy.namespace)?;
+    let port = host.ports.iter().find(|port| number.parse() == Ok(port.number))?;
+    let rules = mesh.destination_rules.followed(&host.name, host.namespace(), &mesh.caller(proxy));
+    let merged = Merged(&rules);
+    Some(merged.policy(port, merged.subsets().into_iter().find(|known| known.name == subset)))
+}
+
+fn apply(policy: &Policy, tcp: &mut TcpProxy) {
+    if let Some(pool) = &policy.pool.tcp {
+        tcp.idle_timeout = span(pool.idle_timeout);
+        tcp.max_downstream_connection_duration = span(pool.max_connection_duration);
+    }
+    if policy.load_balancer.consistent_hash.as_ref().is_some_and(|hash| hash.use_source_ip) {
+        tcp.hash_policy = vec![HashPolicy { policy_specifier: Some(PolicySpecifier::SourceIp(SourceIp {})) }];
+    }
+    tcp.tunneling_config = policy.tunnel.as_ref().map(|tunnel| {
+        let (host, port) = (&tunnel.target_host, tunnel.target_port);
+        let hostname = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+        TunnelingConfig { hostname, ..Default::default() }
+    });
+}

@@ -1,0 +1,161 @@
+//! The TLS of a cluster.
+//!
+//! - Of a rule's secret, authorities and revocation lists are part of the cluster. The private key is sent as an xDS secret.
+//! - A cluster whose secret is missing has no endpoints. It never falls back to plain text or to other authorities.
+
+use proto::{
+    envoy::{
+        config::{
+            cluster::v3::{
+                Cluster,
+                cluster::{ClusterDiscoveryType, DiscoveryType, TransportSocketMatch},
+            },
+            core::v3::TransportSocket,
+        },
+        extensions::transport_sockets::tls::v3::Secret as WireSecret,
+    },
+    google::protobuf::Struct,
+};
+use resources::{
+    Id, Kind, Protocol,
+    kinds::{
+        destination_rule::{ClientTls, ClientTlsMode},
+        secret::Secret,
+    },
+};
+use types::TrustDomain;
+
+use super::{Destination, http::Version};
+use crate::{
+    compile::{
+        endpoint,
+        names::{self, server_name},
+        tls::{self, Accept, Credential},
+        wire::{fields, text},
+    },
+    mesh::{
+        Mesh, Snapshot,
+        gateway_api::{BackendTls, backend_tls, client_certificate},
+    },
+    proxy::Proxy,
+};
+
+/// Sets mutual TLS for endpoints that support it, unless a destination rule or a `BackendTLSPolicy` says otherwise.
+pub(super) fn set(cluster: &mut Cluster, destination: &Destination<'_>, version: Version) {
+    let protocol = alpn(destination, version);
+    let Some(settings) = &destination.policy.tls else {
+        if let Some(policy) = backend_tls(destination.snapshot, destination.host, destination.port) {
+            set_by_policy(cluster, destination, policy, protocol);
+        } else if destination.snapshot.settings.enable_auto_mtls != Some(false) {
+            cluster.transport_socket_matches = automatic(of_mesh(destination, &ClientTls::default(), protocol));
+        }
+        return;
+    };
+    match settings.mode {
+        ClientTlsMode::Disable => {}
+        ClientTlsMode::IstioMutual => cluster.transport_socket = Some(of_mesh(destination, settings, protocol)),
+        ClientTlsMode::Simple | ClientTlsMode::Mutual => match credential(destination, settings) {
+            Some(credential) => {
+                cluster.transport_socket = Some(tls::web(settings, credential, &destination.host.name, protocol));
+            }
+            None => *cluster = without_endpoints(cluster),
+        },
+    }
+}
+
+fn set_by_policy(cluster: &mut Cluster, destination: &Destination<'_>, policy: BackendTls<'_>, protocol: Protocol) {
+    let (Destination { snapshot, caller, host, .. }, BackendTls { sni, names, authorities, .. }) =
+        (destination, policy);
+    if authorities.as_ref().is_some_and(Vec::is_empty) {
+        *cluster = without_endpoints(cluster);
+        return;
+    }
+    let certificate = client_certificate(snapshot, &caller.namespace, &caller.labels).map(|(id, _)| names::secret(&id));
+    let settings = ClientTls { sni, subject_alt_names: names, ..ClientTls::default() };
+    let credential = Credential { authorities, certificate, ..Credential::default() };
+    cluster.transport_socket = Some(tls::web(&settings, credential, &host.name, protocol));
+}
+
+/// The protocol that ALPN names. As for TCP, there is none if connections differ: a proxy offers what it opens each one for.
+pub(super) fn alpn(destination: &Destination<'_>, version: Version) -> Protocol {
+    version.protocol().filter(|_| destination.port.protocol != Protocol::Unknown).unwrap_or(Protocol::Tcp)
+}
+
+fn automatic(mutual_tls: TransportSocket) -> Vec<TransportSocketMatch> {
+    let entry = |name: &str, labels, socket| TransportSocketMatch {
+        name: name.to_owned(),
+        r#match: Some(labels),
+        transport_socket: Some(socket),
+    };
+    vec![
+        entry("tlsMode-istio", fields([("tlsMode", text("istio"))]), mutual_tls),
+        entry("tlsMode-disabled", Struct::default(), tls::plain()),
+    ]
+}
+
+fn of_mesh(destination: &Destination<'_>, settings: &ClientTls, protocol: Protocol) -> TransportSocket {
+    let Destination { host, port, trust_domain, .. } = destination;
+    let ClientTls { subject_alt_names: names, sni, .. } = settings.clone();
+    let identities = if names.is_empty() { endpoint::identities(host, trust_domain) } else { names };
+    let identities: Vec<_> = identities.into_iter().map(|uri| resolve_alias(uri, trust_domain)).collect();
+    // Without endpoints, their service accounts are not known yet. Accept any account of the service's namespace.
+    let accept = if identities.is_empty() {
+        Accept::Prefix(format!("spiffe://{trust_domain}/ns/{}/sa/", host.namespace()))
+    } else {
+        Accept::OneOf(identities)
+    };
+    let sni = if sni.is_empty() { server_name(port, destination.subset_name(), &host.name) } else { sni };
+    tls::upstream(&accept, sni, protocol)
+}
+
+/// A SPIFFE ID as configuration names it, in which `cluster.local` means our own trust domain, as in Istio.
+fn resolve_alias(uri: String, own: &TrustDomain) -> String {
+    uri.strip_prefix("spiffe://cluster.local/").map(|path| format!("spiffe://{own}/{path}")).unwrap_or(uri)
+}
+
+/// What the caller gets of the secret that `settings` name. `None` if it lacks what the mode needs.
+fn credential(destination: &Destination<'_>, settings: &ClientTls) -> Option<Credential> {
+    let Destination { snapshot, caller, .. } = destination;
+    let name = &settings.credential_name;
+    if name.is_empty() {
+        return Some(Credential::default());
+    }
+    let [separate, named] = [&format!("{name}-cacert"), name].map(|name| secret(snapshot, &caller.namespace, name));
+    let trusted = [separate, named].into_iter().flatten().find(|secret| secret.authorities().is_some());
+    let is_mutual = settings.mode == ClientTlsMode::Mutual;
+    let is_complete = if is_mutual {
+        caller.gets_keys && named.and_then(Secret::certificate).is_some()
+    } else {
+        trusted.is_some() || settings.insecure_skip_verify
+    };
+    is_complete.then(|| Credential {
+        authorities: trusted.and_then(Secret::authorities),
+        revocations: trusted.and_then(Secret::revocations),
+        certificate: is_mutual.then(|| name.clone()),
+    })
+}
+
+fn secret<'a>(snapshot: &'a Snapshot, namespace: &str, name: &str) -> Option<&'a Secret> {
+    snapshot.get(&Id { kind: Kind::Secret, namespace: namespace.to_owned(), name: name.to_owned() })?.spec()
+}
+
+fn without_endpoints(cluster: &Cluster) -> Cluster {
+    Cluster {
+        name: cluster.name.clone(),
+        metadata: cluster.metadata.clone(),
+        cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::Static.into())),
+        ..Default::default()
+    }
+}
+
+/// The client certificates that the clusters of `proxy` refer to.
+pub(in crate::compile) fn secrets(mesh: &Mesh, proxy: &Proxy) -> Vec<WireSecret> {
+    let named = mesh.destination_rules.client_certificates(proxy).into_iter();
+    let of_rules = named.filter_map(|name| Some((name.to_owned(), secret(&mesh.snapshot, &proxy.namespace, name)?)));
+    let of_gateway = client_certificate(&mesh.snapshot, &proxy.namespace, &proxy.labels);
+    let compile = |(name, secret): (String, &Secret)| {
+        let certificate = secret.certificate()?;
+        Some(tls::certificate_secret(&name, certificate.chain, certificate.key))
+    };
+    of_rules.chain(of_gateway.map(|(id, secret)| (names::secret(&id), secret))).filter_map(compile).collect()
+}

@@ -1,0 +1,83 @@
+//! Inbound listeners, which choose a filter chain by what a client sends first.
+//!
+//! - Within mutual TLS, the caller's proxy names HTTP by ALPN. In plain text, the request line shows it.
+
+use std::{net::IpAddr, time::Duration};
+
+use proto::envoy::{
+    config::{
+        core::v3::{TrafficDirection, TransportSocket},
+        listener::v3::{Filter, FilterChain, FilterChainMatch, Listener},
+    },
+    extensions::filters::listener::http_inspector::v3::HttpInspector,
+};
+use resources::Protocol;
+
+use super::{
+    listener::{listener, listener_filter, tls_inspector},
+    wire::{any, duration},
+};
+use crate::mesh::Snapshot;
+
+/// How long a listener waits for the first bytes of a client that has to speak first.
+const CLIENT_FIRST: Duration = Duration::from_secs(15);
+/// The same where the server may speak first. Callers with a proxy never wait for it, since they begin with TLS.
+const SERVER_FIRST: Duration = Duration::from_secs(2);
+/// The names of HTTP in ALPN, and those that Envoy's HTTP inspector gives it.
+const HTTP: [&str; 4] = ["h2", "h2c", "http/1.1", "http/1.0"];
+
+/// Which connections an inbound listener accepts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Accepts {
+    Tls,
+    Plain,
+    Both,
+}
+
+/// The listener of a port. `serve` returns the TLS settings and the filters for one protocol.
+pub(super) fn inbound(
+    (bind, port): (IpAddr, u16),
+    protocol: Protocol,
+    accepts: Accepts,
+    snapshot: &Snapshot,
+    serve: impl Fn(Protocol) -> (TransportSocket, Vec<Filter>),
+) -> Listener {
+    let is_undeclared = protocol == Protocol::Unknown;
+    let inspects = is_undeclared || accepts == Accepts::Both;
+    let chain = |name: &str, transport: &str, served: Protocol, ends_tls: bool| {
+        let (tls, filters) = serve(served);
+        let only_http = is_undeclared && served.is_http();
+        let matches = FilterChainMatch {
+            transport_protocol: transport.to_owned(),
+            application_protocols: if only_http { HTTP.map(str::to_owned).into() } else { Vec::new() },
+            ..Default::default()
+        };
+        FilterChain {
+            name: if only_http { format!("{name}-http") } else { name.to_owned() },
+            filter_chain_match: inspects.then_some(matches),
+            filters,
+            transport_socket: ends_tls.then_some(tls),
+            ..Default::default()
+        }
+    };
+    let mut filter_chains = Vec::new();
+    for served in if is_undeclared { vec![Protocol::Http, Protocol::Tcp] } else { vec![protocol] } {
+        filter_chains.extend((accepts != Accepts::Plain).then(|| chain("tls", "tls", served, true)));
+        filter_chains.extend((accepts != Accepts::Tls).then(|| chain("plain", "raw_buffer", served, false)));
+    }
+    if is_undeclared && accepts == Accepts::Plain {
+        filter_chains.push(chain("own-tls", "tls", Protocol::Tcp, false));
+    }
+    let http_inspector = || listener_filter("envoy.filters.listener.http_inspector", any(&HttpInspector::default()));
+    let may_greet = accepts != Accepts::Tls && (is_undeclared || !protocol.is_http());
+    let timeout = snapshot.settings.protocol_detection_timeout();
+    Listener {
+        filter_chains,
+        listener_filters: inspects.then(tls_inspector).into_iter().chain(is_undeclared.then(http_inspector)).collect(),
+        listener_filters_timeout: inspects
+            .then(|| duration(timeout.unwrap_or(if may_greet { SERVER_FIRST } else { CLIENT_FIRST }))),
+        // After the timeout, a silent connection continues as plain text.
+        continue_on_listener_filters_timeout: inspects,
+        ..listener(bind, port, TrafficDirection::Inbound, Vec::new())
+    }
+}

@@ -1,0 +1,212 @@
+//! The way in for the callers of other clusters: east-west gateways, and the ports of exported workloads.
+//!
+//! - A gateway forwards by the TLS server name, `[SUBSET.]PORT.SERVICE.NAMESPACE.PEER.peer`, and cannot see who calls. So it
+//!   forwards only to proxies that end mutual TLS, and never to another cluster.
+//! - An exported port has filter chains for each peer. They trust that peer's roots, and accept only its trust domain. All other
+//!   chains trust our own roots alone.
+
+use std::{collections::BTreeSet, iter::once, net::SocketAddr};
+
+use proto::{
+    envoy::config::{
+        cluster::v3::Cluster,
+        endpoint::v3::{ClusterLoadAssignment, LocalityLbEndpoints},
+        listener::v3::{FilterChain, Listener},
+    },
+    federation::{ExportedPort, ExportedService, ExportedSubset, Gateway},
+};
+use resources::{
+    Protocol, ROOT_NAMESPACE, full_name,
+    kinds::{service_export::ServiceExport, workload_entry::WorkloadEntry},
+    selects,
+};
+
+use super::{
+    Authorization, Compiled, cluster, endpoint, listener, tls,
+    wire::{duration, socket},
+};
+use crate::{
+    mesh::{Host, Peer, Port, Snapshot, destination_rules::Merged, export_of},
+    proxy::Proxy,
+};
+
+/// The callers of a gateway try again when it closes their connection. So it gives a silent workload up soon.
+const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
+/// The server name, and the missing cluster, of a gateway without exports. Envoy refuses a listener without filter chains.
+const NOTHING: &str = "nothing.invalid";
+
+/// The workloads of a subset behind one port of an exported service.
+struct Target<'a> {
+    host: &'a Host,
+    port: &'a Port,
+    /// Empty for all workloads.
+    subset: String,
+    /// Each with the port of its proxy.
+    workloads: Vec<(&'a WorkloadEntry, u16)>,
+}
+
+impl Target<'_> {
+    fn server_name(&self, peer: &Peer) -> String {
+        let (id, dot) = (self.host.stored.id(), if self.subset.is_empty() { "" } else { "." });
+        format!("{}{dot}{}.{}.{}.{}", self.subset, self.port.number, id.name, id.namespace, domain(peer))
+    }
+
+    fn cluster(&self) -> Cluster {
+        let name = format!("exported|{}|{}|{}", self.port.number, self.subset, self.host.name);
+        let workloads = self.workloads.iter();
+        let endpoints =
+            workloads.map(|(workload, port)| endpoint::plain(socket(&*workload.address, *port), workload.weight));
+        let endpoints = vec![LocalityLbEndpoints { lb_endpoints: endpoints.collect(), ..Default::default() }];
+        Cluster {
+            load_assignment: Some(ClusterLoadAssignment {
+                cluster_name: name.clone(),
+                endpoints,
+                ..Default::default()
+            }),
+            connect_timeout: Some(duration(CONNECT_TIMEOUT)),
+            metadata: Some(cluster::service_metadata(&[self.host], &self.subset)),
+            ..cluster::for_connections(name)
+        }
+    }
+}
+
+/// The end of all server names that the callers of `peer` use.
+fn domain(peer: &Peer) -> String {
+    format!("{}.peer", peer.name())
+}
+
+fn exported_hosts(compiled: &Compiled) -> impl Iterator<Item = (&Host, &ServiceExport)> {
+    compiled.snapshot.all::<ServiceExport>().filter_map(|(stored, export)| {
+        let host = compiled.catalog.first(&full_name(&stored.id().name, &stored.id().namespace))?;
+        host.is_service().then_some((&**host, export))
+    })
+}
+
+fn targets<'a>(compiled: &Compiled, host: &'a Host, port: &'a Port) -> Vec<Target<'a>> {
+    let policies = compiled.peer_authentications.of(host.namespace());
+    let serving = host.endpoints().into_iter().filter_map(|(_, workload)| Some((workload, port.at(workload)?)));
+    let guarded: Vec<_> = serving
+        .filter(|(workload, number)| workload.has_ip() && endpoint::ends_mtls(&policies, port, workload, *number))
+        .collect();
+    let rules = compiled.destination_rules.of(&host.name, host.namespace(), host.namespace());
+    let merged = Merged(&rules);
+    let subsets = merged.subsets().into_iter().map(|subset| {
+        let workloads = guarded.iter().filter(|(workload, _)| selects(&subset.labels, &workload.labels));
+        Target { host, port, subset: subset.name.clone(), workloads: workloads.copied().collect() }
+    });
+    once(Target { host, port, subset: String::new(), workloads: guarded.clone() }).chain(subsets).collect()
+}
+
+/// What `peer` learns of the services that it may call. It learns no address of a workload.
+pub fn exports(compiled: &Compiled, peer: &Peer) -> Vec<ExportedService> {
+    let subset = |target: Target<'_>| ExportedSubset {
+        server_name: target.server_name(peer),
+        endpoints: u32::try_from(target.workloads.len()).unwrap_or(u32::MAX),
+        name: target.subset,
+    };
+    let service = |host: &Host| {
+        let port = |port: &Port| ExportedPort {
+            number: port.number.into(),
+            name: port.name.clone(),
+            protocol: protocol_name(port.protocol).to_owned(),
+            subsets: targets(compiled, host, port).into_iter().map(subset).collect(),
+        };
+        let accounts: BTreeSet<_> =
+            host.endpoints().into_iter().map(|(_, workload)| &workload.service_account).collect();
+        ExportedService {
+            namespace: host.namespace().to_owned(),
+            name: host.stored.id().name.clone(),
+            digest: String::new(),
+            service_accounts: accounts.into_iter().filter(|account| !account.is_empty()).cloned().collect(),
+            ports: host.ports.iter().map(port).collect(),
+        }
+    };
+    exported_hosts(compiled).filter(|(_, export)| export.is_for(peer.name())).map(|(host, _)| service(host)).collect()
+}
+
+fn protocol_name(protocol: Protocol) -> &'static str {
+    match protocol {
+        Protocol::Http => "http",
+        Protocol::Http2 => "http2",
+        Protocol::Grpc => "grpc",
+        Protocol::GrpcWeb => "grpc-web",
+        Protocol::Tcp => "tcp",
+        Protocol::Unknown => "",
+    }
+}
+
+/// The gateways that have registered. Only their service account can draw the traffic of peers.
+pub fn gateways(snapshot: &Snapshot) -> Vec<Gateway> {
+    let workloads =
+        snapshot.all_in::<WorkloadEntry>(GATEWAY_NAMESPACE).filter_map(|stored| stored.spec::<WorkloadEntry>());
+    let gateway = |workload: &WorkloadEntry| {
+        let (host, port) = (&workload.address, u16::try_from(*workload.ports.get(GATEWAY_PORT_NAME)?).ok()?);
+        let address =
+            host.parse().map_or_else(|_| format!("{host}:{port}"), |ip| SocketAddr::new(ip, port).to_string());
+        let locality = workload.locality().0.join("/").trim_end_matches('/').to_owned();
+        Some(Gateway { address, locality, unreachable: false })
+    };
+    workloads.filter(|workload| workload.service_account == GATEWAY_ACCOUNT).filter_map(gateway).collect()
+}
+
+/// The listener and the clusters of `proxy`, if it is an east-west gateway.
+pub(super) fn gateway(compiled: &Compiled, proxy: &Proxy) -> Option<(Listener, Vec<Cluster>)> {
+    let is_gateway = proxy.namespace == GATEWAY_NAMESPACE && proxy.service_account == GATEWAY_ACCOUNT;
+    let inbound = proxy.inbound.iter().find(|inbound| is_gateway && inbound.name == GATEWAY_PORT_NAME)?;
+    let stats = listener::stat_prefix("gateway", inbound.bind, inbound.port, Protocol::Tcp);
+    let chain = |name, cluster: &str| {
+        listener::chain(vec![name], None, vec![listener::tcp(&stats, vec![(cluster.to_owned(), 1)])])
+    };
+    let (peers, mut chains, mut clusters) = (Peer::all(&compiled.snapshot), Vec::new(), Vec::new());
+    for (host, export) in exported_hosts(compiled) {
+        for target in host.ports.iter().flat_map(|port| targets(compiled, host, port)) {
+            let cluster = target.cluster();
+            // With a chain for each peer, a new peer changes none, and Envoy keeps the connections of the others.
+            let callers = peers.iter().filter(|peer| export.is_for(peer.name()));
+            chains.extend(callers.map(|peer| chain(target.server_name(peer), &cluster.name)));
+            clusters.push(cluster);
+        }
+    }
+    if chains.is_empty() {
+        chains.push(chain(NOTHING.to_owned(), NOTHING));
+    }
+    Some((listener::by_server_name(inbound.bind, inbound.port, chains), clusters))
+}
+
+/// Opens an inbound listener to the peers that one of its `hosts` is exported to. Their callers pass the same filters as our own.
+pub(super) fn admit_peers<'a>(
+    mut listener: Listener,
+    snapshot: &Snapshot,
+    authorization: &Authorization,
+    hosts: impl Iterator<Item = &'a Host>,
+) -> Listener {
+    let exports: Vec<_> = hosts.filter_map(|host| export_of(snapshot, host)).collect();
+    let mut peers = Peer::all(snapshot);
+    peers.retain(|peer| exports.iter().any(|export| export.is_for(peer.name())));
+    let own = &listener.filter_chains;
+    let chains: Vec<_> =
+        peers.iter().flat_map(|peer| own.iter().filter_map(move |own| chain_for(peer, own, authorization))).collect();
+    let inspector = listener::tls_inspector();
+    if !chains.is_empty() && !listener.listener_filters.contains(&inspector) {
+        listener.listener_filters.push(inspector);
+    }
+    listener.filter_chains.extend(chains);
+    listener
+}
+
+/// A copy of a chain for the callers of `peer`. `None` unless the chain ends mutual TLS.
+fn chain_for(peer: &Peer, own: &FilterChain, authorization: &Authorization) -> Option<FilterChain> {
+    let transport_socket = Some(tls::downstream_for(peer, own.transport_socket.clone()?));
+    let mut chain = FilterChain { name: format!("{}-{}", own.name, domain(peer)), transport_socket, ..own.clone() };
+    chain.filter_chain_match.get_or_insert_default().server_names = vec![format!("*.{}", domain(peer))];
+    chain.filters.insert(0, authorization.sole_identity(peer.trust_domain()));
+    Some(chain)
+}
+
+/// The namespace of east-west gateways.
+pub const GATEWAY_NAMESPACE: &str = ROOT_NAMESPACE;
+
+/// Their service account.
+pub const GATEWAY_ACCOUNT: &str = "east-west-gateway";
+/// The name under which they register their port.
+pub const GATEWAY_PORT_NAME: &str = "east-west";

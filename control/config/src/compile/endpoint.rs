@@ -1,0 +1,183 @@
+//! Endpoints: the addresses of a host's workloads.
+//!
+//! - Every group of endpoints has a locality and a weight. gRPC ignores groups without them.
+//! - Endpoints are ordered by priority, locality and address, so that equal sets of workloads give equal bytes.
+
+use std::collections::BTreeMap;
+
+use proto::envoy::config::{
+    core::v3::{Address, Locality as WireLocality},
+    endpoint::v3::{ClusterLoadAssignment, Endpoint, LbEndpoint, LocalityLbEndpoints, lb_endpoint},
+};
+use resources::{
+    Id, Resolution,
+    kinds::{
+        destination_rule::{Distance, Locality},
+        peer_authentication::MutualTlsMode,
+        workload_entry::{WorkloadEntry, app_ports},
+    },
+    selects,
+};
+use types::TrustDomain;
+
+use super::{
+    cluster::Destination,
+    remote::add_endpoints,
+    wire::{fields, metadata, number, socket, text},
+};
+use crate::mesh::{
+    Host, Port, Target,
+    mutual_tls::{Policies, mode},
+};
+
+/// A workload with this label has a proxy that supports mutual TLS.
+pub const TLS_MODE_LABEL: &str = "security.istio.io/tlsMode";
+pub(super) const TLS_MODE: &str = "istio";
+/// The metadata of an endpoint that selects its transport socket.
+pub(super) const SOCKET_MATCH: &str = "envoy.transport_socket_match";
+/// The weight of a locality that gets one percent of the requests. It leaves room to divide a share.
+const PERCENT_WEIGHT: u64 = 100;
+
+/// The endpoints of a destination, in the priorities and with the weights that they have for its caller.
+pub(super) fn assignment(destination: &Destination<'_>) -> ClusterLoadAssignment {
+    let Destination { policy, caller, snapshot, .. } = destination;
+    let setting = policy.locality(&snapshot.settings);
+    let mut priorities = BTreeMap::<Distance, BTreeMap<Locality<'_>, Vec<LbEndpoint>>>::new();
+    for (workload, endpoint) in by_address(destination).into_values() {
+        let distance = setting.as_ref().map(|setting| setting.distance(&caller.labels, workload)).unwrap_or_default();
+        priorities.entry(distance).or_default().entry(workload.locality()).or_default().push(endpoint);
+    }
+    let shares = setting.as_ref().and_then(|setting| setting.shares(&caller.labels));
+    let mut endpoints = Vec::new();
+    for (priority, localities) in (0..).zip(priorities.into_values()) {
+        let weights = locality_weights(&localities, shares);
+        endpoints.extend(localities.into_iter().filter_map(|(locality, lb_endpoints)| {
+            let [region, zone, sub_zone] = locality.0.map(str::to_owned);
+            Some(LocalityLbEndpoints {
+                load_balancing_weight: number(u32::try_from(*weights.get(&locality)?).unwrap_or(u32::MAX)),
+                locality: Some(WireLocality { region, zone, sub_zone }),
+                lb_endpoints,
+                priority,
+                ..Default::default()
+            })
+        }));
+    }
+    add_endpoints(&mut endpoints, destination);
+    ClusterLoadAssignment { cluster_name: destination.name(), endpoints, ..Default::default() }
+}
+
+/// The workloads that serve a destination. Of several with the same address, the first counts.
+fn by_address<'a>(destination: &Destination<'a>) -> BTreeMap<String, (&'a WorkloadEntry, LbEndpoint)> {
+    let Destination { host, port, subset, peer_authentications: policies, .. } = *destination;
+    let mut found = BTreeMap::new();
+    for (id, workload) in host.endpoints() {
+        let serves = subset.is_none_or(|subset| selects(&subset.labels, &workload.labels))
+            && (host.resolution != Resolution::Static || workload.has_ip());
+        let Some(number) = port.at(workload).filter(|_| serves) else { continue };
+        let accepts_tls = ends_mtls(policies, port, workload, number);
+        let endpoint = endpoint(id, workload, socket(&*workload.address, number), accepts_tls);
+        found.entry(format!("{}:{number}", workload.address)).or_insert((workload, endpoint));
+    }
+    found
+}
+
+/// The weight of a locality is that of its endpoints. With `shares`, the localities of each pattern divide its share by these
+/// weights, and all others are left out.
+fn locality_weights<'a>(
+    localities: &BTreeMap<Locality<'a>, Vec<LbEndpoint>>,
+    shares: Option<&BTreeMap<String, u32>>,
+) -> BTreeMap<Locality<'a>, u64> {
+    let weight = |endpoint: &LbEndpoint| endpoint.load_balancing_weight.map_or(1, |weight| u64::from(weight.value));
+    let sizes = localities.iter().map(|(locality, endpoints)| (*locality, endpoints.iter().map(weight).sum::<u64>()));
+    let Some(shares) = shares else { return sizes.collect() };
+    let mut weights = BTreeMap::new();
+    for (pattern, percent) in shares.iter().filter(|(_, percent)| **percent > 0) {
+        let within = sizes.clone().filter(|(locality, _)| locality.is_in(pattern));
+        let total: u64 = within.clone().map(|(_, size)| size).sum();
+        let share = u64::from(*percent) * PERCENT_WEIGHT;
+        weights.extend(within.map(|(locality, size)| (locality, share.saturating_mul(size).div_ceil(total))));
+    }
+    weights
+}
+
+/// Whether a proxy ends mutual TLS on the port `number` of a workload.
+pub(super) fn ends_mtls(policies: &Policies, port: &Port, workload: &WorkloadEntry, number: u16) -> bool {
+    supports_mtls(workload)
+        && mode(policies, &workload.labels, &policy_ports(port, workload, number)) != MutualTlsMode::Disable
+}
+
+/// The numbers by which a policy may name a port: that of the workload itself, and `number`, that of its proxy. Proxies
+/// register the former as a label.
+fn policy_ports(port: &Port, workload: &WorkloadEntry, number: u16) -> [u16; 2] {
+    let registered = app_ports(&workload.labels).find(|(name, _)| workload.ports.get(*name) == Some(&number.into()));
+    let target = match port.target {
+        Target::Number(target) => target,
+        Target::Name(_) => number,
+    };
+    [registered.map_or(target, |(_, port)| port), number]
+}
+
+fn endpoint(id: Option<&Id>, workload: &WorkloadEntry, address: Address, accepts_tls: bool) -> LbEndpoint {
+    let mut entries = Vec::new();
+    if accepts_tls {
+        entries.push((SOCKET_MATCH, fields([("tlsMode", text(TLS_MODE))])));
+    }
+    if let Some(id) = id {
+        entries.push(("istio", fields([("workload", text(&workload_name(id, workload)))])));
+    }
+    LbEndpoint { metadata: (!entries.is_empty()).then(|| metadata(entries)), ..plain(address, workload.weight) }
+}
+
+/// An endpoint without metadata.
+pub(super) fn plain(address: Address, weight: u32) -> LbEndpoint {
+    LbEndpoint {
+        load_balancing_weight: number(weight.max(1)),
+        host_identifier: Some(lb_endpoint::HostIdentifier::Endpoint(Endpoint {
+            address: Some(address),
+            ..Default::default()
+        })),
+        ..Default::default()
+    }
+}
+
+/// Whether callers speak mutual TLS to a compiled endpoint.
+pub(super) fn accepts_mtls(endpoint: &LbEndpoint) -> bool {
+    endpoint.metadata.as_ref().is_some_and(|metadata| metadata.filter_metadata.contains_key(SOCKET_MATCH))
+}
+
+pub(super) fn supports_mtls(workload: &WorkloadEntry) -> bool {
+    workload.labels.get(TLS_MODE_LABEL).is_some_and(|mode| mode == TLS_MODE)
+}
+
+/// `NAME;NAMESPACE;APP;VERSION;CLUSTER`: the source of labels in telemetry. The cluster is empty, as there is only one.
+fn workload_name(id: &Id, workload: &WorkloadEntry) -> String {
+    let label = |names: [&str; 2]| names.iter().find_map(|name| workload.labels.get(*name)).map_or("", String::as_str);
+    let app = label(["service.istio.io/canonical-name", "app"]);
+    let version = label(["service.istio.io/canonical-revision", "version"]);
+    format!("{};{};{app};{version};", own_name(id, workload), id.namespace)
+}
+
+/// The name that a workload gave itself. The entry of a registered workload is named `NAME.ACCOUNT`.
+pub(crate) fn own_name<'a>(id: &'a Id, workload: &WorkloadEntry) -> &'a str {
+    let name = id.name.strip_suffix(&*workload.service_account).and_then(|name| name.strip_suffix('.'));
+    name.unwrap_or(&id.name)
+}
+
+/// The SPIFFE IDs that endpoints of `host` may have, in order.
+pub(super) fn identities(host: &Host, trust_domain: &TrustDomain) -> Vec<String> {
+    if !host.subject_alt_names.is_empty() {
+        let mut names = host.subject_alt_names.clone();
+        names.sort();
+        return names;
+    }
+    // A gateway has the label with another value. It proves its identity on ports with `ISTIO_MUTUAL`.
+    let with_mtls = host.endpoints().into_iter().filter(|(_, workload)| workload.labels.contains_key(TLS_MODE_LABEL));
+    let namespace = host.namespace();
+    let mut uris: Vec<_> = with_mtls
+        .filter(|(_, workload)| !workload.service_account.is_empty())
+        .map(|(_, workload)| format!("spiffe://{trust_domain}/ns/{namespace}/sa/{}", workload.service_account))
+        .collect();
+    uris.sort();
+    uris.dedup();
+    uris
+}

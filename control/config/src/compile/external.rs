@@ -1,0 +1,250 @@
+//! The filters by which a provider decides about requests and connections, for policies with the action `CUSTOM`.
+//!
+//! - As in Istio, rules without effect mark what they match, and the provider decides about what is marked.
+//! - If the provider cannot be asked, or policies name several, everything that their rules match is refused.
+//! - For a policy on trial, the provider is asked too, but its answer changes nothing.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use proto::envoy::{
+    config::{
+        core::v3::{
+            ApiVersion, GrpcService, HeaderValue, HttpUri,
+            grpc_service::{EnvoyGrpc, TargetSpecifier},
+            http_uri::HttpUpstreamType,
+        },
+        rbac::v3::{Policy, Rbac, rbac},
+    },
+    extensions::filters::{
+        http::ext_authz::v3::{
+            AuthorizationRequest, AuthorizationResponse, BufferSettings, ExtAuthz, HttpService, ext_authz::Services,
+        },
+        network::ext_authz::v3::ExtAuthz as NetworkExtAuthz,
+    },
+    r#type::{
+        matcher::v3::{
+            ListStringMatcher, MetadataMatcher, StringMatcher, ValueMatcher,
+            metadata_matcher::{PathSegment, path_segment::Segment},
+            string_matcher::MatchPattern,
+            value_matcher,
+        },
+        v3::HttpStatus,
+    },
+};
+use resources::kinds::config_map::{Authorizer, HttpAuthorizer, RequestBody, Service};
+
+use super::{
+    names::outbound_cluster,
+    wire::{duration, starting_with},
+};
+use crate::mesh::{Catalog, Snapshot, policies::AppliedPolicy, provider_host};
+
+pub(super) const HTTP: &str = "envoy.filters.http.ext_authz";
+pub(super) const NETWORK: &str = "envoy.filters.network.ext_authz";
+/// What precedes the provider in the name of a rule. As in Istio.
+const RULES: &str = "istio-ext-authz-";
+/// What ends the name of a rule whose provider cannot be asked. As in Istio.
+const REFUSED: &str = "-deny-due-to-bad-CUSTOM-action";
+/// The prefix of what Envoy tells about the rules that mark requests. As in Istio.
+const MARKS: &str = "istio_ext_authz_";
+/// The same for policies on trial.
+const MARKS_ON_TRIAL: &str = "istio_ext_authz_dry_run_";
+
+/// The providers that policies name. `None`: it cannot be asked.
+pub(super) struct Providers(BTreeMap<String, Option<Provider>>);
+
+/// The filters that ask a provider about everything.
+struct Provider {
+    http: ExtAuthz,
+    /// Providers that are asked by HTTP decide about requests only.
+    tcp: Option<NetworkExtAuthz>,
+}
+
+/// The rules of all policies that name one provider.
+pub(super) struct Asking<'a> {
+    pub(super) rules: Rbac,
+    /// `None`: what the rules match is refused.
+    pub(super) provider: Option<Marked<'a>>,
+}
+
+/// A provider, and the marks of the requests about which it is asked.
+pub(super) struct Marked<'a> {
+    provider: &'a Provider,
+    /// Precedes the names of the rules.
+    rules: String,
+    /// The prefix under which the filter with the rules tells the one that matched.
+    pub(super) marks: &'static str,
+}
+
+impl Providers {
+    pub(super) fn new(policies: &[AppliedPolicy], snapshot: &Snapshot, catalog: &Catalog) -> Self {
+        let find = |name: &str| {
+            let known = snapshot.settings.extension_providers.iter().find(|provider| provider.name == name)?;
+            Provider::new(known.authorizer()?, catalog)
+        };
+        let names = policies.iter().filter_map(|applying| applying.policy().provider.as_ref());
+        Self(names.map(|provider| (provider.name.clone(), find(&provider.name))).collect())
+    }
+
+    /// `rules_of`: the rules of a policy, by their names.
+    pub(super) fn asking(
+        &self,
+        policies: &[AppliedPolicy],
+        rules_of: impl Fn(&AppliedPolicy) -> Vec<(String, Policy)>,
+    ) -> Vec<Asking<'_>> {
+        let mut groups: BTreeMap<(bool, &str), Vec<&AppliedPolicy>> = BTreeMap::new();
+        for applying in policies {
+            if let Some(provider) = &applying.policy().provider {
+                groups.entry((applying.is_dry_run, &provider.name)).or_default().push(applying);
+            }
+        }
+        let enforced: BTreeSet<_> = groups.keys().filter(|(is_dry_run, _)| !is_dry_run).collect();
+        let is_clear = enforced.len() == 1;
+        let asking = groups.iter().filter_map(|((is_dry_run, name), policies)| {
+            let prefix = format!("{RULES}{name}-");
+            let provider = self.0.get(*name)?.as_ref().filter(|_| is_clear || *is_dry_run);
+            if provider.is_none() && *is_dry_run {
+                return None;
+            }
+            let end = if provider.is_none() { REFUSED } else { "" };
+            let rules = policies.iter().flat_map(|applying| rules_of(applying));
+            let policies: HashMap<_, _> =
+                rules.map(|(rule, policy)| (format!("{prefix}{rule}{end}"), policy)).collect();
+            let marks = if *is_dry_run { MARKS_ON_TRIAL } else { MARKS };
+            Some(Asking {
+                rules: Rbac { action: rbac::Action::Deny.into(), policies, ..Rbac::default() },
+                provider: provider.map(|provider| Marked { provider, rules: prefix, marks }),
+            })
+        });
+        asking.collect()
+    }
+}
+
+impl Marked<'_> {
+    /// The filter for requests. `marked_by`: the name of the filter with the rules.
+    pub(super) fn http(&self, marked_by: &str) -> ExtAuthz {
+        ExtAuthz {
+            filter_enabled_metadata: Some(self.condition(marked_by)),
+            shadow_mode: self.marks == MARKS_ON_TRIAL,
+            ..self.provider.http.clone()
+        }
+    }
+
+    /// The filter for connections.
+    pub(super) fn tcp(&self, marked_by: &str) -> Option<NetworkExtAuthz> {
+        Some(NetworkExtAuthz {
+            filter_enabled_metadata: Some(self.condition(marked_by)),
+            shadow_mode: self.is_on_trial(),
+            ..self.provider.tcp.clone()?
+        })
+    }
+
+    /// Whether its decisions are only recorded.
+    pub(super) fn is_on_trial(&self) -> bool {
+        self.marks == MARKS_ON_TRIAL
+    }
+
+    fn condition(&self, marked_by: &str) -> MetadataMatcher {
+        let key = Segment::Key(format!("{}shadow_effective_policy_id", self.marks));
+        let rule = value_matcher::MatchPattern::StringMatch(starting_with(&*self.rules));
+        MetadataMatcher {
+            filter: marked_by.to_owned(),
+            path: vec![PathSegment { segment: Some(key) }],
+            value: Some(ValueMatcher { match_pattern: Some(rule) }),
+            invert: false,
+        }
+    }
+}
+
+impl Provider {
+    /// `None` if the mesh does not have its service.
+    fn new(authorizer: Authorizer<'_>, catalog: &Catalog) -> Option<Self> {
+        let service = authorizer.service();
+        let host = provider_host(service.name, catalog)?;
+        let port = host.ports.iter().find(|port| u32::from(port.number) == service.port)?;
+        let cluster = outbound_cluster(port.number, "", &host.name);
+        let (fail_open, routes_again, body) = match authorizer {
+            Authorizer::Http(http) => (http.fail_open, http.clear_route_cache, &http.include_request_body_in_check),
+            Authorizer::Grpc(grpc) => (grpc.fail_open, grpc.clear_route_cache, &grpc.include_request_body_in_check),
+        };
+        let common = ExtAuthz {
+            transport_api_version: ApiVersion::V3.into(),
+            failure_mode_allow: fail_open,
+            clear_route_cache: routes_again,
+            status_on_error: Some(HttpStatus { code: service.status_on_error().into() }),
+            with_request_body: body.as_ref().map(buffer),
+            ..ExtAuthz::default()
+        };
+        Some(match authorizer {
+            Authorizer::Http(http) => {
+                let asked = Services::HttpService(http_service(http, &service, &host.name, cluster));
+                let allowed_headers = headers(http.request_headers());
+                Self { http: ExtAuthz { services: Some(asked), allowed_headers, ..common }, tcp: None }
+            }
+            Authorizer::Grpc(_) => {
+                let target = EnvoyGrpc { cluster_name: cluster, authority: host.name.clone(), ..EnvoyGrpc::default() };
+                let asked = GrpcService {
+                    target_specifier: Some(TargetSpecifier::EnvoyGrpc(target)),
+                    timeout: Some(duration(service.timeout())),
+                    ..GrpcService::default()
+                };
+                let tcp = NetworkExtAuthz {
+                    stat_prefix: "tcp.".to_owned(),
+                    transport_api_version: ApiVersion::V3.into(),
+                    failure_mode_allow: fail_open,
+                    grpc_service: Some(asked.clone()),
+                    ..NetworkExtAuthz::default()
+                };
+                Self { http: ExtAuthz { services: Some(Services::GrpcService(asked)), ..common }, tcp: Some(tcp) }
+            }
+        })
+    }
+}
+
+fn http_service(http: &HttpAuthorizer, service: &Service<'_>, host: &str, cluster: String) -> HttpService {
+    // Envoy takes the values for formats, in which a percent sign is written twice.
+    let added = http.include_additional_headers_in_check.iter().map(|(name, value)| HeaderValue {
+        key: name.clone(),
+        value: value.replace('%', "%%"),
+        ..HeaderValue::default()
+    });
+    let request = AuthorizationRequest { headers_to_add: added.collect(), ..AuthorizationRequest::default() };
+    let response = AuthorizationResponse {
+        allowed_upstream_headers: headers(&http.headers_to_upstream_on_allow),
+        allowed_client_headers: headers(&http.headers_to_downstream_on_deny),
+        allowed_client_headers_on_success: headers(&http.headers_to_downstream_on_allow),
+        ..AuthorizationResponse::default()
+    };
+    HttpService {
+        server_uri: Some(HttpUri {
+            uri: format!("http://{host}"),
+            timeout: Some(duration(service.timeout())),
+            http_upstream_type: Some(HttpUpstreamType::Cluster(cluster)),
+        }),
+        path_prefix: http.path_prefix.clone(),
+        authorization_request: (!request.headers_to_add.is_empty()).then_some(request),
+        authorization_response: (response != AuthorizationResponse::default()).then_some(response),
+        ..HttpService::default()
+    }
+}
+
+fn buffer(body: &RequestBody) -> BufferSettings {
+    BufferSettings {
+        max_request_bytes: body.max_request_bytes,
+        allow_partial_message: body.allow_partial_message,
+        pack_as_bytes: body.pack_as_bytes,
+    }
+}
+
+/// Matches the names of headers: `NAME`, `PREFIX*` or `*SUFFIX`. `None` without any.
+fn headers(names: &[String]) -> Option<ListStringMatcher> {
+    let matcher = |name: &String| {
+        let pattern = match (name.strip_prefix('*'), name.strip_suffix('*')) {
+            (Some(suffix), _) => MatchPattern::Suffix(suffix.to_owned()),
+            (None, Some(prefix)) => MatchPattern::Prefix(prefix.to_owned()),
+            (None, None) => MatchPattern::Exact(name.clone()),
+        };
+        StringMatcher { match_pattern: Some(pattern), ignore_case: true }
+    };
+    (!names.is_empty()).then(|| ListStringMatcher { patterns: names.iter().map(matcher).collect() })
+}

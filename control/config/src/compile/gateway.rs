@@ -1,0 +1,312 @@
+//! The listeners, route tables and certificates of a gateway proxy. They are made of `Gateway`s and their
+//! `VirtualService`s, and of the listeners and routes of the Gateway API.
+//!
+//! - HTTP servers with the same address and port share a listener and a route table.
+//! - If several virtual services route the same host, their routes are joined. Those of the oldest come first.
+//!   As in Istio, routes that fit every request come last, so that they hide none of a younger virtual service.
+
+mod auto_passthrough;
+mod listeners;
+mod tls;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, Ipv4Addr},
+};
+
+use proto::envoy::{
+    config::{
+        cluster::v3::Cluster,
+        core::v3::TrafficDirection,
+        listener::v3::{Filter, Listener},
+        route::v3::{Route, RouteConfiguration, VirtualHost, virtual_host::TlsRequirementType},
+    },
+    extensions::transport_sockets::tls::v3::Secret,
+};
+use resources::{
+    Id, Protocol, covers,
+    kinds::{
+        gateway::{Gateway, GatewayProtocol, Server},
+        gateway_api::ListenerProtocol,
+    },
+    more_specific, narrower, selects,
+};
+use types::TrustDomain;
+
+use super::{
+    Authorization,
+    listener::{self, Routes, Side},
+    names,
+    routes::{Context, WeightedClusters, http_routes, is_catch_all, tcp_clusters},
+};
+use crate::{
+    mesh::{
+        Catalog, Snapshot, Target,
+        destination_rules::DestinationRules,
+        gateway_api,
+        mutual_tls::PeerAuthentications,
+        virtual_services::{Bound, bound_to},
+    },
+    proxy::Proxy,
+};
+
+/// The servers of one port, those of the oldest gateway first.
+type PortServers<'a> = Vec<(&'a Id, &'a Server)>;
+
+/// The listeners that the Gateway API declares for one port.
+type PortListeners<'a> = Vec<gateway_api::Listener<'a>>;
+
+/// The routes of each host.
+type Hosts = BTreeMap<String, Vec<Route>>;
+
+/// The gateways of one proxy.
+#[derive(Clone, Copy)]
+pub(super) struct Gateways<'a> {
+    pub(super) snapshot: &'a Snapshot,
+    pub(super) catalog: &'a Catalog,
+    pub(super) destination_rules: &'a DestinationRules,
+    pub(super) peer_authentications: &'a PeerAuthentications,
+    pub(super) trust_domain: &'a TrustDomain,
+    pub(super) proxy: &'a Proxy,
+}
+
+impl<'a> Gateways<'a> {
+    pub(super) fn listeners(self, authorization: &Authorization) -> Vec<Listener> {
+        self.ports()
+            .into_iter()
+            .filter_map(|(port, servers, declared)| port.listener(&servers, &declared, authorization))
+            .collect()
+    }
+
+    pub(super) fn route_tables(self) -> Vec<RouteConfiguration> {
+        self.ports().iter().flat_map(|(port, servers, declared)| port.route_tables(servers, declared)).collect()
+    }
+
+    /// The clusters that only this gateway has.
+    pub(super) fn clusters(self) -> Vec<Cluster> {
+        auto_passthrough::clusters(self, &self.ports().into_iter().flat_map(|(_, servers, ..)| servers).collect())
+    }
+
+    /// The certificates that the gateways name, with their private keys, and the authorities of clients.
+    pub(super) fn secrets(self) -> Vec<Secret> {
+        let ports = self.ports();
+        let settings = ports.iter().flat_map(|(_, servers, _)| servers).filter_map(|(_, server)| server.tls());
+        let of_listeners = ports.iter().flat_map(|(_, _, declared)| declared).flat_map(listeners::secrets);
+        let all = settings.filter_map(|settings| tls::secrets_of(self, settings)).flatten().chain(of_listeners);
+        all.map(|secret| (secret.name.clone(), secret)).collect::<BTreeMap<_, _>>().into_values().collect()
+    }
+
+    /// The servers and listeners by address and port.
+    fn ports(self) -> Vec<(GatewayPort<'a>, PortServers<'a>, PortListeners<'a>)> {
+        let mut ports = BTreeMap::new();
+        let gateways = self.snapshot.oldest_first::<Gateway>().into_iter();
+        for (stored, gateway) in gateways.filter(|(_, gateway)| selects(&gateway.selector, &self.proxy.labels)) {
+            for server in &gateway.servers {
+                let Some((number, port)) = self.port_numbers(server) else { continue };
+                let new = GatewayPort { gateways: self, bind: &server.bind, port, number };
+                ports.entry((new.bind, port)).or_insert((new, Vec::new(), Vec::new())).1.push((stored.id(), server));
+            }
+        }
+        for (bind, listener) in listeners::of(self) {
+            let new = GatewayPort { gateways: self, bind, port: listener.port, number: listener.port };
+            let (_, servers, declared) = ports.entry((bind, new.port)).or_insert((new, Vec::new(), Vec::new()));
+            if listeners::fits(&listener, servers) {
+                declared.push(listener);
+            }
+        }
+        ports.into_values().collect()
+    }
+
+    /// The port that a server names, and the one at which the proxy listens for it. As in Istio, a Service in front of the
+    /// proxy leads from the first to the second.
+    fn port_numbers(self, server: &Server) -> Option<(u16, u16)> {
+        let valid = |number: u32| u16::try_from(number).ok().filter(|number| *number != 0);
+        let port = server.port.as_ref()?;
+        let number = valid(port.number)?;
+        let services = self.catalog.serving(&self.proxy.namespace, &self.proxy.labels);
+        let of_service = services.iter().flat_map(|host| &host.ports).find_map(|port| match port.target {
+            Target::Number(target) if port.number == number => Some(target),
+            _ => None,
+        });
+        Some((number, valid(port.target_port).or(of_service).unwrap_or(number)))
+    }
+}
+
+/// One port of a gateway proxy.
+#[derive(Clone, Copy)]
+struct GatewayPort<'a> {
+    gateways: Gateways<'a>,
+    bind: &'a str,
+    /// Where the proxy listens.
+    port: u16,
+    /// The port as clients and routes name it.
+    number: u16,
+}
+
+impl GatewayPort<'_> {
+    fn address(self) -> IpAddr {
+        self.bind.parse().unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED))
+    }
+
+    fn listener(
+        self,
+        servers: &PortServers<'_>,
+        declared: &PortListeners<'_>,
+        authorization: &Authorization,
+    ) -> Option<Listener> {
+        if has_tls(servers, declared) {
+            let chains = tls::chains(self, servers, declared, authorization);
+            return (!chains.is_empty()).then(|| listener::by_server_name(self.address(), self.port, chains));
+        }
+        let filters = if is_tcp(servers, declared) {
+            self.tcp(servers, authorization).or_else(|| listeners::tcp(self, declared, authorization))?
+        } else {
+            self.http(names::gateway_routes(self.bind, self.port), servers, authorization)
+        };
+        Some(listener::listener(self.address(), self.port, TrafficDirection::Outbound, filters))
+    }
+
+    fn http(self, routes: String, servers: &PortServers<'_>, authorization: &Authorization) -> Vec<Filter> {
+        let Gateways { proxy, snapshot, .. } = self.gateways;
+        let trusted_proxies = proxy.trusted_proxies.unwrap_or_else(|| snapshot.settings.trusted_proxies());
+        let grpc_web = servers.iter().any(|(_, server)| server.protocol() == GatewayProtocol::GrpcWeb);
+        let side = Side::Gateway { trusted_proxies, grpc_web };
+        let stats = listener::stat_prefix("gateway", self.address(), self.port, Protocol::Http);
+        vec![listener::http(&stats, Routes::Named(routes), side, authorization.http(&[self.port]), snapshot)]
+    }
+
+    fn tcp(self, servers: &PortServers<'_>, authorization: &Authorization) -> Option<Vec<Filter>> {
+        let clusters = servers.iter().find_map(|(gateway, server)| self.tcp_clusters(gateway, server))?;
+        Some(self.tcp_filters(clusters, authorization))
+    }
+
+    fn tcp_filters(self, clusters: WeightedClusters, authorization: &Authorization) -> Vec<Filter> {
+        let stats = listener::stat_prefix("gateway", self.address(), self.port, Protocol::Tcp);
+        authorization.tcp(&[self.port], Protocol::Tcp).into_iter().chain([listener::tcp(&stats, clusters)]).collect()
+    }
+
+    fn route_tables(self, servers: &PortServers<'_>, declared: &PortListeners<'_>) -> Vec<RouteConfiguration> {
+        if has_tls(servers, declared) {
+            return tls::route_tables(self, servers)
+                .into_iter()
+                .chain(listeners::route_tables(self, declared))
+                .collect();
+        }
+        if is_tcp(servers, declared) {
+            return Vec::new();
+        }
+        let mut hosts = self.hosts(servers);
+        listeners::add_routes(self, declared, &mut hosts);
+        let redirecting = servers.iter().filter(|(_, server)| server.redirects_to_https());
+        for host in redirecting.flat_map(|(_, server)| server.host_names()) {
+            hosts.entry(host.to_owned()).or_default();
+        }
+        let redirects = |host: &str| server_of(servers, host).is_some_and(Server::redirects_to_https);
+        vec![self.table(names::gateway_routes(self.bind, self.port), hosts, redirects)]
+    }
+
+    /// The name of one of the port's route tables for HTTPS: `https.8443.OWNER`.
+    fn https_table(self, owner: &str) -> String {
+        format!("{}.{owner}", names::gateway_routes(self.bind, self.port).replacen("http", "https", 1))
+    }
+
+    fn context<'b>(&'b self, gateway: &'b str, service: &'b Bound<'_>) -> Context<'b> {
+        let Gateways { snapshot, catalog, proxy, .. } = self.gateways;
+        Context {
+            snapshot,
+            catalog,
+            service: service.stored.id(),
+            gateway,
+            port: self.number,
+            namespace: &proxy.namespace,
+            labels: &proxy.labels,
+        }
+    }
+
+    /// `redirects`: whether a host answers plain text requests with a redirect to HTTPS.
+    fn table(self, name: String, hosts: Hosts, redirects: impl Fn(&str) -> bool) -> RouteConfiguration {
+        let mut hosts: Vec<_> = hosts.into_iter().collect();
+        hosts.sort_by(|(left, _), (right, _)| more_specific(left, right).then_with(|| left.cmp(right)));
+        let virtual_host = |(host, routes): (String, _)| VirtualHost {
+            name: format!("{host}:{}", self.port),
+            require_tls: if redirects(&host) { TlsRequirementType::All } else { TlsRequirementType::None }.into(),
+            domains: vec![host],
+            routes,
+            ..Default::default()
+        };
+        let mut virtual_hosts: Vec<_> = hosts.into_iter().map(virtual_host).collect();
+        if virtual_hosts.is_empty() {
+            let name = format!("blackhole:{}", self.port);
+            virtual_hosts.push(VirtualHost { name, domains: vec!["*".to_owned()], ..Default::default() });
+        }
+        listener::with_attempt_count(listener::route_table(name, virtual_hosts), self.gateways.snapshot)
+    }
+
+    /// The routes of all virtual services for these servers.
+    fn hosts(self, servers: &PortServers<'_>) -> Hosts {
+        let gateways: BTreeSet<_> = servers.iter().map(|(gateway, _)| *gateway).collect();
+        let mut bound = Vec::new();
+        for gateway in gateways {
+            let name = format!("{}/{}", gateway.namespace, gateway.name);
+            let services = bound_to(self.gateways.snapshot, &name, &gateway.namespace);
+            bound.extend(services.into_iter().map(|service| (gateway, name.clone(), service)));
+        }
+        bound.sort_by_key(|(_, _, service)| service.stored.age());
+        let mut hosts = Hosts::new();
+        for (gateway, name, service) in &bound {
+            let routes = http_routes(&service.spec.http, self.context(name, service));
+            // A host without routes would hide those of a wildcard.
+            for host in common_hosts(servers, gateway, service).into_iter().filter(|_| !routes.is_empty()) {
+                hosts.entry(host.to_owned()).or_default().extend_from_slice(&routes);
+            }
+        }
+        for routes in hosts.values_mut() {
+            routes.sort_by_key(is_catch_all);
+        }
+        hosts
+    }
+
+    fn tcp_clusters(self, gateway: &Id, server: &Server) -> Option<WeightedClusters> {
+        let name = format!("{}/{}", gateway.namespace, gateway.name);
+        bound_to(self.gateways.snapshot, &name, &gateway.namespace).iter().find_map(|service| {
+            let owner = &service.stored.id().namespace;
+            let mut hosts = server.hosts.iter().filter_map(|host| admitted(host, &gateway.namespace, owner));
+            let is_for_us = hosts.any(|ours| service.hosts.iter().any(|host| narrower(host, ours).is_some()));
+            is_for_us.then(|| tcp_clusters(&service.spec.tcp, self.context(&name, service))).flatten()
+        })
+    }
+}
+
+/// The hosts of a virtual service that the servers of `gateway` serve and let it use.
+fn common_hosts<'a>(servers: &PortServers<'a>, gateway: &Id, service: &'a Bound<'_>) -> BTreeSet<&'a str> {
+    let served = servers.iter().filter(|(id, _)| *id == gateway).flat_map(|(_, server)| &server.hosts);
+    let served = served.filter_map(|host| admitted(host, &gateway.namespace, &service.stored.id().namespace));
+    served.flat_map(|served| service.hosts.iter().filter_map(move |host| narrower(host, served))).collect()
+}
+
+fn has_tls(servers: &PortServers<'_>, declared: &PortListeners<'_>) -> bool {
+    servers.iter().any(|(_, server)| server.tls().is_some()) || declared.iter().any(|one| one.protocol.has_tls())
+}
+
+fn is_tcp(servers: &PortServers<'_>, declared: &PortListeners<'_>) -> bool {
+    servers.iter().any(|(_, server)| server.protocol().is_tcp())
+        || declared.iter().any(|one| one.protocol == ListenerProtocol::Tcp)
+}
+
+/// The server whose hosts cover `host` best.
+fn server_of<'a>(servers: &PortServers<'a>, host: &str) -> Option<&'a Server> {
+    let all = servers.iter().flat_map(|(_, server)| server.host_names().map(move |name| (name, *server)));
+    let covering = all.filter(|(name, _)| covers(name, host));
+    covering.min_by(|(left, _), (right, _)| more_specific(left, right)).map(|(_, server)| server)
+}
+
+/// The host in a server's `NAMESPACE/HOST`, if virtual services of the namespace `owner` may use it.
+fn admitted<'a>(host: &'a str, gateway_namespace: &str, owner: &str) -> Option<&'a str> {
+    let (namespace, host) = host.split_once('/').unwrap_or(("*", host));
+    let admitted = match namespace {
+        "*" => true,
+        "." => owner == gateway_namespace,
+        namespace => namespace == owner,
+    };
+    admitted.then_some(host)
+}

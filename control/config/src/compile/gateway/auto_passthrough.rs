@@ -1,0 +1,59 @@
+//! `AUTO_PASSTHROUGH`: the server name of a sidecar's TLS names host, port and subset, so the gateway needs no routes.
+//!
+//! - Each destination gets a cluster of its own without TLS, since the caller's TLS passes through.
+//! - The gateway cannot verify the caller. So it leads only to endpoints that do so themselves, by mutual TLS.
+
+use proto::envoy::config::cluster::v3::Cluster;
+use resources::{Resolution, covers, kinds::gateway::TlsMode};
+
+use super::{Gateways, PortServers, admitted};
+use crate::{
+    compile::cluster::{self, Destination},
+    mesh::{
+        Host,
+        destination_rules::{Caller, Merged, Policy},
+    },
+};
+
+/// The clusters of the hosts that servers of this mode expose. The name of each is the server name that leads to it.
+pub(super) fn clusters(gateways: Gateways<'_>, servers: &PortServers<'_>) -> Vec<Cluster> {
+    let servers =
+        servers.iter().filter(|(_, server)| server.tls().is_some_and(|tls| tls.mode == TlsMode::AutoPassthrough));
+    let exposed: Vec<_> =
+        servers.flat_map(|(id, server)| server.hosts.iter().map(|host| (host, &id.namespace))).collect();
+    if exposed.is_empty() {
+        // Other gateways must not depend on all hosts.
+        return Vec::new();
+    }
+    let is_exposed = |host: &Host| {
+        let mut patterns =
+            exposed.iter().filter_map(|(pattern, namespace)| admitted(pattern, namespace, host.namespace()));
+        host.resolution == Resolution::Static
+            && !host.name.starts_with('*')
+            && patterns.any(|pattern| covers(pattern, &host.name))
+    };
+    let hosts = gateways.catalog.seen_by(&gateways.proxy.namespace).filter(|host| is_exposed(host));
+    hosts.flat_map(|host| clusters_of(gateways, host)).collect()
+}
+
+fn clusters_of(gateways: Gateways<'_>, host: &Host) -> Vec<Cluster> {
+    let Gateways { snapshot, trust_domain, proxy, .. } = gateways;
+    let rules = gateways.destination_rules.of(&host.name, host.namespace(), &proxy.namespace);
+    let subsets: Vec<_> = Merged(&rules).subsets().into_iter().map(Some).chain([None]).collect();
+    let (caller, peer_authentications) = (&Caller::default(), &gateways.peer_authentications.of(host.namespace()));
+    let cluster = |(port, subset)| {
+        // The caller's own sidecar follows the traffic policy.
+        let policy = Policy::default();
+        cluster::by_server_name(&Destination {
+            host,
+            port,
+            subset,
+            policy,
+            caller,
+            peer_authentications,
+            snapshot,
+            trust_domain,
+        })
+    };
+    host.ports.iter().flat_map(|port| subsets.iter().map(move |subset| (port, *subset))).map(cluster).collect()
+}

@@ -1,0 +1,145 @@
+//! What the listeners of the Gateway API add to a port of a gateway proxy.
+//!
+//! - They share a port with Istio's servers if both are for plain HTTP, or both for TLS. Otherwise the servers keep it.
+//! - Each HTTPS listener has a route table of its own, which answers requests for the other listeners with status 421.
+
+use proto::envoy::{
+    config::{core::v3::TransportSocket, listener::v3::Filter, route::v3::RouteConfiguration},
+    extensions::transport_sockets::tls::v3::Secret,
+};
+use resources::{
+    Id, Protocol, covers,
+    kinds::{
+        gateway::{ServerTls, TlsMode},
+        gateway_api::ListenerProtocol,
+    },
+};
+
+use super::{
+    GatewayPort, Gateways, Hosts, PortServers,
+    tls::{Chains, misdirected},
+};
+use crate::{
+    compile::{Authorization, names, tls},
+    mesh::gateway_api::{Listener, Resolver, gateway_of},
+};
+
+impl<'a> Gateways<'a> {
+    fn resolver(self) -> Resolver<'a> {
+        Resolver { snapshot: self.snapshot, catalog: self.catalog }
+    }
+}
+
+/// The listeners of the proxy's Gateway, once for each of its addresses.
+pub(super) fn of(gateways: Gateways<'_>) -> Vec<(&str, Listener<'_>)> {
+    let Gateways { snapshot, proxy, .. } = gateways;
+    let Some((stored, gateway)) = gateway_of(snapshot, &proxy.namespace, &proxy.labels) else { return Vec::new() };
+    let at = |bind| gateways.resolver().listeners(stored).into_iter().map(move |listener| (bind, listener));
+    gateway.binds().into_iter().flat_map(at).collect()
+}
+
+/// Whether a listener can share a port with these servers.
+pub(super) fn fits(listener: &Listener<'_>, servers: &PortServers<'_>) -> bool {
+    servers.iter().all(|(_, server)| match listener.protocol {
+        ListenerProtocol::Http => server.tls().is_none() && !server.protocol().is_tcp(),
+        ListenerProtocol::Https | ListenerProtocol::Tls => server.tls().is_some(),
+        ListenerProtocol::Tcp => false,
+    })
+}
+
+/// Adds the routes of listeners for plain HTTP.
+pub(super) fn add_routes(port: GatewayPort<'_>, listeners: &[Listener<'_>], hosts: &mut Hosts) {
+    for (host, routes) in
+        listeners.iter().flat_map(|listener| port.gateways.resolver().listener_routes(listener, listeners))
+    {
+        hosts.entry(host).or_default().extend(routes);
+    }
+}
+
+/// The filters of the port, if its listener is for TCP.
+pub(super) fn tcp(
+    port: GatewayPort<'_>,
+    listeners: &[Listener<'_>],
+    authorization: &Authorization,
+) -> Option<Vec<Filter>> {
+    let listener = listeners.iter().find(|listener| listener.protocol == ListenerProtocol::Tcp)?;
+    let (_, clusters) = port.gateways.resolver().listener_clusters(listener, listeners).pop_first()?;
+    Some(port.tcp_filters(clusters, authorization))
+}
+
+/// Adds the filter chains of listeners for HTTPS and TLS.
+pub(super) fn add_chains(
+    port: GatewayPort<'_>,
+    listeners: &[Listener<'_>],
+    authorization: &Authorization,
+    chains: &mut Chains,
+) {
+    for listener in listeners {
+        let socket = transport_socket(port.gateways, listener);
+        if listener.protocol == ListenerProtocol::Https {
+            let filters = port.http(table_name(port, listener), &Vec::new(), authorization);
+            chains.add(&[listener.spec.hostname()], socket, &filters);
+            continue;
+        }
+        for (name, clusters) in port.gateways.resolver().listener_clusters(listener, listeners) {
+            chains.add(&[name], socket.clone(), &port.tcp_filters(clusters, authorization));
+        }
+    }
+}
+
+/// The route tables of listeners for HTTPS.
+pub(super) fn route_tables(port: GatewayPort<'_>, listeners: &[Listener<'_>]) -> Vec<RouteConfiguration> {
+    let table = |listener: &Listener<'_>| {
+        let mut hosts = port.gateways.resolver().listener_routes(listener, listeners);
+        // A listener for TLS counts only where it takes hosts from this one.
+        let counts = |other: &&Listener<'_>| {
+            other.protocol == listener.protocol || covers(listener.spec.hostname(), other.spec.hostname())
+        };
+        for other in listeners.iter().filter(counts) {
+            hosts.entry(other.spec.hostname().to_owned()).or_insert_with(|| vec![misdirected()]);
+        }
+        port.table(table_name(port, listener), hosts, |_| false)
+    };
+    listeners.iter().filter(|listener| listener.protocol == ListenerProtocol::Https).map(table).collect()
+}
+
+fn table_name(port: GatewayPort<'_>, listener: &Listener<'_>) -> String {
+    port.https_table(&listener_name(listener))
+}
+
+/// `None` if TLS passes through.
+fn transport_socket(gateways: Gateways<'_>, listener: &Listener<'_>) -> Option<TransportSocket> {
+    let (termination, mesh) = (listener.termination.as_ref()?, &gateways.snapshot.settings);
+    let protocol = if listener.protocol == ListenerProtocol::Https { Protocol::Http } else { Protocol::Tcp };
+    let settings = ServerTls {
+        mode: termination.mode,
+        credential_names: termination.secrets.iter().map(|(id, _)| names::secret(id)).collect(),
+        ca_cert_credential_name: listener_name(listener),
+        insecure_skip_verify: termination.accepts_invalid,
+        ..ServerTls::default()
+    };
+    Some(match settings.mode {
+        TlsMode::IstioMutual => tls::istio_mutual(&settings, gateways.trust_domain, protocol, mesh),
+        _ => tls::edge(&settings, protocol, mesh),
+    })
+}
+
+/// The certificates of a listener with their private keys, and the authorities of its clients.
+pub(super) fn secrets(listener: &Listener<'_>) -> Vec<Secret> {
+    let Some(termination) = &listener.termination else { return Vec::new() };
+    let certificates = termination.secrets.iter().filter_map(|(id, secret)| {
+        let certificate = secret.certificate()?;
+        Some(tls::certificate_secret(&names::secret(id), certificate.chain, certificate.key))
+    });
+    let authorities = termination
+        .authorities
+        .clone()
+        .map(|pem| tls::authorities_secret(&listener_name(listener), pem, termination.revocations.clone()));
+    certificates.chain(authorities).collect()
+}
+
+/// `Gateway/default/edge/https`
+fn listener_name(listener: &Listener<'_>) -> String {
+    let Id { kind, namespace, name } = listener.owner;
+    format!("{}/{namespace}/{name}/{}", kind.name(), listener.spec.name)
+}

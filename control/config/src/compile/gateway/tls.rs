@@ -1,0 +1,214 @@
+//! TLS at a gateway: the server name that a client asks for selects the certificate and the routes.
+//!
+//! - Servers of a port with the same settings share a filter chain and a route table. So a browser may use one connection
+//!   for all hosts of a certificate.
+//! - A server whose certificate is missing in the proxy's namespace is left out. The others of the port serve.
+//! - A host whose server asks for client certificates cannot be reached over a connection to another server.
+
+use std::collections::BTreeSet;
+
+use proto::envoy::{
+    config::{
+        core::v3::TransportSocket,
+        listener::v3::{Filter, FilterChain},
+        route::v3::{DirectResponseAction, Route, RouteConfiguration, RouteMatch, route, route_match::PathSpecifier},
+    },
+    extensions::transport_sockets::tls::v3::Secret as WireSecret,
+};
+use resources::{
+    Id, Kind, Protocol,
+    kinds::{
+        gateway::{GatewayProtocol, Server, ServerTls, TlsMode},
+        secret::{Certificate, Secret},
+    },
+    narrower,
+};
+
+use super::{
+    GatewayPort, Gateways, Hosts, PortListeners, PortServers, admitted, auto_passthrough, listeners, server_of,
+};
+use crate::{
+    compile::{
+        Authorization, listener,
+        routes::{WeightedClusters, tls_clusters},
+    },
+    mesh::virtual_services::bound_to,
+};
+
+/// The status for a request over a connection that was made for another server.
+const MISDIRECTED_REQUEST: u32 = 421;
+/// A secret with this suffix may hold the authorities of clients.
+const AUTHORITIES_SUFFIX: &str = "-cacert";
+
+/// The servers of a port with the same settings.
+struct Group<'a> {
+    settings: &'a ServerTls,
+    protocol: GatewayProtocol,
+    servers: PortServers<'a>,
+    /// The server names that belong to them. None belongs to two groups.
+    names: Vec<&'a str>,
+}
+
+fn groups<'a>(servers: &PortServers<'a>) -> Vec<Group<'a>> {
+    let mut groups = Vec::<Group<'a>>::new();
+    let mut taken = BTreeSet::new();
+    for (gateway, server) in servers.iter().copied() {
+        let Some(settings) = server.tls() else { continue };
+        let protocol = server.protocol();
+        let names = server.host_names().filter(|host| taken.insert(*host));
+        match groups.iter_mut().find(|group| group.settings == settings && group.protocol == protocol) {
+            Some(group) => {
+                group.names.extend(names);
+                group.servers.push((gateway, server));
+            }
+            None => groups.push(Group { settings, protocol, names: names.collect(), servers: vec![(gateway, server)] }),
+        }
+    }
+    groups.retain(|group| !group.names.is_empty());
+    groups
+}
+
+impl Group<'_> {
+    fn ends_tls(&self) -> bool {
+        !matches!(self.settings.mode, TlsMode::Passthrough | TlsMode::AutoPassthrough)
+    }
+
+    /// The name of the route table: `https.8443.shop.example.com`.
+    fn table(&self, port: GatewayPort<'_>) -> String {
+        port.https_table(self.names[0])
+    }
+}
+
+/// The filter chains of a port, each for its server names.
+pub(super) fn chains(
+    port: GatewayPort<'_>,
+    servers: &PortServers<'_>,
+    declared: &PortListeners<'_>,
+    authorization: &Authorization,
+) -> Vec<FilterChain> {
+    let (ending, passing): (Vec<_>, Vec<_>) = groups(servers).into_iter().partition(Group::ends_tls);
+    let mut chains = Chains::default();
+    for group in ending {
+        let filters = if group.protocol == GatewayProtocol::Https {
+            Some(port.http(group.table(port), &group.servers, authorization))
+        } else {
+            port.tcp(&group.servers, authorization)
+        };
+        if let (Some(filters), Some(socket)) = (filters, transport_socket(port.gateways, &group)) {
+            chains.add(&group.names, Some(socket), &filters);
+        }
+    }
+    for (names, clusters) in passing.iter().flat_map(|group| passthrough(port, group)) {
+        let names: Vec<_> = names.iter().map(String::as_str).collect();
+        chains.add(&names, None, &port.tcp_filters(clusters, authorization));
+    }
+    listeners::add_chains(port, declared, authorization, &mut chains);
+    chains.all
+}
+
+/// Filter chains with different server names, since Envoy refuses two chains for the same.
+#[derive(Default)]
+pub(super) struct Chains {
+    all: Vec<FilterChain>,
+    names: BTreeSet<String>,
+}
+
+impl Chains {
+    pub(super) fn add(&mut self, names: &[&str], socket: Option<TransportSocket>, filters: &[Filter]) {
+        let free = names.iter().filter(|name| self.names.insert((**name).to_owned()));
+        let (any, specific): (Vec<String>, Vec<_>) = free.map(|name| (*name).to_owned()).partition(|name| name == "*");
+        if !any.is_empty() {
+            self.all.push(listener::chain(Vec::new(), socket.clone(), filters.to_vec()));
+        }
+        if !specific.is_empty() {
+            self.all.push(listener::chain(specific, socket, filters.to_vec()));
+        }
+    }
+}
+
+/// How the servers end TLS. `None` if their certificate is missing.
+fn transport_socket(gateways: Gateways<'_>, group: &Group<'_>) -> Option<TransportSocket> {
+    let protocol = if group.protocol == GatewayProtocol::Https { Protocol::Http } else { Protocol::Tcp };
+    let mesh = &gateways.snapshot.settings;
+    if group.settings.mode == TlsMode::IstioMutual {
+        return Some(crate::compile::tls::istio_mutual(group.settings, gateways.trust_domain, protocol, mesh));
+    }
+    secrets_of(gateways, group.settings).map(|_| crate::compile::tls::edge(group.settings, protocol, mesh))
+}
+
+/// The server names and weighted clusters of connections that pass through.
+fn passthrough(port: GatewayPort<'_>, group: &Group<'_>) -> Vec<(Vec<String>, WeightedClusters)> {
+    if group.settings.mode == TlsMode::AutoPassthrough {
+        let clusters = auto_passthrough::clusters(port.gateways, &group.servers).into_iter();
+        return clusters.map(|cluster| (vec![cluster.name.clone()], vec![(cluster.name, 1)])).collect();
+    }
+    let gateways: BTreeSet<&Id> = group.servers.iter().map(|(gateway, _)| *gateway).collect();
+    let mut found = Vec::new();
+    for gateway in gateways {
+        let name = format!("{}/{}", gateway.namespace, gateway.name);
+        for service in bound_to(port.gateways.snapshot, &name, &gateway.namespace) {
+            let owner = &service.stored.id().namespace;
+            let servers = group.servers.iter().filter(|(id, _)| *id == gateway).flat_map(|(_, server)| &server.hosts);
+            let served: Vec<_> = servers.filter_map(|host| admitted(host, &gateway.namespace, owner)).collect();
+            for (asked, clusters) in tls_clusters(&service.spec.tls, port.context(&name, &service)) {
+                let names = asked.iter().flat_map(|asked| served.iter().filter_map(|host| narrower(asked, host)));
+                found.push((names.map(str::to_owned).collect(), clusters));
+            }
+        }
+    }
+    found
+}
+
+/// The route tables of the servers that end TLS for HTTP.
+pub(super) fn route_tables(port: GatewayPort<'_>, servers: &PortServers<'_>) -> Vec<RouteConfiguration> {
+    let groups = groups(servers).into_iter();
+    let table = |group: Group<'_>| {
+        let mut hosts = port.hosts(&group.servers);
+        refuse_guarded(&mut hosts, &group, servers);
+        port.table(group.table(port), hosts, |_| false)
+    };
+    groups.filter(|group| group.ends_tls() && group.protocol == GatewayProtocol::Https).map(table).collect()
+}
+
+/// Refuses requests to hosts for which another server asks for client certificates: this connection proved none.
+fn refuse_guarded(hosts: &mut Hosts, group: &Group<'_>, servers: &PortServers<'_>) {
+    let is_guarded = |server: &Server| server.needs_client_certificate() && server.tls() != Some(group.settings);
+    for host in servers.iter().filter(|(_, server)| is_guarded(server)).flat_map(|(_, server)| server.host_names()) {
+        hosts.entry(host.to_owned()).or_default();
+    }
+    for (host, routes) in hosts.iter_mut() {
+        if server_of(servers, host).is_some_and(is_guarded) {
+            *routes = vec![misdirected()];
+        }
+    }
+}
+
+pub(super) fn misdirected() -> Route {
+    let answer = DirectResponseAction { status: MISDIRECTED_REQUEST, ..Default::default() };
+    let every_path = PathSpecifier::Prefix("/".to_owned());
+    Route {
+        r#match: Some(RouteMatch { path_specifier: Some(every_path), ..Default::default() }),
+        action: Some(route::Action::DirectResponse(answer)),
+        ..Default::default()
+    }
+}
+
+/// The secrets that a server names. `None` if one of them is missing in the proxy's namespace.
+pub(super) fn secrets_of(gateways: Gateways<'_>, settings: &ServerTls) -> Option<Vec<WireSecret>> {
+    let find = |name: &str| {
+        let id = Id { kind: Kind::Secret, namespace: gateways.proxy.namespace.clone(), name: name.to_owned() };
+        gateways.snapshot.get(&id).and_then(|stored| stored.spec::<Secret>())
+    };
+    let certificate = |name: &str| {
+        let Certificate { chain, key, .. } = find(name)?.certificate()?;
+        Some(crate::compile::tls::certificate_secret(name, chain, key))
+    };
+    let authorities = |name: &str| {
+        let mut found = [&format!("{name}{AUTHORITIES_SUFFIX}"), name].map(find).into_iter().flatten();
+        found.find_map(|secret| {
+            Some(crate::compile::tls::authorities_secret(name, secret.authorities()?, secret.revocations()))
+        })
+    };
+    let certificates = settings.certificate_secrets().into_iter().map(certificate);
+    certificates.chain(settings.authorities_secret().map(authorities)).collect()
+}

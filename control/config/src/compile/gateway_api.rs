@@ -1,0 +1,171 @@
+//! Envoy's routes and weighted clusters for a listener, or for a port of a Service.
+//!
+//! - A host belongs to the listener with the most specific hostname. The routes of other listeners never get its requests.
+//! - The routes of the most specific hostname come first. Among them the match decides, then the route's age, then the rule's place.
+
+mod translate;
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use proto::envoy::{
+    config::{
+        core::v3::RuntimeFractionalPercent,
+        route::v3::{Route as WireRoute, route::Action},
+    },
+    r#type::v3::{FractionalPercent, fractional_percent::DenominatorType},
+};
+use resources::{
+    Id, Kind, MESH, covers,
+    kinds::gateway_api::{Backend, Place, Route, Scheme},
+    more_specific,
+};
+
+use super::{
+    names::outbound_cluster,
+    routes::{Context, WeightedClusters, http_routes},
+};
+use crate::mesh::{
+    Host, Port,
+    gateway_api::{Listener, Resolver},
+};
+use translate::{Arrival, Entry, Translation};
+
+/// No cluster has this name, so proxies close the connections that are meant for it.
+const INVALID_BACKEND: &str = "InvalidBackend";
+
+/// The listener of a port that `host` belongs to.
+fn listener_of<'a, 'b>(listeners: &'b [Listener<'a>], host: &str) -> Option<&'b Listener<'a>> {
+    let covering = listeners.iter().filter(|listener| covers(listener.spec.hostname(), host));
+    covering.min_by(|left, right| more_specific(left.spec.hostname(), right.spec.hostname()))
+}
+
+impl<'a> Resolver<'a> {
+    /// The routes of each host of a listener. `port` has all listeners of its port.
+    pub(crate) fn listener_routes(
+        self,
+        listener: &Listener<'a>,
+        port: &[Listener<'a>],
+    ) -> BTreeMap<String, Vec<WireRoute>> {
+        let scheme = if listener.protocol.has_tls() { Scheme::Https } else { Scheme::Http };
+        let arrival = Arrival { place: Place::Gateway, scheme, port: listener.port };
+        let by_host = self.by_host(listener, port).into_iter();
+        let mut hosts: BTreeMap<_, _> =
+            by_host.map(|(host, routes)| (host.to_owned(), self.compile(&routes, arrival))).collect();
+        // A proxy looks at one host only. Requests that its routes do not take go on to those of the wildcards.
+        let mut wildcards: Vec<_> = hosts
+            .iter()
+            .filter(|(host, _)| host.starts_with('*'))
+            .map(|(host, routes)| (host.clone(), routes.clone()))
+            .collect();
+        wildcards.sort_by(|(left, _), (right, _)| more_specific(left, right));
+        for (host, routes) in &mut hosts {
+            let wider = wildcards.iter().filter(|(wildcard, _)| wildcard != host && covers(wildcard, host));
+            routes.extend(wider.flat_map(|(_, routes)| routes.iter().cloned()));
+        }
+        hosts.entry(listener.spec.hostname().to_owned()).or_default();
+        hosts
+    }
+
+    /// Where the connections of a listener go, by their server name. The oldest route of a name counts.
+    pub(crate) fn listener_clusters(
+        self,
+        listener: &Listener<'a>,
+        port: &[Listener<'a>],
+    ) -> BTreeMap<&'a str, WeightedClusters> {
+        let by_host = self.by_host(listener, port).into_iter();
+        let mut hosts: BTreeMap<_, _> = by_host
+            .filter_map(|(host, routes)| Some((host, self.clusters(*routes.first()?, Place::Gateway))))
+            .collect();
+        hosts.entry(listener.spec.hostname()).or_insert_with(refusing);
+        hosts
+    }
+
+    /// The routes for the requests of callers in the namespace `caller` to a port. `None` if no route is attached.
+    pub(crate) fn service_routes(self, host: &Host, port: &Port, caller: &str) -> Option<Vec<WireRoute>> {
+        let routes = self.routes_of_port(host, port, caller, Route::is_for_requests);
+        let arrival = Arrival { place: Place::Sidecar, scheme: Scheme::Http, port: port.number };
+        (!routes.is_empty()).then(|| self.compile(&routes, arrival))
+    }
+
+    /// The same for connections. A `TLSRoute` counts if its hostnames cover the host.
+    pub(crate) fn service_clusters(self, host: &Host, port: &Port, caller: &str) -> Option<WeightedClusters> {
+        let fits = |route: Route<'_>| {
+            let has_host = route.hostnames.is_empty() || route.hostnames.iter().any(|name| covers(name, &host.name));
+            matches!(route.id.kind, Kind::TcpRoute | Kind::TlsRoute) && has_host
+        };
+        self.routes_of_port(host, port, caller, fits).first().map(|route| self.clusters(*route, Place::Sidecar))
+    }
+
+    fn by_host(self, listener: &Listener<'a>, port: &[Listener<'a>]) -> BTreeMap<&'a str, Vec<Route<'a>>> {
+        let mut hosts = BTreeMap::<_, Vec<_>>::new();
+        for route in self.routes_of_listener(listener.owner, listener.spec) {
+            for host in BTreeSet::from_iter(route.hosts_at(listener.spec)) {
+                hosts.entry(host).or_default().push(route);
+            }
+        }
+        hosts.retain(|host, _| {
+            listener_of(port, host).is_some_and(|owner| owner.spec.hostname == listener.spec.hostname)
+        });
+        hosts
+    }
+
+    /// The rules of `routes`, which are ordered by age, in the order of their precedence.
+    fn compile(self, routes: &[Route<'_>], arrival: Arrival) -> Vec<WireRoute> {
+        let mut entries = Vec::new();
+        for route in routes {
+            for (index, rule) in route.rules().iter().enumerate() {
+                let own = if rule.name.is_empty() { index.to_string() } else { rule.name.to_owned() };
+                let name = format!("{}.{}.{own}", route.id.namespace, route.id.name);
+                let translation = Translation { resolver: self, route: route.id, rule, name, arrival };
+                entries.extend(translation.entries().into_iter().map(|entry| (route.id, entry)));
+            }
+        }
+        entries.sort_by_key(|(_, entry)| Reverse(entry.rank));
+        entries.into_iter().flat_map(|(route, entry)| self.compile_entry(route, &entry, arrival.port)).collect()
+    }
+
+    fn compile_entry(self, route: &Id, entry: &Entry, port: u16) -> Vec<WireRoute> {
+        // Translated entries have no conditions on the proxy.
+        let context = Context {
+            snapshot: self.snapshot,
+            catalog: self.catalog,
+            service: route,
+            gateway: MESH,
+            port,
+            namespace: &route.namespace,
+            labels: &BTreeMap::new(),
+        };
+        let mut routes = http_routes(std::slice::from_ref(&entry.http), context);
+        for action in routes.iter_mut().filter_map(|route| route.action.as_mut()) {
+            // A virtual service never names the usual port of a scheme, even where the request's port would stay.
+            if let (Action::Redirect(action), Some(redirect)) = (action, &entry.http.redirect) {
+                action.port_redirect = redirect.port;
+            }
+        }
+        for matched in routes.iter_mut().filter_map(|route| route.r#match.as_mut()) {
+            matched.runtime_fraction = entry.below.map(|numerator| RuntimeFractionalPercent {
+                default_value: Some(FractionalPercent { numerator, denominator: DenominatorType::Million.into() }),
+                ..Default::default()
+            });
+        }
+        routes
+    }
+
+    fn clusters(self, route: Route<'_>, place: Place) -> WeightedClusters {
+        let cluster = |backend: &Backend<'_>| {
+            let destination = self.destination(route.id, backend, place).ok()?;
+            Some(outbound_cluster(destination.port?.number.try_into().ok()?, "", &destination.host))
+        };
+        let backends = route.rules().into_iter().flat_map(|rule| rule.backends).filter(|backend| backend.weight > 0);
+        let clusters: Vec<_> =
+            backends.map(|to| (cluster(&to).unwrap_or_else(|| INVALID_BACKEND.to_owned()), to.weight)).collect();
+        if clusters.is_empty() { refusing() } else { clusters }
+    }
+}
+
+fn refusing() -> WeightedClusters {
+    vec![(INVALID_BACKEND.to_owned(), 1)]
+}

@@ -1,0 +1,263 @@
+//! Translates a rule to entries of a virtual service. By that, one compiler makes the routes of both APIs.
+//!
+//! - A rule whose backends differ only in their weights becomes one entry with several destinations.
+//! - Otherwise each backend gets an entry of its own, for its share of the requests. So a backend can have any filter, and the
+//!   share of an invalid backend fails alone.
+
+use std::collections::BTreeMap;
+
+use resources::{
+    GoDuration, Id, Kind, Percent, StringMatch,
+    kinds::{
+        gateway_api::{
+            Backend, Cors, Filter, Header, HeaderModifier, MatchType, Mirror, PathModifier, Place, Rank, Redirect,
+            Rewrite, Rule, Scheme,
+        },
+        virtual_service::{
+            CorsPolicy, HeaderOperations, HttpDestination, HttpDirectResponse, HttpMatch, HttpMirror, HttpRedirect,
+            HttpRetry, HttpRewrite, HttpRoute as HttpEntry, RegexRewrite, UnmatchedPreflights,
+        },
+    },
+};
+
+use crate::{compile::routes::RETRY_ON, mesh::gateway_api::Resolver};
+
+const MILLION: u64 = 1_000_000;
+
+/// An entry of a virtual service, with one match.
+pub(super) struct Entry {
+    pub(super) http: HttpEntry,
+    pub(super) rank: Rank,
+    /// Each request draws one number below a million. The entry takes those that draw less than this. `None` means all.
+    pub(super) below: Option<u32>,
+}
+
+/// Where requests arrive.
+#[derive(Clone, Copy)]
+pub(super) struct Arrival {
+    pub(super) place: Place,
+    pub(super) scheme: Scheme,
+    pub(super) port: u16,
+}
+
+/// One rule of a route at one listener or port.
+pub(super) struct Translation<'a> {
+    pub(super) resolver: Resolver<'a>,
+    pub(super) route: &'a Id,
+    pub(super) rule: &'a Rule<'a>,
+    /// The name in metrics and logs.
+    pub(super) name: String,
+    pub(super) arrival: Arrival,
+}
+
+/// What happens to some of the requests of a rule.
+struct Share<'a> {
+    below: Option<u32>,
+    /// Empty if there is no valid backend.
+    destinations: Vec<HttpDestination>,
+    /// Those of the backend.
+    filters: &'a [Filter],
+}
+
+impl<'a> Translation<'a> {
+    pub(super) fn entries(&self) -> Vec<Entry> {
+        let (shares, mut entries) = (self.shares(), Vec::new());
+        for matched in &self.rule.matches {
+            for alternative in matched.alternatives() {
+                for share in &shares {
+                    let variants = self.with_redirect_port(self.entry(&alternative, share));
+                    entries.extend(variants.into_iter().map(|http| Entry {
+                        http,
+                        rank: matched.rank,
+                        below: share.below,
+                    }));
+                }
+            }
+        }
+        entries
+    }
+
+    fn shares(&self) -> Vec<Share<'a>> {
+        let backends: Vec<_> = self.rule.backends.iter().filter(|backend| backend.weight > 0).collect();
+        let plain = backends.iter().map(|backend| self.destination(backend).filter(|_| backend.filters.is_empty()));
+        if let Some(destinations) = plain.collect() {
+            return vec![Share { below: None, destinations, filters: &[] }];
+        }
+        let (mut sum, total) = (0, backends.iter().map(|backend| u64::from(backend.weight)).sum::<u64>());
+        let share = |backend: &Backend<'a>| {
+            sum += u64::from(backend.weight);
+            let below = u32::try_from(sum * MILLION / total).ok().filter(|_| sum < total);
+            Share { below, destinations: self.destination(backend).into_iter().collect(), filters: backend.filters }
+        };
+        backends.into_iter().map(share).collect()
+    }
+
+    fn destination(&self, backend: &Backend<'_>) -> Option<HttpDestination> {
+        let destination = self.resolver.destination(self.route, backend, self.arrival.place).ok()?;
+        Some(HttpDestination { destination: Some(destination), weight: backend.weight, headers: None })
+    }
+
+    fn entry(&self, matched: &HttpMatch, share: &Share<'_>) -> HttpEntry {
+        let mut entry = HttpEntry {
+            name: self.name.clone(),
+            r#match: vec![matched.clone()],
+            route: share.destinations.clone(),
+            ..self.timing()
+        };
+        let filters = || self.rule.filters.iter().chain(share.filters);
+        for filter in filters() {
+            self.add_filter(&mut entry, filter, matched);
+        }
+        if filters().any(|filter| filter.extension_ref.is_some()) || entry.route.is_empty() && entry.redirect.is_none()
+        {
+            // A gRPC client reads status 503 as UNAVAILABLE.
+            let status = if self.route.kind == Kind::GrpcRoute { 503 } else { 500 };
+            (entry.redirect, entry.direct_response) = (None, Some(HttpDirectResponse { status, body: None }));
+        }
+        entry
+    }
+
+    /// An entry with the rule's timeouts and retries.
+    fn timing(&self) -> HttpEntry {
+        let Rule { timeouts, retry, .. } = self.rule;
+        let Some(retry) = retry.filter(|retry| retry.attempts != Some(0)) else {
+            // At most one attempt reaches a backend, so its timeout is that of the request.
+            let timeout = timeouts.backend_request.filter(|span| !span.0.is_zero()).or(timeouts.request);
+            return HttpEntry { timeout, retries: retry.map(|_| HttpRetry::default()), ..HttpEntry::default() };
+        };
+        let conditions =
+            [RETRY_ON, "reset"].map(str::to_owned).into_iter().chain(retry.codes.iter().map(u32::to_string));
+        let retries = HttpRetry {
+            attempts: retry.attempts.unwrap_or(2),
+            per_try_timeout: timeouts.backend_request,
+            retry_on: conditions.collect::<Vec<_>>().join(","),
+            backoff: retry.backoff,
+            ..HttpRetry::default()
+        };
+        HttpEntry { timeout: timeouts.request, retries: Some(retries), ..HttpEntry::default() }
+    }
+
+    fn add_filter(&self, entry: &mut HttpEntry, filter: &Filter, matched: &HttpMatch) {
+        if let Some(modifier) = &filter.request_header_modifier {
+            modify(entry.headers.get_or_insert_default().request.get_or_insert_default(), modifier);
+        }
+        if let Some(modifier) = &filter.response_header_modifier {
+            modify(entry.headers.get_or_insert_default().response.get_or_insert_default(), modifier);
+        }
+        if let Some(redirect) = &filter.request_redirect {
+            entry.redirect = Some(self.redirect(redirect, matched));
+        }
+        if let Some(own) = &filter.url_rewrite {
+            rewrite(entry.rewrite.get_or_insert_default(), own, matched);
+        }
+        if let Some(cors) = &filter.cors {
+            entry.cors_policy = Some(cors_policy(cors));
+        }
+        entry.mirrors.extend(filter.request_mirror.as_ref().and_then(|mirror| self.mirror(mirror)));
+    }
+
+    /// `None` if the backend is invalid. The request itself is served anyway.
+    fn mirror(&self, mirror: &Mirror) -> Option<HttpMirror> {
+        let destination = self.destination(&mirror.backend(&self.route.namespace))?.destination;
+        Some(HttpMirror { destination, percentage: Some(Percent { value: mirror.share() }) })
+    }
+
+    fn redirect(&self, redirect: &Redirect, matched: &HttpMatch) -> HttpRedirect {
+        let path = redirect.path.as_ref();
+        HttpRedirect {
+            scheme: redirect.scheme.map(Scheme::name).unwrap_or_default().to_owned(),
+            authority: redirect.hostname.clone().unwrap_or_default(),
+            port: redirect.port.or(redirect.scheme.map(Scheme::port)).unwrap_or(self.arrival.port.into()),
+            uri: path.and_then(new_path).unwrap_or_default(),
+            prefix_rewrite: path.and_then(|path| new_prefix(path, matched)).unwrap_or_default(),
+            redirect_code: redirect.status_code.unwrap_or(302),
+            ..HttpRedirect::default()
+        }
+    }
+
+    /// Leaves the scheme's usual port out of a redirect. Envoy can replace the port of the request's host but not remove it,
+    /// so requests with a port keep an entry that names the new one.
+    fn with_redirect_port(&self, mut entry: HttpEntry) -> Vec<HttpEntry> {
+        let is_usual = |redirect: &&HttpRedirect| {
+            let named = [Scheme::Http, Scheme::Https].into_iter().find(|scheme| scheme.name() == redirect.scheme);
+            redirect.port == named.unwrap_or(self.arrival.scheme).port()
+        };
+        let Some(redirect) = entry.redirect.as_ref().filter(is_usual) else { return vec![entry] };
+        let without_port = HttpEntry { redirect: Some(HttpRedirect { port: 0, ..redirect.clone() }), ..entry.clone() };
+        if !redirect.authority.is_empty() {
+            return vec![without_port];
+        }
+        for matched in &mut entry.r#match {
+            matched.authority = Some(MatchType::Regex.of(".*:[0-9]+"));
+        }
+        vec![entry, without_port]
+    }
+}
+
+/// Adds changes of headers that happen after those in `operations`.
+fn modify(operations: &mut HeaderOperations, modifier: &HeaderModifier) {
+    for name in modifier.remove.iter().map(|name| name.to_ascii_lowercase()) {
+        operations.set.remove(&name);
+        operations.add.remove(&name);
+        operations.remove.push(name);
+    }
+    for (name, value) in by_name(&modifier.set) {
+        operations.add.remove(&name);
+        operations.set.insert(name, value);
+    }
+    for (name, value) in by_name(&modifier.add) {
+        operations.add.entry(name).and_modify(|earlier| earlier.extend([",", &value])).or_insert(value);
+    }
+}
+
+/// The first value of each name. Values are plain text, but in a virtual service `%` starts a variable.
+fn by_name(headers: &[Header]) -> BTreeMap<String, String> {
+    headers.iter().rev().map(|Header { name, value }| (name.to_ascii_lowercase(), value.replace('%', "%%"))).collect()
+}
+
+fn rewrite(rewrite: &mut HttpRewrite, own: &Rewrite, matched: &HttpMatch) {
+    if let Some(hostname) = &own.hostname {
+        rewrite.authority.clone_from(hostname);
+    }
+    if let Some(path) = &own.path {
+        rewrite.uri = new_prefix(path, matched).unwrap_or_default();
+        rewrite.uri_regex_rewrite = new_path(path).map(|rewrite| RegexRewrite { r#match: "^/.*".to_owned(), rewrite });
+    }
+}
+
+fn new_path(modifier: &PathModifier) -> Option<String> {
+    modifier.replace_full_path.as_deref().map(|path| if path.is_empty() { "/" } else { path }.to_owned())
+}
+
+/// What replaces the part of the path that `matched` takes: the whole path, or a prefix with its slash.
+fn new_prefix(modifier: &PathModifier, matched: &HttpMatch) -> Option<String> {
+    let new = modifier.replace_prefix_match.as_ref()?.trim_end_matches('/');
+    let has_slash = matched.uri.as_ref()?.prefix.is_some();
+    Some(if has_slash || new.is_empty() { format!("{new}/") } else { new.to_owned() })
+}
+
+fn cors_policy(cors: &Cors) -> CorsPolicy {
+    // With credentials, browsers take a star for the name of a header.
+    let exposed = cors.expose_headers.iter().filter(|name| *name != "*" || !cors.allow_credentials);
+    CorsPolicy {
+        allow_origins: cors.allow_origins.iter().map(|origin| origin_match(origin)).collect(),
+        allow_methods: cors.allow_methods.clone(),
+        allow_headers: cors.allow_headers.clone(),
+        expose_headers: exposed.cloned().collect(),
+        max_age: Some(GoDuration(std::time::Duration::from_secs(cors.max_age.unwrap_or(5).into()))),
+        allow_credentials: Some(cors.allow_credentials),
+        unmatched_preflights: UnmatchedPreflights::Ignore,
+        ..CorsPolicy::default()
+    }
+}
+
+/// Browsers write an origin in lower case, and without the usual port of its scheme.
+fn origin_match(origin: &str) -> StringMatch {
+    let origin = origin.to_ascii_lowercase();
+    let usual_port = if origin.starts_with("https:") { ":443" } else { ":80" };
+    match origin.strip_suffix(usual_port).unwrap_or(&origin) {
+        "*" => MatchType::Regex.of(".*"),
+        origin if origin.contains('*') => MatchType::Regex.of(&origin.replace('.', r"\.").replace('*', "[^/:]+")),
+        origin => MatchType::Exact.of(origin),
+    }
+}

@@ -1,0 +1,60 @@
+//! The HTTP filters that every request passes before it is routed.
+
+use proto::{
+    envoy::extensions::filters::{
+        http::{
+            cors::v3::Cors,
+            dynamic_forward_proxy::v3::{FilterConfig, filter_config::ImplementationSpecifier},
+            fault::v3::HttpFault,
+            grpc_web::v3::GrpcWeb,
+            router::v3::Router,
+        },
+        network::http_connection_manager::v3::{HttpFilter, http_filter},
+    },
+    google::protobuf::Any,
+};
+use resources::kinds::config_map::MeshConfig;
+
+use super::{cluster::dns_cache, listener::Side, wire::any};
+
+/// The filter that delays or aborts requests. Routes carry its settings.
+pub(crate) const FAULT: &str = "envoy.filters.http.fault";
+/// The filter that answers the preflight requests of browsers. Routes carry its settings.
+pub(crate) const CORS: &str = "envoy.filters.http.cors";
+const GRPC_WEB: &str = "envoy.filters.http.grpc_web";
+/// The filter that looks up hosts that the mesh does not know. It has an effect only on requests to their cluster.
+const FORWARD: &str = "envoy.filters.http.dynamic_forward_proxy";
+const ROUTER: &str = "envoy.filters.http.router";
+
+/// Creates a filter's configuration. `None` leaves the filter out on this side.
+type Configure = fn(Side) -> Option<Any>;
+
+/// The filters before the router, in the order in which requests pass them.
+const FILTERS: &[(&str, Configure)] = &[
+    (GRPC_WEB, |side| match side {
+        Side::Inbound { grpc_web } | Side::Gateway { grpc_web, .. } => grpc_web.then(|| any(&GrpcWeb::default())),
+        Side::Outbound { .. } => None,
+    }),
+    (FAULT, |side| side.routes().then(|| any(&HttpFault::default()))),
+    (CORS, |side| side.routes().then(|| any(&Cors::default()))),
+    (FORWARD, |side| side.routes().then(|| any(&forward()))),
+];
+
+/// The filters of a connection manager. `authorization`: those that refuse requests, which come first.
+pub(super) fn http_filters(side: Side, authorization: Vec<HttpFilter>, mesh: &MeshConfig) -> Vec<HttpFilter> {
+    let suppress_envoy_headers = mesh.proxy_headers().envoy_debug_headers.is_some_and(|headers| headers.disabled);
+    let router = filter(ROUTER, any(&Router { suppress_envoy_headers, ..Default::default() }));
+    let filters = FILTERS.iter().filter_map(|(name, configure)| Some((name, configure(side)?)));
+    authorization.into_iter().chain(filters.map(|(name, config)| filter(name, config))).chain([router]).collect()
+}
+
+fn forward() -> FilterConfig {
+    let cache = ImplementationSpecifier::DnsCacheConfig(dns_cache());
+    FilterConfig { implementation_specifier: Some(cache), ..Default::default() }
+}
+
+pub(super) fn filter(name: &str, config: Any) -> HttpFilter {
+    let config_type = Some(http_filter::ConfigType::TypedConfig(config));
+    // Proxies of release 0.2 do not know the filter. They go on without it.
+    HttpFilter { name: name.to_owned(), config_type, is_optional: name == FORWARD, ..Default::default() }
+}

@@ -1,0 +1,174 @@
+//! The inbound listeners of a sidecar, and the clusters of its workload's ports.
+
+use std::net::Ipv4Addr;
+
+use proto::envoy::{
+    config::{cluster::v3::Cluster, listener::v3::Listener},
+    extensions::filters::network::http_connection_manager::v3::HttpConnectionManager,
+};
+use resources::{
+    Protocol,
+    kinds::{
+        config_map::MeshConfig,
+        peer_authentication::MutualTlsMode,
+        sidecar::{IngressListener, Sidecar},
+    },
+};
+use types::TrustDomain;
+
+use super::{
+    Authorization, cluster,
+    detection::{self, Accepts},
+    east_west::admit_peers,
+    listener::{self, Routes, Side},
+    names::inbound_cluster,
+    routes::{default_route, inbound_retry_policy},
+    tls,
+};
+use crate::{
+    mesh::{
+        Catalog, Host, Port, Snapshot, Target,
+        mutual_tls::{PeerAuthentications, mode},
+    },
+    proxy::{Inbound, Proxy},
+};
+
+/// Other spellings of `x-forwarded-client-cert`. Many applications read `_` in a header's name as `-`, and would take a
+/// client's own text for the identity that the proxy proved.
+const SPOOFED_IDENTITY: [&str; 7] = [
+    "x-forwarded-client_cert",
+    "x-forwarded_client-cert",
+    "x-forwarded_client_cert",
+    "x_forwarded-client-cert",
+    "x_forwarded-client_cert",
+    "x_forwarded_client-cert",
+    "x_forwarded_client_cert",
+];
+
+/// The proxy with the ports and protocols that the `ingress` of its `Sidecar` adds to those of its command line.
+pub(super) fn with_ingress(proxy: &Proxy, sidecar: Option<&Sidecar>) -> Proxy {
+    let mut proxy = proxy.clone();
+    for ingress in sidecar.into_iter().flat_map(|sidecar| &sidecar.ingress) {
+        let declared = ingress.port.clone().unwrap_or_default();
+        if let Some(address) = ingress.own_address().filter(|address| !proxy.uses_port(address.port())) {
+            // As in Istio, policies name the port of the listener.
+            let (bind, port) = (address.ip(), address.port());
+            proxy.inbound.push(Inbound { name: declared.name, protocol: String::new(), bind, port, app_port: port });
+        }
+        let undeclared = proxy.inbound.iter_mut().filter(|inbound| Protocol::parse(&inbound.protocol).is_none());
+        for inbound in undeclared.filter(|inbound| ingress.is_for([inbound.port, inbound.app_port])) {
+            inbound.protocol.clone_from(&declared.protocol);
+        }
+    }
+    proxy
+}
+
+/// The listeners in front of a workload's ports.
+pub(super) fn listeners(
+    policies: &PeerAuthentications,
+    catalog: &Catalog,
+    proxy: &Proxy,
+    trust_domain: &TrustDomain,
+    authorization: &Authorization,
+    snapshot: &Snapshot,
+) -> Vec<Listener> {
+    let policies = policies.of(&proxy.namespace);
+    let one = |inbound: &Inbound| {
+        let protocol = protocol(catalog, proxy, inbound);
+        let name = inbound_cluster(inbound.app_port);
+        let ports = [inbound.app_port, inbound.port];
+        let serve = |served: Protocol| {
+            let stats = listener::stat_prefix("inbound", inbound.bind, inbound.port, served);
+            let filters = if served.is_http() {
+                let routes = Routes::Inline(Box::new(routes(&name, inbound.app_port)));
+                let mut declared = serving(catalog, proxy, inbound).map(|(_, port)| port.protocol).chain([protocol]);
+                let side = Side::Inbound { grpc_web: declared.any(|protocol| protocol == Protocol::GrpcWeb) };
+                vec![listener::http(&stats, routes, side, authorization.http(&ports), snapshot)]
+            } else {
+                let forward = listener::tcp(&stats, vec![(name.clone(), 1)]);
+                authorization.tcp(&ports, protocol).into_iter().chain([forward]).collect()
+            };
+            (tls::downstream(trust_domain, served, &snapshot.settings), filters)
+        };
+        let accepts = accepts(mode(&policies, &proxy.labels, &ports), protocol);
+        detection::inbound((inbound.bind, inbound.port), protocol, accepts, snapshot, serve)
+    };
+    let hosts = |inbound| serving(catalog, proxy, inbound).map(|(host, _)| host);
+    proxy.inbound.iter().map(|inbound| admit_peers(one(inbound), snapshot, authorization, hosts(inbound))).collect()
+}
+
+/// How a workload's proxy reads the requests of an HTTP port. It has no routes.
+pub(crate) fn connection_manager(
+    snapshot: &Snapshot,
+    authorization: &Authorization,
+    ports: &[u16],
+) -> HttpConnectionManager {
+    let routes = Routes::Inline(Box::default());
+    listener::connection_manager("", routes, Side::Inbound { grpc_web: false }, authorization.http(ports), snapshot)
+}
+
+/// The clusters of the workload's ports.
+pub(super) fn clusters(catalog: &Catalog, proxy: &Proxy, sidecar: Option<&Sidecar>) -> Vec<Cluster> {
+    let one = |inbound: &Inbound| {
+        let hosts: Vec<&Host> = serving(catalog, proxy, inbound).map(|(host, _)| host).collect();
+        let name = inbound_cluster(inbound.app_port);
+        let ingress = sidecar.and_then(|sidecar| {
+            sidecar.ingress.iter().find(|ingress| ingress.is_for([inbound.port, inbound.app_port]))
+        });
+        let app = ingress.and_then(IngressListener::endpoint).unwrap_or((Ipv4Addr::LOCALHOST, inbound.app_port).into());
+        let pool = ingress
+            .and_then(|ingress| ingress.connection_pool.clone())
+            .or_else(|| sidecar?.inbound_connection_pool.clone());
+        cluster::inbound(name, app, protocol(catalog, proxy, inbound), &hosts, &pool.unwrap_or_default())
+    };
+    proxy.inbound.iter().map(one).collect()
+}
+
+fn routes(cluster: &str, port: u16) -> proto::envoy::config::route::v3::RouteConfiguration {
+    let mut route = default_route(cluster.to_owned(), &MeshConfig::default());
+    if let Some(proto::envoy::config::route::v3::route::Action::Route(action)) = &mut route.action {
+        action.retry_policy = Some(inbound_retry_policy());
+    }
+    let mut table = listener::single_route(cluster.to_owned(), format!("inbound|http|{port}"), route);
+    table.request_headers_to_remove.extend(SPOOFED_IDENTITY.map(str::to_owned));
+    table
+}
+
+/// The protocol of a port: as the proxy declares it, else as a Service declares it.
+fn protocol(catalog: &Catalog, proxy: &Proxy, inbound: &Inbound) -> Protocol {
+    let own = Protocol::parse(&inbound.protocol).or_else(|| Protocol::parse(&inbound.name));
+    let declared = || serving(catalog, proxy, inbound).map(|(_, port)| port.protocol);
+    own.or_else(|| declared().find(|protocol| *protocol != Protocol::Unknown)).unwrap_or(Protocol::Unknown)
+}
+
+/// The services whose endpoints include this port of the workload, each with its port.
+fn serving<'a>(
+    catalog: &'a Catalog,
+    proxy: &'a Proxy,
+    inbound: &'a Inbound,
+) -> impl Iterator<Item = (&'a Host, &'a Port)> {
+    let serves = |port: &&Port| match &port.target {
+        Target::Name(name) => *name == inbound.name,
+        Target::Number(number) => {
+            port.name == inbound.name && !port.name.is_empty() || *number == inbound.port || *number == inbound.app_port
+        }
+    };
+    let hosts = catalog.serving(&proxy.namespace, &proxy.labels).into_iter();
+    hosts.filter_map(move |host| Some((&**host, host.ports.iter().find(serves)?)))
+}
+
+/// The host names of the services whose endpoints include this port of the workload.
+pub(super) fn services(catalog: &Catalog, proxy: &Proxy, inbound: &Inbound) -> Vec<String> {
+    serving(catalog, proxy, inbound).map(|(host, _)| host.name.clone()).collect()
+}
+
+fn accepts(mode: MutualTlsMode, protocol: Protocol) -> Accepts {
+    match mode {
+        MutualTlsMode::Strict => Accepts::Tls,
+        // Callers learn the mode a moment later or earlier than this proxy. Meanwhile their connections by TLS succeed, too.
+        // On a TCP port, TLS may be the workload's own.
+        MutualTlsMode::Disable if protocol.is_http() && protocol != Protocol::Unknown => Accepts::Both,
+        MutualTlsMode::Disable => Accepts::Plain,
+        MutualTlsMode::Permissive | MutualTlsMode::Unset => Accepts::Both,
+    }
+}

@@ -1,0 +1,124 @@
+//! Checks that a proxy which loads hosts on demand treats each request as one with the whole mesh does.
+
+use prost::Message;
+use proto::{
+    envoy::config::route::v3::{Route, RouteConfiguration, VirtualHost},
+    google::protobuf::value::Kind,
+};
+
+use super::*;
+use crate::{
+    compile::{Stage, names::HTTP_PROXY_ROUTES, on_demand::Used, wire},
+    mesh::{Read, recording},
+    proxy::{Demand, Role},
+};
+
+/// The names that workloads call.
+const CALLED: &[&str] = &[
+    "a",
+    "b",
+    "a.other",
+    "b.default.svc",
+    "a.default.svc.cluster.local",
+    "missing.default.svc.cluster.local",
+    "web.example.com",
+    "api.example.com",
+    "www.example.com",
+    "only.example.org",
+    "outside.example.net",
+    "10.9.0.1",
+    "10.9.0.2",
+];
+
+/// The same proxy, after its workload has called the names whose bits are set.
+pub(super) fn calling(proxy: &Proxy, bits: u32) -> Proxy {
+    let called = CALLED.iter().enumerate().filter(|(at, _)| bits & (1 << at) != 0 && proxy.role == Role::Sidecar);
+    let demand = Demand { preloaded_max: 1, hosts: called.map(|(_, name)| (*name).into()).collect() };
+    Proxy { demand: Some(demand), ..proxy.clone() }
+}
+
+/// Compares `part`, the configuration of `proxy`, with the one that it would get without loading on demand.
+pub(super) fn assert_like_whole(compiled: &Compiled, proxy: &Proxy, part: &ProxyConfig) {
+    let Some(demand) = &proxy.demand else { return };
+    let whole = compiled.for_proxy(&Proxy { demand: None, ..proxy.clone() }, None);
+    let held = contents(part);
+    let referring = held.iter().filter(|((kind, _), _)| kind.stage() == Stage::Referring);
+    let referring: String = referring.map(|(_, bytes)| String::from_utf8_lossy(bytes)).collect();
+    for (key @ (kind, name), bytes) in contents(&whole) {
+        if name != HTTP_PROXY_ROUTES && (kind.stage() == Stage::Referring || referring.contains(name)) {
+            assert_eq!(held.get(&key), Some(&bytes), "{key:?}");
+        }
+    }
+    let (Some(base), Some(whole)) = (table(part, HTTP_PROXY_ROUTES), table(&whole, HTTP_PROXY_ROUTES)) else { return };
+    for name in &demand.hosts {
+        let own = table(part, &format!("{HTTP_PROXY_ROUTES}/{name}")).filter(|_| asks_for(&base, name));
+        for authority in ["", ":80", ":81", ":443", ":8080"].map(|port| format!("{name}{port}")) {
+            let found = own.iter().chain([&base]).find_map(|table| routes(table, &authority));
+            assert_eq!(found, routes(&whole, &authority), "{authority}");
+        }
+    }
+}
+
+fn table(config: &ProxyConfig, name: &str) -> Option<RouteConfiguration> {
+    let encoded = config.resources(ResourceType::Route).get(name)?;
+    Some(RouteConfiguration::decode(&*encoded.body.value).expect("a route table"))
+}
+
+/// Whether a sidecar asks the server about a name.
+fn asks_for(base: &RouteConfiguration, name: &str) -> bool {
+    let Some((_, parent)) = name.split_once('.') else { return true };
+    let range = name.rsplitn(3, '.').last().unwrap_or_default();
+    let settings = base.metadata.iter().flat_map(|metadata| metadata.filter_metadata.values());
+    settings.into_iter().any(|settings| match &settings.fields["domains"].kind {
+        Some(Kind::ListValue(list)) => [name, &format!("*.{parent}"), &format!("{range}.*")]
+            .iter()
+            .any(|one| list.values.contains(&wire::text(one))),
+        _ => false,
+    })
+}
+
+/// The routes of the virtual host that Envoy chooses.
+fn routes<'a>(table: &'a RouteConfiguration, authority: &str) -> Option<&'a [Route]> {
+    let rank = |domain: &String| match (domain.strip_prefix('*'), domain.strip_suffix('*')) {
+        (Some(""), _) => Some((0, 0)),
+        (None, Some(prefix)) => authority.starts_with(prefix).then_some((1, prefix.len())),
+        (Some(suffix), _) => authority.ends_with(suffix).then_some((2, suffix.len())),
+        (None, None) => (domain == authority).then_some((3, 0)),
+    };
+    let best = |host: &&VirtualHost| host.domains.iter().filter_map(rank).max();
+    table.virtual_hosts.iter().filter(|host| best(host).is_some()).max_by_key(best).map(|host| &*host.routes)
+}
+
+/// The kinds of which a mesh has about as many resources as it has services.
+const NUMEROUS: &[&str] = &[
+    "Service",
+    "ServiceEntry",
+    "WorkloadEntry",
+    "VirtualService",
+    "DestinationRule",
+    "HealthCheck",
+    "HTTPRoute",
+    "GRPCRoute",
+];
+
+/// One list of all hosts or routes in the compiler would make each change cost as much as the whole mesh.
+#[test]
+fn a_proxy_is_not_compiled_from_the_whole_mesh() {
+    for spec in 0..SPECS_MAX {
+        let all: Vec<_> = RESOURCES.iter().map(|row| resource(row, spec)).collect();
+        let compiled = Compiled::new(mesh(&all.join("---\n")), &trust_domain(), None);
+        for proxy in &proxies() {
+            let proxy = calling(proxy, u32::MAX);
+            let (_, reads) = recording(|| {
+                let (_, own) = compiled.compile(|| compiled.own(&proxy, None));
+                compiled.used(&proxy, proxy.demand.as_ref().expect("set"), &own, &Used::default())
+            });
+            let is_wide = |read: &&Read| match read {
+                Read::Kind(kind) | Read::KindIn(kind, _) => NUMEROUS.contains(&kind.name()),
+                other => **other == Read::Hosts,
+            };
+            assert_eq!(reads.iter().find(is_wide), None);
+            assert_like_whole(&compiled, &proxy, &compiled.for_proxy(&proxy, None));
+        }
+    }
+}

@@ -1,0 +1,247 @@
+//! Listeners and their network filters.
+
+use std::net::IpAddr;
+
+use proto::{
+    envoy::{
+        config::{
+            core::v3::{Http2ProtocolOptions, TrafficDirection, TransportSocket},
+            endpoint::v3::{ClusterLoadAssignment, Endpoint, LbEndpoint, LocalityLbEndpoints, lb_endpoint},
+            listener::v3::{Filter, FilterChain, FilterChainMatch, Listener, ListenerFilter, filter, listener_filter},
+            route::v3::{Route, RouteConfiguration, VirtualHost},
+        },
+        extensions::filters::{
+            listener::tls_inspector::v3::TlsInspector,
+            network::{
+                http_connection_manager::v3::{HttpConnectionManager, HttpFilter, Rds, http_connection_manager},
+                tcp_proxy::v3::{TcpProxy, tcp_proxy},
+            },
+        },
+    },
+    google::protobuf::{Any, Duration},
+};
+use resources::{
+    Protocol,
+    kinds::{config_map::Normalization, virtual_service::DIRECT_BODY_BYTES_MAX},
+};
+
+use super::{
+    http_filters::http_filters,
+    names, proxy_headers,
+    wire::{any, boolean, from_ads, ip_socket, number, socket},
+};
+use crate::mesh::Snapshot;
+
+/// How long a listener waits for the first bytes of a client, which tell whether it uses TLS.
+const INSPECTION: Duration = Duration { seconds: 15, nanos: 0 };
+
+/// By these headers, our proxies tell each other which workload calls. Neither clients nor applications have a part in that.
+const PEER_METADATA: [&str; 2] = ["x-envoy-peer-metadata", "x-envoy-peer-metadata-id"];
+
+/// Where the routes of a connection manager come from.
+pub(super) enum Routes {
+    /// By RDS, under this name.
+    Named(String),
+    Inline(Box<RouteConfiguration>),
+}
+
+/// Where the requests of a connection manager come from. `grpc_web`: it translates calls of gRPC-Web.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Side {
+    /// From the proxy's own workload, which may open tunnels.
+    Outbound { tunnels: bool },
+    /// From other workloads of the mesh.
+    Inbound { grpc_web: bool },
+    /// From outside the mesh, through a number of proxies that tell the client's address.
+    Gateway { trusted_proxies: u32, grpc_web: bool },
+}
+
+impl Side {
+    /// Whether requests are routed to hosts, rather than handed to the proxy's own workload.
+    pub(super) fn routes(self) -> bool {
+        !matches!(self, Self::Inbound { .. })
+    }
+}
+
+/// A listener with one filter chain for all connections.
+pub(super) fn listener(bind: IpAddr, port: u16, direction: TrafficDirection, filters: Vec<Filter>) -> Listener {
+    let chain = FilterChain { filters, ..Default::default() };
+    Listener {
+        name: names::listener(bind, port),
+        address: Some(ip_socket(bind, port)),
+        traffic_direction: direction.into(),
+        filter_chains: vec![chain],
+        ..Default::default()
+    }
+}
+
+/// A listener that chooses a filter chain by the server name that a client asks for.
+pub(super) fn by_server_name(bind: IpAddr, port: u16, filter_chains: Vec<FilterChain>) -> Listener {
+    Listener {
+        filter_chains,
+        listener_filters: vec![tls_inspector()],
+        listener_filters_timeout: Some(INSPECTION),
+        ..listener(bind, port, TrafficDirection::Outbound, Vec::new())
+    }
+}
+
+/// The chain for some server names, or for all connections that no other chain matches.
+pub(super) fn chain(
+    server_names: Vec<String>,
+    transport_socket: Option<TransportSocket>,
+    filters: Vec<Filter>,
+) -> FilterChain {
+    let matches = FilterChainMatch { server_names, ..Default::default() };
+    FilterChain {
+        name: matches.server_names.first().cloned().unwrap_or_default(),
+        filter_chain_match: (!matches.server_names.is_empty()).then_some(matches),
+        filters,
+        transport_socket,
+        ..Default::default()
+    }
+}
+
+pub(super) fn tls_inspector() -> ListenerFilter {
+    listener_filter("envoy.filters.listener.tls_inspector", any(&TlsInspector::default()))
+}
+
+pub(super) fn listener_filter(name: &str, config: Any) -> ListenerFilter {
+    let config_type = Some(listener_filter::ConfigType::TypedConfig(config));
+    ListenerFilter { name: name.to_owned(), config_type, ..Default::default() }
+}
+
+/// The network filter that reads HTTP requests and routes them.
+pub(super) fn http(
+    stat_prefix: &str,
+    routes: Routes,
+    side: Side,
+    authorization: Vec<HttpFilter>,
+    snapshot: &Snapshot,
+) -> Filter {
+    let manager = connection_manager(stat_prefix, routes, side, authorization, snapshot);
+    network_filter("envoy.filters.network.http_connection_manager", any(&manager))
+}
+
+/// The settings of that filter.
+pub(super) fn connection_manager(
+    stat_prefix: &str,
+    routes: Routes,
+    side: Side,
+    authorization: Vec<HttpFilter>,
+    snapshot: &Snapshot,
+) -> HttpConnectionManager {
+    let route_specifier = match routes {
+        Routes::Named(route_config_name) => {
+            http_connection_manager::RouteSpecifier::Rds(Rds { config_source: Some(from_ads()), route_config_name })
+        }
+        Routes::Inline(routes) => http_connection_manager::RouteSpecifier::RouteConfig(*routes),
+    };
+    let upgrade =
+        |name: &str| http_connection_manager::UpgradeConfig { upgrade_type: name.to_owned(), ..Default::default() };
+    let tunnels = side == Side::Outbound { tunnels: true };
+    let normalization = snapshot.settings.normalization();
+    let decodes = normalization == Normalization::DecodeAndMergeSlashes;
+    let escaped_slashes = if decodes {
+        http_connection_manager::PathWithEscapedSlashesAction::UnescapeAndForward
+    } else {
+        http_connection_manager::PathWithEscapedSlashesAction::KeepUnchanged
+    };
+    HttpConnectionManager {
+        codec_type: http_connection_manager::CodecType::Auto.into(),
+        stat_prefix: stat_prefix.to_owned(),
+        http_filters: http_filters(side, authorization, &snapshot.settings),
+        route_specifier: Some(route_specifier),
+        use_remote_address: boolean(matches!(side, Side::Gateway { .. })),
+        xff_num_trusted_hops: match side {
+            Side::Gateway { trusted_proxies, .. } => trusted_proxies,
+            Side::Inbound { .. } | Side::Outbound { .. } => 0,
+        },
+        normalize_path: boolean(normalization != Normalization::None),
+        merge_slashes: decodes || normalization == Normalization::MergeSlashes,
+        path_with_escaped_slashes_action: escaped_slashes.into(),
+        upgrade_configs: std::iter::once("websocket").chain(tunnels.then_some("CONNECT")).map(upgrade).collect(),
+        // WebSockets between proxies. At a gateway, browsers would use it too, and Envoy would forward them without a key.
+        http2_protocol_options: (!matches!(side, Side::Gateway { .. }))
+            .then(|| Http2ProtocolOptions { allow_connect: true, ..Default::default() }),
+        // Routes have timeouts for requests. As in Istio, idle streams have none.
+        stream_idle_timeout: Some(Duration::default()),
+        ..proxy_headers::manager(side, &snapshot.settings)
+    }
+}
+
+/// The network filter that forwards TCP connections to one of some weighted clusters.
+pub(super) fn tcp(stat_prefix: &str, mut clusters: Vec<(String, u32)>) -> Filter {
+    let specifier = if clusters.len() == 1 {
+        tcp_proxy::ClusterSpecifier::Cluster(clusters.remove(0).0)
+    } else {
+        let weight = |(name, weight)| tcp_proxy::weighted_cluster::ClusterWeight { name, weight, metadata_match: None };
+        let clusters = clusters.into_iter().map(weight).collect();
+        tcp_proxy::ClusterSpecifier::WeightedClusters(tcp_proxy::WeightedCluster { clusters })
+    };
+    let proxy =
+        TcpProxy { stat_prefix: stat_prefix.to_owned(), cluster_specifier: Some(specifier), ..Default::default() };
+    network_filter("envoy.filters.network.tcp_proxy", any(&proxy))
+}
+
+pub(super) fn network_filter(name: &str, config: Any) -> Filter {
+    Filter { name: name.to_owned(), config_type: Some(filter::ConfigType::TypedConfig(config)) }
+}
+
+/// A route table. Hosts match without the port of the request, as in Istio.
+pub(super) fn route_table(name: String, virtual_hosts: Vec<VirtualHost>) -> RouteConfiguration {
+    RouteConfiguration {
+        name,
+        virtual_hosts,
+        ignore_port_in_host_matching: true,
+        request_headers_to_remove: PEER_METADATA.map(str::to_owned).into(),
+        max_direct_response_body_size_bytes: number(DIRECT_BODY_BYTES_MAX),
+        validate_clusters: boolean(false),
+        ..Default::default()
+    }
+}
+
+/// Lets each attempt of a request carry its number, if the mesh's settings ask for that.
+pub(super) fn with_attempt_count(mut table: RouteConfiguration, snapshot: &Snapshot) -> RouteConfiguration {
+    if snapshot.settings.counts_attempts() {
+        table.virtual_hosts.iter_mut().for_each(|host| host.include_request_attempt_count = true);
+    }
+    table
+}
+
+/// A route table with one route for all hosts.
+pub(super) fn single_route(name: String, virtual_host: String, route: Route) -> RouteConfiguration {
+    let virtual_hosts = vec![VirtualHost {
+        name: virtual_host,
+        domains: vec!["*".to_owned()],
+        routes: vec![route],
+        ..Default::default()
+    }];
+    route_table(name, virtual_hosts)
+}
+
+/// The endpoint of the proxy's own workload.
+pub(super) fn loopback_assignment(cluster: &str, app: std::net::SocketAddr) -> ClusterLoadAssignment {
+    let endpoints = single_endpoint(&app.ip().to_string(), app.port());
+    ClusterLoadAssignment { cluster_name: cluster.to_owned(), endpoints, ..Default::default() }
+}
+
+pub(super) fn single_endpoint(host: &str, port: u16) -> Vec<LocalityLbEndpoints> {
+    let endpoint = Endpoint { address: Some(socket(host, port)), ..Default::default() };
+    let endpoint = LbEndpoint {
+        host_identifier: Some(lb_endpoint::HostIdentifier::Endpoint(endpoint)),
+        load_balancing_weight: number(1),
+        ..Default::default()
+    };
+    vec![LocalityLbEndpoints {
+        locality: Some(proto::envoy::config::core::v3::Locality::default()),
+        lb_endpoints: vec![endpoint],
+        load_balancing_weight: number(1),
+        ..Default::default()
+    }]
+}
+
+/// The prefix of a listener's statistics in Envoy.
+pub(super) fn stat_prefix(direction: &str, bind: IpAddr, port: u16, protocol: Protocol) -> String {
+    let kind = if protocol.is_http() { "http" } else { "tcp" };
+    format!("{direction}_{bind}_{port}_{kind}")
+}

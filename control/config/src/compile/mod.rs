@@ -1,0 +1,402 @@
+//! Compiles the stored configuration to Envoy's resources.
+//!
+//! Owns: the resources that are generated, their names, and which of them are reused at the next revision.
+//! In:   a [`Snapshot`] and a [`Proxy`].
+//! Out:  a [`ProxyConfig`]: encoded clusters, endpoints, secrets, listeners and routes.
+//!
+//! - The compiler is a pure function: equal snapshots and proxies give equal bytes, on every member.
+//! - All types are Envoy's own, so an unmodified Envoy accepts the same configuration as our proxy.
+//! - A part is compiled again only if something changed that it was compiled from, see [`recording`]. A resource with
+//!   unchanged bytes is not sent again.
+//! - A proxy that subscribes on demand costs as much as the hosts that its workload calls.
+
+pub(crate) mod authorization;
+mod canonical;
+mod cluster;
+mod detection;
+pub(crate) mod east_west;
+mod endpoint;
+mod external;
+mod gateway;
+mod gateway_api;
+pub(crate) mod http_filters;
+mod inbound;
+#[cfg(test)]
+mod incremental;
+mod listener;
+pub(crate) mod names;
+mod on_demand;
+mod outbound;
+mod proxy_headers;
+mod proxy_protocol;
+pub(crate) mod remote;
+mod resource;
+mod resource_type;
+pub(crate) mod routes;
+mod selection;
+mod tables;
+mod telemetry;
+mod tls;
+pub(crate) mod tokens;
+mod view;
+mod weak_map;
+pub(crate) mod wire;
+
+use std::{
+    collections::BTreeMap,
+    ops::Deref,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+};
+
+use parking_lot::Mutex;
+use prost::Name;
+use resources::{Kind, kinds::sidecar::Sidecar};
+use types::{Revision, TrustDomain};
+
+use crate::{
+    mesh::{
+        Changes, Mesh, Peer, Read, Reads, Snapshot, complete_proxy,
+        destination_rules::Caller,
+        mutual_tls::PeerAuthentications,
+        recording,
+        sidecars::{selector_labels, sidecar_of},
+    },
+    proxy::{Proxy, Role},
+};
+use gateway::Gateways;
+use on_demand::{Bundle, Used};
+use tables::{Part, RouteKey, Tables};
+use view::{Pool, View};
+use weak_map::WeakMap;
+
+pub(crate) use authorization::Authorization;
+pub use endpoint::TLS_MODE_LABEL;
+pub(crate) use endpoint::own_name;
+pub(crate) use inbound::connection_manager;
+pub use resource::{Encoded, Named, Resources, named};
+pub use resource_type::{ResourceType, Stage};
+pub use tls::{ROOTS, roots_secret, with_secrets_from};
+
+/// The number of revisions that are remembered. A proxy may be further behind.
+const RECENT_MAX: usize = 100;
+
+/// The configuration of one proxy at a revision.
+#[derive(Debug)]
+pub struct ProxyConfig {
+    /// The revision that it was compiled from.
+    pub revision: Revision,
+    resources: BTreeMap<ResourceType, Resources>,
+    /// What its own resources were compiled from.
+    own: Origin,
+    extent: Extent,
+    /// The labels of the proxy, with those that its group adds.
+    labels: Arc<BTreeMap<String, String>>,
+}
+
+/// How much of the mesh a proxy has. The value keeps what was compiled for other proxies, too.
+#[derive(Clone, Debug)]
+enum Extent {
+    Whole(Arc<Tables>, Arc<View>),
+    OnDemand(Arc<Used>),
+}
+
+impl ProxyConfig {
+    /// The same configuration, with these secrets for all proxies. Later configurations of the proxy keep them.
+    #[must_use]
+    pub fn with_shared_secrets(&self, shared: Arc<Named>) -> Self {
+        let mut resources = self.resources.clone();
+        resources.entry(ResourceType::Secret).or_default().shared = shared;
+        Self {
+            revision: self.revision,
+            resources,
+            own: self.own.clone(),
+            extent: self.extent.clone(),
+            labels: self.labels.clone(),
+        }
+    }
+
+    /// The number of names that the proxy has asked for on demand and that lead to no host.
+    pub fn unknown_names(&self) -> usize {
+        if let Extent::OnDemand(used) = &self.extent { used.unknown_names() } else { 0 }
+    }
+
+    /// Its resources of one type.
+    pub fn resources(&self, resource_type: ResourceType) -> &Resources {
+        self.resources.get(&resource_type).expect("every type is compiled")
+    }
+}
+
+/// What something was compiled from, and when.
+#[derive(Clone, Debug)]
+struct Origin {
+    reads: Reads,
+    at: u64,
+    /// The last state in which it was found current. So only the first of many proxies compares the reads.
+    confirmed: Arc<AtomicU64>,
+}
+
+impl Origin {
+    fn new(reads: Reads, changes: &Changes) -> Self {
+        Self { reads, at: changes.now(), confirmed: Arc::new(changes.now().into()) }
+    }
+
+    /// Whether compiling it in this state gives the same. A slow stream may ask about a state before its own.
+    fn is_current(&self, changes: &Changes) -> bool {
+        let now = changes.now();
+        if now > self.confirmed.load(Relaxed) && changes.are_current(&self.reads, self.at) {
+            self.confirmed.fetch_max(now, Relaxed);
+        }
+        (self.at..=self.confirmed.load(Relaxed)).contains(&now)
+    }
+}
+
+/// The configuration at a revision, with everything that is compiled once for all proxies.
+#[derive(Debug)]
+pub struct Compiled {
+    mesh: Mesh,
+    host_count: usize,
+    /// This revision and those before it, in order.
+    recent: Vec<Revision>,
+    trust_domain: TrustDomain,
+    peer_authentications: Arc<PeerAuthentications>,
+    /// The compiled hosts of all revisions that are in use.
+    pool: Arc<Pool>,
+    /// Clusters and endpoints, by caller.
+    views: Mutex<BTreeMap<Caller, Arc<View>>>,
+    table_pool: Arc<WeakMap<(Part, RouteKey), Tables>>,
+    bundle_pool: Arc<WeakMap<(Part, RouteKey, Caller), Bundle>>,
+    /// The labels of clients that some rule asks for. Routes depend on them.
+    source_labels: Vec<String>,
+}
+
+impl Deref for Compiled {
+    type Target = Mesh;
+
+    fn deref(&self) -> &Mesh {
+        &self.mesh
+    }
+}
+
+impl Compiled {
+    /// Prepares a snapshot. What did not change is taken from `earlier`. Clusters and endpoints that proxies use are compiled
+    /// at once. Revisions share what they compile, so each may be the `earlier` of only one other.
+    pub fn new(snapshot: Snapshot, trust_domain: &TrustDomain, earlier: Option<&Self>) -> Self {
+        let before = earlier.map(|earlier| &earlier.peer_authentications);
+        let unchanged = earlier.is_some_and(|old| old.snapshot.shares(&snapshot, [Kind::PeerAuthentication]));
+        let policies = match before.filter(|_| unchanged) {
+            Some(policies) => policies.clone(),
+            None => Arc::new(PeerAuthentications::new(&snapshot, before.map(|before| &**before))),
+        };
+        let mesh = Mesh::new(snapshot, earlier.map(|earlier| &earlier.mesh));
+        Self::with_policies(mesh, trust_domain, earlier, policies)
+    }
+
+    /// The same revision, after all proxies follow its policies for mutual TLS. `None` if nothing changes.
+    pub fn settled(&self) -> Option<Self> {
+        let policies = Arc::new(self.peer_authentications.settled()?);
+        let mesh = self.mesh.changed(Read::Kind(Kind::PeerAuthentication));
+        Some(Self::with_policies(mesh, &self.trust_domain, Some(self), policies))
+    }
+
+    fn with_policies(
+        mesh: Mesh,
+        trust_domain: &TrustDomain,
+        earlier: Option<&Self>,
+        peer_authentications: Arc<PeerAuthentications>,
+    ) -> Self {
+        let of_rules = mesh.virtual_services.source_labels().cloned();
+        let compiled = Self {
+            source_labels: of_rules.chain(selector_labels(&mesh.snapshot)).collect(),
+            host_count: mesh.catalog.len(),
+            recent: recent(earlier, mesh.snapshot.revision),
+            mesh,
+            trust_domain: trust_domain.clone(),
+            peer_authentications,
+            pool: earlier.map(|earlier| earlier.pool.clone()).unwrap_or_default(),
+            table_pool: earlier.map(|earlier| earlier.table_pool.clone()).unwrap_or_default(),
+            bundle_pool: earlier.map(|earlier| earlier.bundle_pool.clone()).unwrap_or_default(),
+            views: Mutex::default(),
+        };
+        if let Some(earlier) = earlier {
+            let in_use: Vec<_> = earlier
+                .views
+                .lock()
+                .iter()
+                .filter(|(_, view)| view.is_used())
+                .map(|(name, view)| (name.clone(), view.clone()))
+                .collect();
+            for (caller, view) in in_use {
+                compiled.view(&caller, Some(&view));
+            }
+        }
+        compiled
+    }
+
+    /// The revision of the store that it was compiled from.
+    pub fn revision(&self) -> Revision {
+        self.snapshot.revision
+    }
+
+    /// The last revisions, in order. They tell how far behind a proxy is.
+    pub fn recent(&self) -> &[Revision] {
+        &self.recent
+    }
+
+    /// Compiles the configuration of `proxy`. Resources that did not change are taken from `last`, its last configuration.
+    pub fn for_proxy(&self, proxy: &Proxy, last: Option<&ProxyConfig>) -> ProxyConfig {
+        let proxy = &*complete_proxy(&self.snapshot, proxy);
+        let same_proxy = last.filter(|last| *last.labels == proxy.labels);
+        let labels = same_proxy.map_or_else(|| Arc::new(proxy.labels.clone()), |last| last.labels.clone());
+        let (own, origin) = match same_proxy.filter(|last| last.own.is_current(&self.changes)) {
+            Some(last) => {
+                (last.resources.iter().map(|(kind, all)| (*kind, all.own.clone())).collect(), last.own.clone())
+            }
+            None => self.compile(|| self.own(proxy, last)),
+        };
+        let extent = self.extent(proxy, &origin, same_proxy.map(|last| &last.extent));
+        let [clusters, endpoints, routes] = match &extent {
+            Extent::Whole(tables, view) => [&view.clusters, &view.endpoints, &tables.named],
+            Extent::OnDemand(used) => used.resources.each_ref(),
+        };
+        let shared = |resource_type: ResourceType| match resource_type {
+            ResourceType::Cluster => clusters.clone(),
+            ResourceType::Endpoints => endpoints.clone(),
+            ResourceType::Route => routes.clone(),
+            // Empty maps are taken from `last`, too. Sessions compare pointers and would take a new map for a change.
+            other => last.map_or_else(Arc::default, |last| last.resources(other).shared.clone()),
+        };
+        let resources = own.into_iter().map(|(kind, own)| (kind, Resources { shared: shared(kind), own })).collect();
+        ProxyConfig { revision: self.revision(), resources, own: origin, extent, labels }
+    }
+
+    /// The clusters, endpoints and route tables that a proxy shares with others.
+    /// `own`: what its listeners were compiled from.
+    fn extent(&self, proxy: &Proxy, own: &Origin, last: Option<&Extent>) -> Extent {
+        let whole = |last| Extent::Whole(self.tables(proxy, &Part::Whole, last), self.view(&self.caller(proxy), None));
+        match (proxy.demand.as_ref().filter(|demand| self.host_count > demand.preloaded_max), last) {
+            (None, Some(Extent::Whole(last, _))) => whole(Some(last)),
+            (None, _) => whole(None),
+            (Some(demand), Some(Extent::OnDemand(last))) => {
+                Extent::OnDemand(self.used(proxy, demand, own, last).into())
+            }
+            (Some(demand), _) => Extent::OnDemand(self.used(proxy, demand, own, &Used::default()).into()),
+        }
+    }
+
+    /// Compiles something, and notes what it was compiled from.
+    fn compile<T>(&self, compile: impl FnOnce() -> T) -> (T, Origin) {
+        let (compiled, reads) = recording(compile);
+        (compiled, Origin::new(reads, &self.changes))
+    }
+
+    /// The resources that only this proxy has.
+    fn own(&self, proxy: &Proxy, last: Option<&ProxyConfig>) -> BTreeMap<ResourceType, Arc<Named>> {
+        let own = |resource_type: ResourceType| last.map(|last| &last.resources(resource_type).own);
+        let Proxy { namespace, labels, role, .. } = proxy;
+        let sidecar = sidecar_of(&self.snapshot, namespace, labels)
+            .filter(|_| *role == Role::Sidecar)
+            .map(|(_, sidecar)| sidecar);
+        let proxy = &inbound::with_ingress(proxy, sidecar);
+        let authorization =
+            Authorization::of(&self.snapshot, &self.catalog, namespace, labels, &self.trust_domain, *role);
+        let (clusters, mut listeners, mut secrets) = match proxy.role {
+            Role::Sidecar => {
+                let mut listeners = outbound::listeners(&self.mesh, proxy);
+                listeners.extend(inbound::listeners(
+                    &self.peer_authentications,
+                    &self.catalog,
+                    proxy,
+                    &self.trust_domain,
+                    &authorization,
+                    &self.snapshot,
+                ));
+                let mut clusters = inbound::clusters(&self.catalog, proxy, sidecar);
+                let routes_requests = proxy.http_proxy_port.is_some() || sidecar.is_some_and(Sidecar::has_http_egress);
+                clusters.extend(routes_requests.then(|| cluster::passthrough(&self.snapshot.settings)));
+                (clusters, listeners, Vec::new())
+            }
+            Role::Gateway => {
+                let gateways = self.gateways(proxy);
+                let mut listeners = gateways.listeners(&authorization);
+                if self.mesh.snapshot.settings.expects_proxy_protocol() {
+                    listeners.iter_mut().for_each(proxy_protocol::expect);
+                }
+                let (for_peers, exported) = east_west::gateway(self, proxy).unzip();
+                listeners.extend(for_peers);
+                ([gateways.clusters(), exported.unwrap_or_default()].concat(), listeners, gateways.secrets())
+            }
+        };
+        secrets.extend(cluster::transport::secrets(&self.mesh, proxy));
+        secrets.extend(Peer::all(&self.snapshot).iter().map(tls::peer_roots_secret));
+        cluster::tcp::add_to_listeners(&mut listeners, &self.mesh, proxy);
+        telemetry::add(&mut listeners, proxy, &self.snapshot, &self.catalog, &self.trust_domain);
+        let clusters = self.encode(&clusters, |cluster| &cluster.name, own(ResourceType::Cluster));
+        let listeners = self.encode(&listeners, |listener| &listener.name, own(ResourceType::Listener));
+        let secrets = self.encode(&secrets, |secret| &secret.name, own(ResourceType::Secret));
+        let none = |resource_type| own(resource_type).cloned().unwrap_or_default();
+        BTreeMap::from([
+            (ResourceType::Cluster, clusters),
+            (ResourceType::Endpoints, none(ResourceType::Endpoints)),
+            (ResourceType::Secret, secrets),
+            (ResourceType::Listener, listeners),
+            (ResourceType::Route, none(ResourceType::Route)),
+        ])
+    }
+
+    fn encode<M: Name>(
+        &self,
+        messages: &[M],
+        name: impl Fn(&M) -> &String,
+        earlier: Option<&Arc<Named>>,
+    ) -> Arc<Named> {
+        named(messages.iter().map(|message| Encoded::new(name(message), message, self.revision())), earlier)
+    }
+
+    fn view(&self, caller: &Caller, earlier: Option<&Arc<View>>) -> Arc<View> {
+        if let Some(view) = self.views.lock().get(caller) {
+            return view.clone();
+        }
+        let view = Arc::new(View::new(caller, self.inputs(), &self.pool, earlier));
+        let mut views = self.views.lock();
+        if earlier.is_none() {
+            // Proxies choose their labels, so a new view replaces those that are no longer in use.
+            views.retain(|_, view| view.is_used());
+        }
+        views.insert(caller.clone(), view.clone());
+        view
+    }
+
+    fn inputs(&self) -> view::Inputs<'_> {
+        view::Inputs {
+            mesh: &self.mesh,
+            peer_authentications: &self.peer_authentications,
+            trust_domain: &self.trust_domain,
+        }
+    }
+
+    fn gateways<'a>(&'a self, proxy: &'a Proxy) -> Gateways<'a> {
+        Gateways {
+            snapshot: &self.snapshot,
+            catalog: &self.catalog,
+            destination_rules: &self.destination_rules,
+            peer_authentications: &self.peer_authentications,
+            trust_domain: &self.trust_domain,
+            proxy,
+        }
+    }
+}
+
+/// The last revisions up to `revision`, in order.
+fn recent(earlier: Option<&Compiled>, revision: Revision) -> Vec<Revision> {
+    let before = earlier.map(|earlier| earlier.recent.as_slice()).unwrap_or_default();
+    let before = before.iter().copied().filter(|old| *old < revision);
+    let mut recent: Vec<_> = before.chain([revision]).collect();
+    recent.drain(..recent.len().saturating_sub(RECENT_MAX));
+    recent
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,44 @@
+//! Names of generated resources. They are the same as in Istio, because its tools and dashboards expect them.
+
+use resources::Id;
+
+use crate::mesh::{Port, Read, note};
+
+/// The route table of the outbound HTTP proxy.
+pub(crate) const HTTP_PROXY_ROUTES: &str = "http_proxy";
+
+/// The cluster of hosts that the mesh does not know.
+pub(crate) const PASSTHROUGH: &str = "PassthroughCluster";
+
+/// `outbound|9080|v1|reviews.default.svc.cluster.local`
+///
+/// To name a cluster counts as reading its host. By that, a proxy that loads hosts on demand gets the cluster.
+pub(crate) fn outbound_cluster(port: u16, subset: &str, host: &str) -> String {
+    note(|| Read::Host(host.to_owned()));
+    format!("outbound|{port}|{subset}|{host}")
+}
+
+/// The TLS server name of a cluster: `outbound_.9080_.v1_.reviews.default.svc.cluster.local`
+pub(crate) fn server_name(port: &Port, subset: &str, host: &str) -> String {
+    format!("outbound_.{}_.{subset}_.{host}", port.number)
+}
+
+/// `inbound|9080||`, with the port of the workload.
+pub(crate) fn inbound_cluster(port: u16) -> String {
+    format!("inbound|{port}||")
+}
+
+/// `http.8080`
+pub(crate) fn gateway_routes(bind: &str, port: u16) -> String {
+    if bind.is_empty() { format!("http.{port}") } else { format!("http.{port}.{bind}") }
+}
+
+/// `0.0.0.0_8080`
+pub(crate) fn listener(bind: std::net::IpAddr, port: u16) -> String {
+    format!("{bind}_{port}")
+}
+
+/// `default/shop`: a secret of the Gateway API, which may be in another namespace than the proxy.
+pub(crate) fn secret(id: &Id) -> String {
+    format!("{}/{}", id.namespace, id.name)
+}

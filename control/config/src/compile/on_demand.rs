@@ -1,0 +1,130 @@
+//! The routes, clusters and endpoints of a proxy that loads hosts on demand.
+//!
+//! The sidecar's table `http_proxy` then has only the routes of wildcards and of hosts outside of the mesh. Its metadata
+//! lists the domains of the mesh. Before the sidecar routes a request for one of these, it subscribes to `http_proxy/HOST`.
+//! If that table has no virtual host for the request, `http_proxy` decides.
+//!
+//! - Both tables together route a request as the whole table does: the same code compiles them from fewer hosts.
+//! - A proxy gets the clusters of the hosts that its listeners and route tables were compiled from. So does a gateway.
+//! - The work for a revision depends on the hosts of the proxy, not on those of the mesh.
+
+use std::sync::Arc;
+
+use proto::envoy::config::route::v3::RouteConfiguration;
+use resources::MESH;
+
+use super::{
+    Compiled, Named, Origin, named,
+    names::HTTP_PROXY_ROUTES,
+    outbound::http_proxy_routes,
+    selection::Selection,
+    tables::{Part, Tables},
+    view::{self, CompiledHost},
+    wire,
+};
+use crate::{
+    mesh::Mesh,
+    proxy::{Demand, Proxy},
+};
+
+/// The metadata of a route table that lists the domains for which a sidecar has to ask.
+const METADATA: &str = "meshstore.on_demand";
+
+/// The table `http_proxy`.
+pub(super) fn base_table(mesh: &Mesh, proxy: &Proxy) -> RouteConfiguration {
+    let wildcards = Selection::Only(mesh.host_names.wildcards().cloned().collect());
+    let domains = wire::list(mesh.host_names.domains().map(|domain| wire::text(domain)).collect());
+    let metadata = wire::metadata([(METADATA, wire::fields([("domains", domains)]))]);
+    RouteConfiguration { metadata: Some(metadata), ..http_proxy_routes(mesh, proxy, &wildcards) }
+}
+
+/// The table `http_proxy/NAME`. It is empty if the mesh has no such host, or only a wildcard for it.
+pub(super) fn host_table(mesh: &Mesh, proxy: &Proxy, name: &str) -> RouteConfiguration {
+    let (candidates, name) =
+        (mesh.host_names.candidates(name, &proxy.namespace), format!("{HTTP_PROXY_ROUTES}/{name}"));
+    let exists = |host: &String| {
+        mesh.catalog.first(host).is_some() || !mesh.virtual_services.naming(host, MESH, &proxy.namespace).is_empty()
+    };
+    if !candidates.iter().any(|host| !host.starts_with('*') && exists(host)) {
+        return RouteConfiguration { name, ..RouteConfiguration::default() };
+    }
+    let mut table = RouteConfiguration { name, ..http_proxy_routes(mesh, proxy, &Selection::Only(candidates)) };
+    table.virtual_hosts.retain(|host| host.domains != ["*"]);
+    table
+}
+
+/// The part of the mesh that one proxy uses.
+#[derive(Debug, Default)]
+pub(super) struct Used {
+    /// Clusters, endpoints and route tables.
+    pub(super) resources: [Arc<Named>; 3],
+    /// Ordered by their parts.
+    bundles: Vec<Arc<Bundle>>,
+}
+
+/// A part of the routes with the hosts that it leads to. Equal proxies share it.
+#[derive(Debug)]
+pub(super) struct Bundle {
+    part: Part,
+    tables: Arc<Tables>,
+    /// Clusters, endpoints and route tables.
+    resources: [Arc<Named>; 3],
+    /// Keeps them for other bundles.
+    _hosts: Vec<Arc<CompiledHost>>,
+    origin: Origin,
+}
+
+impl Used {
+    /// The number of names that the proxy has asked for and that lead to no host.
+    pub(super) fn unknown_names(&self) -> usize {
+        self.bundles.iter().filter(|bundle| matches!(bundle.part, Part::Host(_)) && bundle.tables.is_empty).count()
+    }
+}
+
+impl Compiled {
+    /// What `proxy` uses. `own`: what its listeners were compiled from. What did not change is taken from `last`.
+    pub(super) fn used(&self, proxy: &Proxy, demand: &Demand, own: &Origin, last: &Used) -> Used {
+        let called = demand.hosts.iter().cloned().map(Part::Host);
+        let targets = own.reads.hosts().map(|name| Part::Target(name.into()));
+        let mut earlier = last.bundles.iter().peekable();
+        let bundles = [Part::Base].into_iter().chain(called).chain(targets).map(|part| {
+            while earlier.next_if(|bundle| bundle.part < part).is_some() {}
+            self.bundle(proxy, &part, earlier.next_if(|bundle| bundle.part == part))
+        });
+        let bundles: Vec<_> = bundles.collect();
+        let resources = std::array::from_fn(|at| {
+            let identity = |bundle: &Arc<Bundle>| Arc::as_ptr(&bundle.resources[at]);
+            if bundles.iter().map(identity).eq(last.bundles.iter().map(identity)) {
+                return last.resources[at].clone();
+            }
+            named(bundles.iter().flat_map(|bundle| bundle.resources[at].values().cloned()), Some(&last.resources[at]))
+        });
+        Used { resources, bundles }
+    }
+
+    fn bundle(&self, proxy: &Proxy, part: &Part, last: Option<&Arc<Bundle>>) -> Arc<Bundle> {
+        let is_current =
+            |bundle: &Bundle| bundle.origin.is_current(&self.changes) && bundle.tables.origin.is_current(&self.changes);
+        if let Some(last) = last.filter(|last| is_current(last)) {
+            return last.clone();
+        }
+        self.bundle_pool.get_or_make((part.clone(), self.route_key(proxy), self.caller(proxy)), is_current, || {
+            let (tables, caller) = (self.tables(proxy, part, last.map(|last| &last.tables)), self.caller(proxy));
+            let host = |name| view::host(&caller, name, self.inputs(), &self.pool).0;
+            let (hosts, origin) = self.compile(|| tables.origin.reads.hosts().filter_map(host).collect::<Vec<_>>());
+            let earlier = last.map(|last| &last.resources);
+            let resources = [
+                named(
+                    hosts.iter().flat_map(|host| host.clusters.iter().cloned()),
+                    earlier.map(|[clusters, ..]| clusters),
+                ),
+                named(
+                    hosts.iter().flat_map(|host| host.endpoints.iter().cloned()),
+                    earlier.map(|[_, endpoints, _]| endpoints),
+                ),
+                tables.named.clone(),
+            ];
+            Bundle { part: part.clone(), tables, resources, _hosts: hosts, origin }
+        })
+    }
+}

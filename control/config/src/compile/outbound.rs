@@ -1,0 +1,281 @@
+//! The route table of a sidecar's HTTP proxy. Its CONNECT routes also decide where captured connections go.
+//!
+//! - A request is routed by its host and port. The virtual service with the most specific host counts.
+//! - Routes of the Gateway API that are attached to the port replace the virtual service.
+//! - A request for a host that the mesh does not know goes to the address that the host names, unless a `Sidecar` with
+//!   `REGISTRY_ONLY` forbids it. It then gets status 502. So does a request for a Service that does not exist.
+//! - A host that the `Sidecar` does not import is unknown.
+
+mod listeners;
+mod routes;
+
+use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
+
+use proto::envoy::config::route::v3::{Route, RouteConfiguration, VirtualHost};
+use resources::{
+    DOMAIN, MESH, Protocol, Resolution, Subnet, covers, full_name, kinds::sidecar::OutboundTrafficMode, more_specific,
+};
+
+use super::{
+    listener,
+    names::{HTTP_PROXY_ROUTES, PASSTHROUGH, outbound_cluster},
+    routes::{Context, connection_routes, default_route, http_routes},
+    selection::Selection,
+    wire,
+};
+use crate::{
+    mesh::{Host, Mesh, Port, gateway_api::Resolver, sidecars::Scope, virtual_services::Bound},
+    proxy::Proxy,
+};
+pub(super) use listeners::listeners;
+use routes::{answer, block, host_regex, only_for, tunnel, tunnels, with_any_port};
+
+/// The port of HTTP requests whose host has none.
+const HTTP_PORT: u16 = 80;
+
+/// The route table of the HTTP proxy, with the selected hosts.
+pub(super) fn http_proxy_routes(mesh: &Mesh, proxy: &Proxy, selection: &Selection) -> RouteConfiguration {
+    let (router, mut table) = (Router::new(mesh, proxy), Table::default());
+    let mut hosts = selection.hosts(mesh, &proxy.namespace);
+    hosts.retain(|host| router.ports(host).next().is_some());
+    for host in &hosts {
+        router.add_host(&mut table, host);
+    }
+    // A Service gets no requests for other ports, and they are not sent outside of the mesh either. Release 0.2.0 of our
+    // proxy would need long for so many domains.
+    let services_seen = hosts.iter().filter(|host| host.is_service() && proxy.tunnels);
+    let other_ports = services_seen.flat_map(|host| names_of(host, &proxy.namespace)).map(|name| format!("{name}:*"));
+    table.add("other_ports".to_owned(), other_ports.collect(), block(proxy.tunnels));
+    let mut added: BTreeSet<_> = hosts.iter().map(|host| &host.name).collect();
+    hosts.retain(|host| host.name.starts_with('*'));
+    hosts.sort_by(|left, right| more_specific(&left.name, &right.name));
+    let services = selection.virtual_services(mesh, &proxy.namespace);
+    for service in &services {
+        let imported = service.hosts.iter().filter(|name| router.imports(service, name));
+        for name in imported.filter(|name| added.insert(name)) {
+            router.add_undeclared(&mut table, service, name, &hosts);
+        }
+    }
+    listener::with_attempt_count(table.finish(router.unknown_hosts()), &mesh.snapshot)
+}
+
+/// The virtual hosts of a route table. A domain belongs to the first host that claims it.
+#[derive(Default)]
+struct Table {
+    taken: BTreeSet<String>,
+    virtual_hosts: Vec<VirtualHost>,
+    /// Routes for what no domain can name: a range of addresses, and a wildcard with any port. Each with the length of its
+    /// prefix or suffix.
+    by_pattern: Vec<(usize, Vec<Route>)>,
+}
+
+impl Table {
+    fn add(&mut self, name: String, domains: Vec<String>, routes: Vec<Route>) {
+        let domains: Vec<_> = domains.into_iter().filter(|domain| self.taken.insert(domain.clone())).collect();
+        if !domains.is_empty() {
+            self.virtual_hosts.push(VirtualHost { name, domains, routes, ..Default::default() });
+        }
+    }
+
+    /// Adds a port of a host by its names. `is_default`: also by its names without a port.
+    fn add_port(&mut self, names: &[String], port: u16, is_default: bool, routes: Vec<Route>) {
+        let Some(first) = names.first().filter(|_| !routes.is_empty()) else { return };
+        let with_port = names.iter().map(|name| format!("{name}:{port}"));
+        self.add(
+            format!("{first}:{port}"),
+            with_port.chain(names.iter().filter(|_| is_default).cloned()).collect(),
+            routes,
+        );
+    }
+
+    fn add_range(&mut self, range: Subnet, port: u16, routes: Vec<Route>) {
+        let optional = if port == HTTP_PORT { "?" } else { "" };
+        let authority = wire::regex(&format!("{}(:{port}){optional}", range.regex()));
+        self.by_pattern.push((range.prefix_len().into(), only_for(authority, or_not_found(routes))));
+    }
+
+    fn finish(mut self, unknown_hosts: Vec<Route>) -> RouteConfiguration {
+        self.by_pattern.sort_by_key(|(length, _)| Reverse(*length));
+        let others = self.by_pattern.drain(..).flat_map(|(_, routes)| routes).chain(unknown_hosts).collect();
+        self.add("unknown_hosts".to_owned(), vec!["*".to_owned()], others);
+        // The port of a request selects the port of the service.
+        RouteConfiguration {
+            ignore_port_in_host_matching: false,
+            ..listener::route_table(HTTP_PROXY_ROUTES.to_owned(), self.virtual_hosts)
+        }
+    }
+}
+
+/// Keeps requests that none of `routes` takes from the routes that follow.
+fn or_not_found(mut routes: Vec<Route>) -> Vec<Route> {
+    routes.push(answer("no_route", 404));
+    routes
+}
+
+/// Finds the routes of one sidecar.
+struct Router<'a> {
+    mesh: &'a Mesh,
+    proxy: &'a Proxy,
+    scope: Scope<'a>,
+}
+
+impl<'a> Router<'a> {
+    fn new(mesh: &'a Mesh, proxy: &'a Proxy) -> Self {
+        Self { mesh, proxy, scope: Scope::of(&mesh.snapshot, &proxy.namespace, &proxy.labels) }
+    }
+
+    /// The host that gets the traffic of `host`: itself, unless it is another name of one.
+    fn target(&self, host: &'a Host) -> &'a Host {
+        self.mesh.catalog.resolve(&host.name, &self.proxy.namespace).map_or(host, |target| target)
+    }
+
+    /// The ports of a host that the sidecar imports.
+    fn ports(&self, host: &'a Host) -> impl Iterator<Item = &'a Port> {
+        self.target(host).ports.iter().filter(|port| self.scope.imports(host.namespace(), &host.name, port.number))
+    }
+
+    /// Whether the sidecar imports a host that only a virtual service names.
+    fn imports(&self, service: &Bound<'_>, name: &str) -> bool {
+        let mut ports = service.spec.connection_ports().chain([HTTP_PORT]);
+        ports.any(|port| self.scope.imports(&service.stored.id().namespace, name, port))
+    }
+
+    /// The virtual service that the sidecar follows for a port of a host.
+    fn service(&self, name: &str, port: u16) -> Option<Bound<'a>> {
+        let is_imported = |owner: &str| self.scope.imports(owner, name, port);
+        self.mesh.virtual_services.best_match(name, &self.proxy.namespace, is_imported)
+    }
+
+    fn context(&self, service: &Bound<'a>, port: u16) -> Context<'a> {
+        Context {
+            snapshot: &self.mesh.snapshot,
+            catalog: &self.mesh.catalog,
+            service: service.stored.id(),
+            gateway: MESH,
+            port,
+            namespace: &self.proxy.namespace,
+            labels: &self.proxy.labels,
+        }
+    }
+
+    fn add_host(&self, table: &mut Table, host: &'a Host) {
+        let (target, addresses) = (self.target(host), host.addresses());
+        let mut names = names_of(host, &self.proxy.namespace);
+        names.extend(addresses.iter().filter_map(|address| address.host()));
+        for port in self.ports(host) {
+            let has_own_routes = host.name != target.name && self.service(&host.name, port.number).is_some();
+            let routes = self.port_routes(if has_own_routes { &host.name } else { &target.name }, target, port);
+            for range in addresses.iter().filter(|address| address.host().is_none()) {
+                table.add_range(*range, port.number, routes.clone());
+            }
+            table.add_port(&names, port.number, is_default(target, port), routes);
+        }
+    }
+
+    /// The routes of `name` on a port. Traffic that no virtual service routes goes to `host`.
+    fn port_routes(&self, name: &str, host: &Host, port: &Port) -> Vec<Route> {
+        let (service, cluster) = (self.service(name, port.number), outbound_cluster(port.number, "", &host.name));
+        let (resolver, caller) = (Resolver::of(self.mesh), &self.proxy.namespace);
+        let mut routes = match (resolver.service_routes(host, port, caller), &service) {
+            _ if !port.protocol.is_http() => Vec::new(),
+            (Some(attached), _) => attached,
+            (None, Some(service)) if !service.spec.http.is_empty() => {
+                http_routes(&service.spec.http, self.context(service, port.number))
+            }
+            _ => vec![default_route(cluster.clone(), &self.mesh.snapshot.settings)],
+        };
+        if let Some(clusters) = resolver.service_clusters(host, port, caller) {
+            routes.extend(self.proxy.tunnels.then(|| tunnel(clusters)));
+            return routes;
+        }
+        // A tunnel leads to any port. As in Istio, `tls` and `tcp` entries do not count on a port for HTTP.
+        if let Some(service) = service.filter(|_| matches!(port.protocol, Protocol::Tcp | Protocol::Unknown)) {
+            routes.extend(self.tunnels(&service, name, &host.addresses(), port.number));
+        }
+        routes.extend(self.proxy.tunnels.then(|| tunnel(vec![(cluster, 1)])));
+        routes
+    }
+
+    fn tunnels(&self, service: &Bound<'a>, name: &str, addresses: &[Subnet], port: u16) -> Vec<Route> {
+        if !self.proxy.tunnels {
+            return Vec::new();
+        }
+        tunnels(connection_routes(service.spec, name, addresses, self.context(service, port)))
+    }
+
+    /// Adds a host that only a virtual service names. It has the ports of the `wildcards` that cover it. On other ports,
+    /// traffic that the virtual service does not route is that of an unknown host.
+    fn add_undeclared(&self, table: &mut Table, service: &Bound<'a>, name: &String, wildcards: &[&'a Arc<Host>]) {
+        for host in wildcards.iter().filter(|host| covers(&host.name, name)) {
+            for port in self.ports(host) {
+                table.add_port(
+                    std::slice::from_ref(name),
+                    port.number,
+                    is_default(host, port),
+                    self.port_routes(name, host, port),
+                );
+            }
+        }
+        let mut routes = http_routes(&service.spec.http, self.context(service, HTTP_PORT));
+        for port in service.spec.connection_ports().collect::<BTreeSet<_>>() {
+            routes.extend(only_for(wire::regex(&format!(".*:{port}")), self.tunnels(service, name, &[], port)));
+        }
+        // No match names port 0, which leaves the entries for all ports.
+        routes.extend(self.tunnels(service, name, &[], 0));
+        let has_requests = !service.spec.http.is_empty();
+        // Envoy allows one star in a domain.
+        let with_port = if name.starts_with('*') {
+            let routes = if has_requests { or_not_found(routes.clone()) } else { routes.clone() };
+            table.by_pattern.push((name.len(), only_for(with_any_port(&host_regex(name)), routes)));
+            format!("{name}:{HTTP_PORT}")
+        } else {
+            format!("{name}:*")
+        };
+        routes.extend(self.unknown_hosts().into_iter().filter(|route| !has_requests || routes::is_for_tunnels(route)));
+        table.add(name.clone(), vec![name.clone(), with_port], routes);
+    }
+
+    /// The routes of hosts that the mesh does not know.
+    fn unknown_hosts(&self) -> Vec<Route> {
+        let tunnels = self.proxy.tunnels;
+        if self.scope.mode == OutboundTrafficMode::RegistryOnly {
+            return block(tunnels);
+        }
+        // The names of Services are never looked up outside of the mesh.
+        let services = wire::short_regex(&format!(r".*\.svc\.{}(:[0-9]+)?", host_regex(DOMAIN)));
+        let mut routes = only_for(services, block(tunnels));
+        let cluster = self.egress_proxy().unwrap_or_else(|| PASSTHROUGH.to_owned());
+        let all = std::iter::once(default_route(cluster.clone(), &self.mesh.snapshot.settings))
+            .chain(tunnels.then(|| tunnel(vec![(cluster, 1)])));
+        routes.extend(all.map(|route| Route { name: "allow_any".to_owned(), ..route }));
+        routes
+    }
+
+    /// The cluster of the `egressProxy`. If its host is missing, traffic fails rather than going around it.
+    fn egress_proxy(&self) -> Option<String> {
+        let (sidecar, destination) = self.scope.egress_proxy?;
+        let name = full_name(&destination.host, &sidecar.namespace);
+        let name = self.mesh.catalog.resolve(&name, &self.proxy.namespace).map_or(&name, |host| &host.name);
+        Some(outbound_cluster(u16::try_from(destination.port.as_ref()?.number).ok()?, &destination.subset, name))
+    }
+}
+
+/// Whether requests without a port go to this one: port 80, else the first for HTTP. Where the request decides the address,
+/// it also decides the port.
+fn is_default(host: &Host, port: &Port) -> bool {
+    let http = || host.ports.iter().filter(|port| port.protocol.is_http());
+    let first = || http().next().filter(|_| host.resolution != Resolution::Requested);
+    http().find(|port| port.number == HTTP_PORT).or_else(first).is_some_and(|default| default.number == port.number)
+}
+
+/// The names of a host: `reviews.default.svc.cluster.local`, `reviews.default.svc`, `reviews.default`, and `reviews` for
+/// clients of the same namespace.
+fn names_of(host: &Host, viewer: &str) -> Vec<String> {
+    let mut names = vec![host.name.clone()];
+    if host.is_service() {
+        let (name, namespace) = (&host.stored.id().name, host.namespace());
+        names.extend([format!("{name}.{namespace}.svc"), format!("{name}.{namespace}")]);
+        names.extend((namespace == viewer).then(|| name.clone()));
+    }
+    names
+}

@@ -1,0 +1,78 @@
+//! The outbound listeners of a sidecar: those of its command line, and those of its `Sidecar` resource.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use proto::envoy::config::{core::v3::TrafficDirection, listener::v3::Listener};
+use resources::{Protocol, full_name, kinds::sidecar::EgressListener};
+
+use super::Router;
+use crate::{
+    compile::{
+        listener,
+        names::{HTTP_PROXY_ROUTES, outbound_cluster},
+        routes::{Called, connection_routes},
+    },
+    mesh::{Mesh, gateway_api::Resolver, sidecars::sidecar_of},
+    proxy::Proxy,
+};
+
+/// The outbound listeners of a sidecar. A port of its command line is never replaced.
+pub(in crate::compile) fn listeners(mesh: &Mesh, proxy: &Proxy) -> Vec<Listener> {
+    let router = Router::new(mesh, proxy);
+    let http = proxy.http_proxy_port.map(|port| router.http_listener((Ipv4Addr::LOCALHOST, port).into()));
+    let tcp = proxy.tcp_outbound.iter().map(|outbound| {
+        let host = full_name(&outbound.host, &proxy.namespace);
+        router.tcp_listener((outbound.bind, outbound.port).into(), &host, outbound.service_port)
+    });
+    let sidecar = sidecar_of(&mesh.snapshot, &proxy.namespace, &proxy.labels);
+    let egress = sidecar.into_iter().flat_map(|(_, sidecar)| &sidecar.egress);
+    http.into_iter().chain(tcp).chain(egress.filter_map(|egress| router.egress_listener(egress))).collect()
+}
+
+impl Router<'_> {
+    fn egress_listener(&self, egress: &EgressListener) -> Option<Listener> {
+        let address = egress.own_address().filter(|address| !self.proxy.uses_port(address.port()))?;
+        if egress.is_http() {
+            return Some(self.http_listener(address));
+        }
+        // A connection does not name its host, so the port leads to the first one that has it.
+        let (catalog, viewer) = (&self.mesh.catalog, &self.proxy.namespace);
+        let names = egress.hosts.iter().filter_map(|entry| Some(entry.split_once('/')?.1));
+        let hosts: Vec<_> = if names.clone().any(|name| name.starts_with('*')) {
+            // Another cluster chooses its names, so it could always be the first.
+            catalog.seen_by(viewer).filter(|host| !host.is_of_peer()).collect()
+        } else {
+            names.filter_map(|name| catalog.find(name, viewer)).collect()
+        };
+        let mut imported = hosts.into_iter().filter(|host| egress.imports(host.namespace(), &host.name, viewer));
+        let host = imported.find(|host| host.ports.iter().any(|port| port.number == address.port()))?;
+        Some(self.tcp_listener(address, &host.name, address.port()))
+    }
+
+    fn http_listener(&self, address: SocketAddr) -> Listener {
+        let stats = listener::stat_prefix("outbound", address.ip(), address.port(), Protocol::Http);
+        let routes = listener::Routes::Named(HTTP_PROXY_ROUTES.to_owned());
+        let side = listener::Side::Outbound { tunnels: self.proxy.tunnels };
+        let filter = listener::http(&stats, routes, side, Vec::new(), &self.mesh.snapshot);
+        listener::listener(address.ip(), address.port(), TrafficDirection::Outbound, vec![filter])
+    }
+
+    /// A listener whose connections go to a port of the host `name`.
+    fn tcp_listener(&self, address: SocketAddr, name: &str, port: u16) -> Listener {
+        let host = self.mesh.catalog.resolve(name, &self.proxy.namespace);
+        let (name, addresses) = host.map_or((name, Vec::new()), |host| (&host.name, host.addresses()));
+        let routes = self
+            .service(name, port)
+            .map(|service| connection_routes(service.spec, name, &addresses, self.context(&service, port)));
+        let route = routes.into_iter().flatten().find(|route| route.called == Called::Any);
+        let attached = host.and_then(|host| {
+            let port = host.ports.iter().find(|known| known.number == port)?;
+            Resolver::of(self.mesh).service_clusters(host, port, &self.proxy.namespace)
+        });
+        let clusters = attached.or(route.map(|route| route.clusters));
+        let clusters = clusters.unwrap_or_else(|| vec![(outbound_cluster(port, "", name), 1)]);
+        let stats = listener::stat_prefix("outbound", address.ip(), address.port(), Protocol::Tcp);
+        let filter = listener::tcp(&stats, clusters);
+        listener::listener(address.ip(), address.port(), TrafficDirection::Outbound, vec![filter])
+    }
+}

@@ -1,0 +1,119 @@
+//! The routes of a sidecar that no `http` entry describes: tunnels, refusals, and conditions on the authority.
+
+use proto::envoy::{
+    config::route::v3::{
+        DirectResponseAction, HeaderMatcher, Route, RouteAction, RouteMatch, WeightedCluster,
+        header_matcher::HeaderMatchSpecifier,
+        route,
+        route_action::{ClusterSpecifier, UpgradeConfig, upgrade_config::ConnectConfig},
+        route_match::{ConnectMatcher, PathSpecifier},
+        weighted_cluster::ClusterWeight,
+    },
+    r#type::matcher::v3::{RegexMatcher, StringMatcher, string_matcher::MatchPattern},
+};
+
+use crate::compile::{
+    routes::{Called, ConnectionRoute, WeightedClusters},
+    wire,
+};
+
+/// The route of requests for hosts that may not be reached. Our proxy answers them with a text that names the host.
+const BLOCKED: &str = "block_all";
+
+/// The tunnels of `tls` and `tcp` entries.
+pub(super) fn tunnels(routes: Vec<ConnectionRoute>) -> Vec<Route> {
+    let one = |ConnectionRoute { called, clusters }| {
+        let routes = vec![tunnel(clusters)];
+        match called {
+            Called::Any => routes,
+            Called::Name(name) => only_for(with_any_port(&host_regex(&name)), routes),
+            Called::Subnet(subnet) => only_for(with_any_port(&subnet.regex()), routes),
+        }
+    };
+    routes.into_iter().flat_map(one).collect()
+}
+
+/// The regular expression for a host or a wildcard.
+pub(super) fn host_regex(host: &str) -> String {
+    host.replace('.', r"\.").replace('*', ".*")
+}
+
+/// Matches an authority with a port, whose host matches the regular expression `host`.
+pub(super) fn with_any_port(host: &str) -> RegexMatcher {
+    wire::regex(&format!("{host}:[0-9]+"))
+}
+
+/// The routes, for requests whose authority matches `regex` only.
+pub(super) fn only_for(regex: RegexMatcher, mut routes: Vec<Route>) -> Vec<Route> {
+    let matcher = HeaderMatcher {
+        name: ":authority".to_owned(),
+        header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(StringMatcher {
+            match_pattern: Some(MatchPattern::SafeRegex(regex)),
+            ..Default::default()
+        })),
+        ..Default::default()
+    };
+    for matched in routes.iter_mut().filter_map(|route| route.r#match.as_mut()) {
+        matched.headers.push(matcher.clone());
+    }
+    routes
+}
+
+/// The routes of hosts that may not be reached.
+pub(super) fn block(tunnels: bool) -> Vec<Route> {
+    let requests = answer(BLOCKED, 502);
+    let connect = tunnels.then(|| Route { r#match: Some(connect()), ..requests.clone() });
+    std::iter::once(requests).chain(connect).collect()
+}
+
+/// The route of CONNECT requests. The proxy opens a connection to one of the clusters, and the client uses it as it likes.
+pub(super) fn tunnel(clusters: WeightedClusters) -> Route {
+    let specifier = match <[_; 1]>::try_from(clusters) {
+        Ok([(cluster, _)]) => ClusterSpecifier::Cluster(cluster),
+        Err(clusters) => {
+            let weighted = |(name, weight)| ClusterWeight { name, weight: wire::number(weight), ..Default::default() };
+            let clusters = clusters.into_iter().map(weighted).collect();
+            ClusterSpecifier::WeightedClusters(WeightedCluster { clusters, ..Default::default() })
+        }
+    };
+    let upgrade = UpgradeConfig {
+        upgrade_type: "CONNECT".to_owned(),
+        connect_config: Some(ConnectConfig::default()),
+        ..Default::default()
+    };
+    let action = RouteAction {
+        cluster_specifier: Some(specifier),
+        timeout: Some(proto::google::protobuf::Duration::default()),
+        upgrade_configs: vec![upgrade],
+        ..Default::default()
+    };
+    Route {
+        name: "tunnel".to_owned(),
+        r#match: Some(connect()),
+        action: Some(route::Action::Route(action)),
+        ..Default::default()
+    }
+}
+
+/// Whether a route is for CONNECT requests.
+pub(super) fn is_for_tunnels(route: &Route) -> bool {
+    route.r#match.as_ref().is_some_and(|matched| matched.path_specifier == connect().path_specifier)
+}
+
+/// Matches all CONNECT requests.
+fn connect() -> RouteMatch {
+    let path_specifier = Some(PathSpecifier::ConnectMatcher(ConnectMatcher::default()));
+    RouteMatch { path_specifier, ..Default::default() }
+}
+
+/// Answers every request with a status.
+pub(super) fn answer(name: &str, status: u32) -> Route {
+    let everything = RouteMatch { path_specifier: Some(PathSpecifier::Prefix("/".to_owned())), ..Default::default() };
+    let response = DirectResponseAction { status, ..Default::default() };
+    Route {
+        name: name.to_owned(),
+        r#match: Some(everything),
+        action: Some(route::Action::DirectResponse(response)),
+        ..Default::default()
+    }
+}

@@ -1,0 +1,77 @@
+//! The settings of a connection manager for the headers that proxies add by themselves.
+//!
+//! - By default, `x-forwarded-client-cert` has one entry: the caller that the last proxy has verified.
+//! - A mesh that configures the header at its gateways wants services to see it. So its sidecars append, as Istio's do.
+
+use proto::envoy::extensions::filters::network::http_connection_manager::v3::{
+    HttpConnectionManager,
+    http_connection_manager::{
+        ForwardClientCertDetails as Mode, ServerHeaderTransformation, SetCurrentClientCertDetails,
+    },
+};
+use resources::kinds::config_map::{ForwardClientCert, MeshConfig};
+
+use super::{listener::Side, wire::boolean};
+
+/// A connection manager that has only these settings.
+pub(super) fn manager(side: Side, settings: &MeshConfig) -> HttpConnectionManager {
+    let headers = settings.proxy_headers();
+    let server_name = headers.server.filter(|server| !server.disabled).unwrap_or_default().value;
+    let server = if server_name.is_empty() {
+        ServerHeaderTransformation::PassThrough
+    } else {
+        ServerHeaderTransformation::Overwrite
+    };
+    let mode = client_cert_mode(side, settings);
+    let adds_entry = matches!(mode, Mode::SanitizeSet | Mode::AppendForward);
+    HttpConnectionManager {
+        server_name,
+        server_header_transformation: server.into(),
+        generate_request_id: headers.request_id.and_then(|id| boolean(!id.disabled)),
+        // The port of an outbound listener means nothing to anybody else.
+        append_x_forwarded_port: headers.x_forwarded_port.is_some_and(|port| port.enabled)
+            && !matches!(side, Side::Outbound { .. }),
+        forward_client_cert_details: mode.into(),
+        set_current_client_cert_details: adds_entry.then(|| client_cert_details(side, settings)),
+        ..Default::default()
+    }
+}
+
+fn client_cert_mode(side: Side, settings: &MeshConfig) -> Mode {
+    let (of_gateways, of_all) =
+        (mode(settings.gateway_client_cert()), mode(settings.proxy_headers().forwarded_client_cert));
+    match side {
+        Side::Outbound { .. } => Mode::Sanitize,
+        Side::Gateway { .. } => of_gateways.or(of_all).unwrap_or(Mode::SanitizeSet),
+        Side::Inbound { .. } => of_all.unwrap_or(match of_gateways {
+            None | Some(Mode::Sanitize) => Mode::SanitizeSet,
+            Some(_) => Mode::AppendForward,
+        }),
+    }
+}
+
+fn mode(chosen: ForwardClientCert) -> Option<Mode> {
+    Some(match chosen {
+        ForwardClientCert::Undefined => return None,
+        ForwardClientCert::Sanitize => Mode::Sanitize,
+        ForwardClientCert::ForwardOnly => Mode::ForwardOnly,
+        ForwardClientCert::AppendForward => Mode::AppendForward,
+        ForwardClientCert::SanitizeSet => Mode::SanitizeSet,
+        ForwardClientCert::AlwaysForwardOnly => Mode::AlwaysForwardOnly,
+    })
+}
+
+fn client_cert_details(side: Side, settings: &MeshConfig) -> SetCurrentClientCertDetails {
+    let chosen = settings.proxy_headers().set_current_client_cert_details.unwrap_or_default();
+    // A certificate of the mesh says nothing beside its URI.
+    let at_gateway = matches!(side, Side::Gateway { .. });
+    SetCurrentClientCertDetails {
+        subject: chosen.subject.or(at_gateway.then_some(true)).and_then(boolean),
+        // Gateways of release 0.2.0 refuse this, so it needs a setting.
+        cert: chosen.cert.unwrap_or(at_gateway && settings.gateway_client_cert() != ForwardClientCert::Undefined),
+        chain: chosen.chain.unwrap_or(false),
+        dns: chosen.dns.unwrap_or(at_gateway),
+        uri: chosen.uri.unwrap_or(true),
+        ..Default::default()
+    }
+}

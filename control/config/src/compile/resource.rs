@@ -1,0 +1,186 @@
+//! Encoded xDS resources. Each is encoded once and shared by all proxies that get it.
+
+use std::{
+    fmt,
+    hash::{DefaultHasher, Hash, Hasher},
+    ops::Deref,
+    sync::{Arc, Weak},
+};
+
+use prost::Name;
+use proto::google::protobuf::Any;
+use types::Revision;
+
+use super::wire::any;
+use crate::mesh::OrderedMap;
+
+/// The changes that are remembered. A proxy that is further behind compares all resources.
+const CHANGES_MAX: usize = 16;
+/// The most names of one change that are remembered.
+const CHANGED_NAMES_MAX: usize = 1000;
+
+/// The version of a resource: a hash of its content, and the revision that created the content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Version {
+    since: Revision,
+    fingerprint: u64,
+}
+
+impl Version {
+    /// The revision that created the content.
+    pub fn since(self) -> Revision {
+        self.since
+    }
+
+    /// Whether both versions have the same content.
+    pub fn is_same_content(self, other: Self) -> bool {
+        self.fingerprint == other.fingerprint
+    }
+
+    /// Whether `text` is a version with the same content. It may come from another member.
+    pub fn names(self, text: &str) -> bool {
+        let fingerprint = text.split_once('-').and_then(|(_, fingerprint)| u64::from_str_radix(fingerprint, 16).ok());
+        fingerprint == Some(self.fingerprint)
+    }
+}
+
+/// `REVISION-FINGERPRINT`. The revision is that of the store when this member first compiled the content. Members of
+/// different releases may compile different content at the same revision, so only the fingerprint is compared.
+impl fmt::Display for Version {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{:016x}", self.since, self.fingerprint)
+    }
+}
+
+/// A resource in its encoded form.
+#[derive(Debug)]
+pub struct Encoded {
+    /// The name by which proxies subscribe to it.
+    pub name: String,
+    /// Changes when its bytes do.
+    pub version: Version,
+    /// The encoded message.
+    pub body: Any,
+}
+
+impl Encoded {
+    /// Encodes a resource. `since`: the revision that is being compiled.
+    pub fn new<M: Name>(name: &str, message: &M, since: Revision) -> Arc<Self> {
+        let body = any(message);
+        let mut hasher = DefaultHasher::new();
+        body.value.hash(&mut hasher);
+        let version = Version { since, fingerprint: hasher.finish() };
+        Arc::new(Self { name: name.to_owned(), version, body })
+    }
+
+    /// Returns the earlier resource instead if both have the same content.
+    pub(crate) fn or_unchanged(self: Arc<Self>, earlier: Option<&Arc<Self>>) -> Arc<Self> {
+        match earlier {
+            Some(earlier) if earlier.body == self.body => earlier.clone(),
+            _ => self,
+        }
+    }
+}
+
+/// Resources by name, and what the last changes have changed. So the cost of a change for each proxy depends on its size, not
+/// on that of the mesh.
+#[derive(Debug, Default)]
+pub struct Named {
+    resources: OrderedMap<String, Arc<Encoded>>,
+    /// The resources before each change, and the names that it changed. The newest is the last.
+    changes: Vec<(Weak<Self>, Arc<[String]>)>,
+}
+
+impl Deref for Named {
+    type Target = OrderedMap<String, Arc<Encoded>>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.resources
+    }
+}
+
+impl Named {
+    /// The names that differ from `earlier`, some of them several times; `None` if that is unknown.
+    fn changed_since(self: &Arc<Self>, earlier: &Arc<Self>) -> Option<impl Iterator<Item = &String> + use<'_>> {
+        let first = if Arc::ptr_eq(self, earlier) {
+            self.changes.len()
+        } else {
+            self.changes.iter().position(|(before, _)| std::ptr::eq(before.as_ptr(), Arc::as_ptr(earlier)))?
+        };
+        Some(self.changes[first..].iter().flat_map(|(_, names)| names.iter()))
+    }
+}
+
+/// All resources of one type for one proxy. Some are shared with other proxies. No name is in both parts.
+#[derive(Clone, Debug, Default)]
+pub struct Resources {
+    pub(crate) shared: Arc<Named>,
+    pub(crate) own: Arc<Named>,
+}
+
+impl Resources {
+    /// The resource with this name.
+    pub fn get(&self, name: &str) -> Option<&Arc<Encoded>> {
+        self.own.get(name).or_else(|| self.shared.get(name))
+    }
+
+    /// All resources.
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<Encoded>> {
+        self.shared.values().chain(self.own.values())
+    }
+
+    /// The names whose resources differ from `earlier`; `None` if that is unknown.
+    pub fn changed_since(&self, earlier: &Self) -> Option<impl Iterator<Item = &String> + use<'_>> {
+        let (shared, own) = (self.shared.changed_since(&earlier.shared)?, self.own.changed_since(&earlier.own)?);
+        Some(shared.chain(own))
+    }
+}
+
+/// Collects resources by name. Those that did not change are taken from `earlier`.
+pub fn named(resources: impl IntoIterator<Item = Arc<Encoded>>, earlier: Option<&Arc<Named>>) -> Arc<Named> {
+    let (mut all, mut names) = (OrderedMap::default(), Vec::new());
+    for resource in resources {
+        let before = earlier.and_then(|earlier| earlier.get(&resource.name));
+        let resource = resource.or_unchanged(before);
+        if !before.is_some_and(|before| Arc::ptr_eq(before, &resource)) {
+            names.push(resource.name.clone());
+        }
+        all.insert(resource.name.clone(), resource);
+    }
+    let Some(earlier) = earlier else { return Arc::new(Named { resources: all, changes: Vec::new() }) };
+    names.extend(earlier.keys().filter(|name| !all.contains_key(*name)).cloned());
+    changed(all, names, earlier)
+}
+
+/// Replaces some resources of `earlier`. `None` removes one.
+pub(crate) fn replaced(earlier: &Arc<Named>, some: Vec<(String, Option<Arc<Encoded>>)>) -> Arc<Named> {
+    let (mut all, mut names) = (earlier.resources.clone(), Vec::new());
+    for (name, resource) in some {
+        let before = earlier.get(&name);
+        match resource.map(|resource| resource.or_unchanged(before)) {
+            Some(resource) if !before.is_some_and(|before| Arc::ptr_eq(before, &resource)) => {
+                all.insert(name.clone(), resource);
+                names.push(name);
+            }
+            None if before.is_some() => {
+                all.remove(&name);
+                names.push(name);
+            }
+            _ => {}
+        }
+    }
+    changed(all, names, earlier)
+}
+
+/// The resources that follow `earlier`, of which those with these names differ.
+fn changed(all: OrderedMap<String, Arc<Encoded>>, names: Vec<String>, earlier: &Arc<Named>) -> Arc<Named> {
+    if names.is_empty() {
+        return earlier.clone();
+    }
+    let mut changes = Vec::new();
+    if names.len() <= CHANGED_NAMES_MAX {
+        changes.extend(earlier.changes.iter().skip((earlier.changes.len() + 1).saturating_sub(CHANGES_MAX)).cloned());
+        changes.push((Arc::downgrade(earlier), names.into()));
+    }
+    Arc::new(Named { resources: all, changes })
+}

@@ -1,0 +1,454 @@
+//! Compiles the entries of a virtual service to Envoy's routes and clusters.
+
+mod connections;
+mod cors;
+mod fault;
+mod retries;
+
+use std::collections::{BTreeMap, HashMap};
+
+use proto::{
+    envoy::{
+        config::{
+            core::v3::{
+                DataSource, HeaderValue, HeaderValueOption, Metadata, RuntimeFractionalPercent, data_source,
+                header_value_option::HeaderAppendAction,
+            },
+            route::v3::{
+                DirectResponseAction, HeaderMatcher, QueryParameterMatcher, RedirectAction, Route, RouteAction,
+                RouteMatch, WeightedCluster,
+                header_matcher::HeaderMatchSpecifier,
+                query_parameter_matcher::QueryParameterMatchSpecifier,
+                redirect_action::{PathRewriteSpecifier, RedirectResponseCode, SchemeRewriteSpecifier},
+                route,
+                route_action::{ClusterSpecifier, HostRewriteSpecifier, RequestMirrorPolicy},
+                route_match::PathSpecifier,
+                weighted_cluster::{ClusterWeight, cluster_weight},
+            },
+        },
+        r#type::matcher::v3::{MetadataMatcher, RegexMatchAndSubstitute},
+    },
+    google::protobuf::Any,
+};
+use resources::{
+    Id, Kind, Percent, StringMatch, full_name,
+    kinds::{
+        config_map::MeshConfig,
+        virtual_service::{
+            self, DerivePort, Destination, HeaderOperations, Headers, HttpBody, HttpDestination, HttpMatch,
+            HttpRedirect, HttpRoute, TcpDestination, TcpRoute, TlsMatch, TlsRoute, ignoring_case, is_authority, path,
+        },
+    },
+    selects,
+};
+
+use super::{
+    http_filters::{CORS, FAULT},
+    names::outbound_cluster,
+    tokens::claim_matcher,
+    wire::{any, boolean, duration, fields, metadata, number, regex, string_matcher, text, whole_text},
+};
+use crate::mesh::{
+    Catalog, Snapshot,
+    virtual_services::{delegated_entries, gateway_name},
+};
+use connections::{tcp_match_applies, tls_match_applies};
+use cors::cors_policy;
+use fault::{fault_filter, share};
+use retries::retry_policy;
+
+pub(crate) use connections::{Called, ConnectionRoute, connection_routes};
+pub(crate) use retries::{RETRY_ON, inbound_retry_policy};
+
+/// The names of clusters with their weights.
+pub(crate) type WeightedClusters = Vec<(String, u32)>;
+
+/// Decides which entries of a virtual service apply, and which clusters their destinations mean.
+#[derive(Clone, Copy)]
+pub(crate) struct Context<'a> {
+    pub(crate) snapshot: &'a Snapshot,
+    pub(crate) catalog: &'a Catalog,
+    /// The virtual service. Hosts without a dot are Services of its namespace.
+    pub(crate) service: &'a Id,
+    /// The gateway that receives the requests, `NAMESPACE/NAME`, or `mesh`.
+    pub(crate) gateway: &'a str,
+    /// The port that clients sent the requests to.
+    pub(crate) port: u16,
+    /// The namespace of the proxy.
+    pub(crate) namespace: &'a str,
+    /// The labels of the proxy's workload.
+    pub(crate) labels: &'a BTreeMap<String, String>,
+}
+
+/// The routes of a virtual service. Entries after the first one that fits every request are left out.
+pub(crate) fn http_routes(entries: &[HttpRoute], context: Context<'_>) -> Vec<Route> {
+    let mut routes = Vec::new();
+    for entry in entries {
+        if let Some(delegate) = &entry.delegate {
+            let entries = delegated_entries(delegate, context.snapshot, context.service, entry);
+            routes.extend(http_routes(&entries, Context { service: &delegate.id(context.service), ..context }));
+        } else if entry.r#match.is_empty() {
+            routes.push(http_route(entry, None, context));
+        } else {
+            let matches = entry.r#match.iter().filter(|matched| applies(matched, context));
+            routes.extend(matches.map(|matched| http_route(entry, Some(matched), context)));
+        }
+    }
+    if let Some(last) = routes.iter().position(is_catch_all) {
+        routes.truncate(last + 1);
+    }
+    routes
+}
+
+/// Whether a route fits every request.
+pub(crate) fn is_catch_all(route: &Route) -> bool {
+    let Some(matched) = &route.r#match else { return false };
+    let has_every_path = match &matched.path_specifier {
+        Some(PathSpecifier::Prefix(prefix)) => prefix == "/",
+        Some(PathSpecifier::SafeRegex(expression)) => expression.regex == ".*",
+        _ => false,
+    };
+    has_every_path
+        && matched.headers.is_empty()
+        && matched.query_parameters.is_empty()
+        && matched.dynamic_metadata.is_empty()
+}
+
+/// The only route of a port without a virtual service.
+pub(crate) fn default_route(cluster: String, mesh: &MeshConfig) -> Route {
+    let action = RouteAction {
+        cluster_specifier: Some(ClusterSpecifier::Cluster(cluster)),
+        timeout: Some(proto::google::protobuf::Duration::default()),
+        retry_policy: retry_policy(None, mesh),
+        ..Default::default()
+    };
+    Route {
+        name: "default".to_owned(),
+        r#match: Some(every_path()),
+        action: Some(route::Action::Route(action)),
+        ..Default::default()
+    }
+}
+
+fn every_path() -> RouteMatch {
+    RouteMatch { path_specifier: Some(PathSpecifier::Prefix("/".to_owned())), ..Default::default() }
+}
+
+/// Whether a match can fit any request of this proxy. Its gateway, port and client are known in advance.
+fn applies(matched: &HttpMatch, context: Context<'_>) -> bool {
+    is_for_gateway(&matched.gateways, context)
+        && (matched.port == 0 || matched.port == u32::from(context.port))
+        && (matched.source_namespace.is_empty() || matched.source_namespace == context.namespace)
+        && selects(&matched.source_labels, context.labels)
+}
+
+/// Whether `gateways` is empty or names the gateway of the context.
+pub(super) fn is_for_gateway(gateways: &[String], context: Context<'_>) -> bool {
+    gateways.is_empty() || gateways.iter().any(|name| gateway_name(name, &context.service.namespace) == context.gateway)
+}
+
+fn http_route(entry: &HttpRoute, matched: Option<&HttpMatch>, context: Context<'_>) -> Route {
+    let name = if entry.name.is_empty() { "default" } else { &entry.name };
+    let name = match matched.map(|matched| matched.name.as_str()) {
+        Some(part) if !part.is_empty() => format!("{name}.{part}"),
+        _ => name.to_owned(),
+    };
+    let action = if let Some(redirect) = &entry.redirect {
+        route::Action::Redirect(redirect_action(redirect, context.port))
+    } else if let Some(response) = &entry.direct_response {
+        let body = response.body.as_ref().and_then(HttpBody::content);
+        let body = body.map(|content| DataSource {
+            specifier: Some(data_source::Specifier::InlineBytes(content)),
+            ..Default::default()
+        });
+        route::Action::DirectResponse(DirectResponseAction { status: response.status, body, ..Default::default() })
+    } else {
+        route::Action::Route(route_action(entry, context))
+    };
+    let edits = Edits::of(entry.headers.as_ref());
+    Route {
+        name,
+        stat_prefix: matched.map(|matched| matched.stat_prefix.clone()).unwrap_or_default(),
+        metadata: Some(source_metadata(context.service)),
+        r#match: Some(matched.map_or_else(every_path, route_match)),
+        action: Some(action),
+        typed_per_filter_config: filter_config(entry),
+        request_headers_to_add: edits.request_add,
+        request_headers_to_remove: edits.request_remove,
+        response_headers_to_add: edits.response_add,
+        response_headers_to_remove: edits.response_remove,
+        ..Default::default()
+    }
+}
+
+/// Names the resource of a route as Istio does. A proxy that refuses the route names it in its error message.
+fn source_metadata(service: &Id) -> Metadata {
+    let Id { kind, namespace, name } = service;
+    let path = match kind {
+        Kind::VirtualService => {
+            format!("/apis/networking.istio.io/v1alpha3/namespaces/{namespace}/virtual-service/{name}")
+        }
+        _ => format!("/apis/{}/namespaces/{namespace}/{}/{name}", kind.api_version(), kind.name()),
+    };
+    metadata([("istio", fields([("config", text(&path))]))])
+}
+
+fn filter_config(entry: &HttpRoute) -> HashMap<String, Any> {
+    let fault = entry.fault.as_ref().map(|spec| (FAULT.to_owned(), any(&fault_filter(spec))));
+    let cors = entry.cors_policy.as_ref().map(|policy| (CORS.to_owned(), any(&cors_policy(policy))));
+    fault.into_iter().chain(cors).collect()
+}
+
+fn route_match(matched: &HttpMatch) -> RouteMatch {
+    let path = match matched.uri.as_ref() {
+        Some(StringMatch { exact: Some(path), .. }) => PathSpecifier::Path(path.clone()),
+        Some(StringMatch { prefix: Some(prefix), .. }) => PathSpecifier::Prefix(prefix.clone()),
+        Some(StringMatch { regex: Some(text), .. }) => PathSpecifier::SafeRegex(regex(text)),
+        _ => PathSpecifier::Prefix("/".to_owned()),
+    };
+    // Envoy refuses `case_sensitive` for regular expressions. The expression itself can ignore case.
+    let path = match path {
+        PathSpecifier::SafeRegex(_) if matched.ignore_uri_case => {
+            let text = matched.uri.as_ref().and_then(|uri| uri.regex.as_deref()).unwrap_or_default();
+            PathSpecifier::SafeRegex(regex(&ignoring_case(text)))
+        }
+        path => path,
+    };
+    let is_regex = matches!(path, PathSpecifier::SafeRegex(_));
+    RouteMatch {
+        path_specifier: Some(path),
+        case_sensitive: (matched.ignore_uri_case && !is_regex).then(|| boolean(false)).flatten(),
+        headers: header_matchers(matched),
+        dynamic_metadata: claim_matchers(matched),
+        query_parameters: matched.query_params.iter().map(|(name, value)| query_matcher(name, value)).collect(),
+        ..Default::default()
+    }
+}
+
+fn header_matchers<'a>(matched: &'a HttpMatch) -> Vec<HeaderMatcher> {
+    let pseudo = [(":scheme", &matched.scheme), (":method", &matched.method), (":authority", &matched.authority)];
+    let pseudo = pseudo.into_iter().filter_map(|(name, value)| Some(header_matcher(name, value.as_ref()?)));
+    let headers =
+        |map: &'a BTreeMap<String, StringMatch>| map.iter().filter(|(name, _)| !virtual_service::is_claim(name));
+    let with = headers(&matched.headers).map(|(name, value)| header_matcher(name, value));
+    let without = headers(&matched.without_headers).map(|(name, value)| HeaderMatcher {
+        invert_match: true,
+        treat_missing_header_as_empty: string_matcher(value).is_some(),
+        ..header_matcher(name, value)
+    });
+    pseudo.chain(with).chain(without).collect()
+}
+
+fn header_matcher(name: &str, value: &StringMatch) -> HeaderMatcher {
+    let specifier = match string_matcher(value) {
+        Some(matcher) => HeaderMatchSpecifier::StringMatch(matcher),
+        None => HeaderMatchSpecifier::PresentMatch(true),
+    };
+    HeaderMatcher { name: name.to_ascii_lowercase(), header_match_specifier: Some(specifier), ..Default::default() }
+}
+
+fn query_matcher(name: &str, value: &StringMatch) -> QueryParameterMatcher {
+    let specifier = match string_matcher(value) {
+        Some(matcher) => QueryParameterMatchSpecifier::StringMatch(matcher),
+        None => QueryParameterMatchSpecifier::PresentMatch(true),
+    };
+    QueryParameterMatcher { name: name.to_owned(), query_parameter_match_specifier: Some(specifier) }
+}
+
+fn route_action(entry: &HttpRoute, context: Context<'_>) -> RouteAction {
+    let (rewrite, mesh) = (entry.rewrite.as_ref(), &context.snapshot.settings);
+    let regex_rewrite = rewrite.and_then(|rewrite| rewrite.uri_regex_rewrite.as_ref()).map(|rewrite| {
+        RegexMatchAndSubstitute { pattern: Some(regex(&rewrite.r#match)), substitution: rewrite.rewrite.clone() }
+    });
+    // As in Istio, a fault turns off timeout and retries, which would hide it from the caller.
+    let no_fault = entry.fault.is_none();
+    let timeout = entry.timeout.filter(|_| no_fault).map(|span| duration(span.0)).unwrap_or_default();
+    let authority = rewrite.map(|rewrite| rewrite.authority.clone()).filter(|authority| !authority.is_empty());
+    let authority = authority.or_else(|| set_authority(entry.headers.as_ref()));
+    RouteAction {
+        cluster_specifier: Some(cluster_specifier(&entry.route, context)),
+        prefix_rewrite: rewrite.map(|rewrite| rewrite.uri.clone()).unwrap_or_default(),
+        regex_rewrite,
+        host_rewrite_specifier: authority.map(HostRewriteSpecifier::HostRewriteLiteral),
+        timeout: Some(timeout),
+        retry_policy: if no_fault { retry_policy(entry.retries.as_ref(), mesh) } else { None },
+        request_mirror_policies: mirror_policies(entry, context),
+        append_x_forwarded_host: mesh.proxy_headers().x_forwarded_host.is_some_and(|header| header.enabled),
+        ..Default::default()
+    }
+}
+
+/// A single destination, or several with their weights. Destinations with weight 0 are left out.
+fn cluster_specifier(destinations: &[HttpDestination], context: Context<'_>) -> ClusterSpecifier {
+    let plain = |to: &HttpDestination| to.headers.is_none();
+    if let [only] = destinations
+        && plain(only)
+    {
+        return ClusterSpecifier::Cluster(destination_cluster(only.destination.as_ref(), context));
+    }
+    let single = destinations.len() == 1;
+    let clusters = destinations.iter().filter(|to| single || to.weight > 0);
+    let clusters = clusters.map(|to| weighted(to, if single { 1 } else { to.weight }, context)).collect();
+    ClusterSpecifier::WeightedClusters(WeightedCluster { clusters, ..Default::default() })
+}
+
+fn weighted(to: &HttpDestination, weight: u32, context: Context<'_>) -> ClusterWeight {
+    let edits = Edits::of(to.headers.as_ref());
+    let authority = set_authority(to.headers.as_ref());
+    ClusterWeight {
+        name: destination_cluster(to.destination.as_ref(), context),
+        weight: number(weight),
+        request_headers_to_add: edits.request_add,
+        request_headers_to_remove: edits.request_remove,
+        response_headers_to_add: edits.response_add,
+        response_headers_to_remove: edits.response_remove,
+        host_rewrite_specifier: authority.map(cluster_weight::HostRewriteSpecifier::HostRewriteLiteral),
+        ..Default::default()
+    }
+}
+
+/// The cluster of a destination. The port is that of the destination, else the only port of the host, else the port that
+/// the client sent the request to.
+pub(super) fn destination_cluster(destination: Option<&Destination>, context: Context<'_>) -> String {
+    let Some(destination) = destination else { return String::new() };
+    let name = full_name(&destination.host, &context.service.namespace);
+    let host = context.catalog.resolve(&name, &context.service.namespace);
+    let (name, ports) = host.map_or((&name, &[][..]), |host| (&host.name, &host.ports));
+    let named = destination.port.as_ref().and_then(|port| u16::try_from(port.number).ok());
+    let port = named.unwrap_or(match ports {
+        [only] => only.number,
+        _ => context.port,
+    });
+    outbound_cluster(port, &destination.subset, name)
+}
+
+fn redirect_action(redirect: &HttpRedirect, request_port: u16) -> RedirectAction {
+    let path = if !redirect.uri.is_empty() {
+        Some(PathRewriteSpecifier::PathRedirect(redirect.uri.clone()))
+    } else if redirect.prefix_rewrite.is_empty() {
+        None
+    } else {
+        Some(PathRewriteSpecifier::PrefixRewrite(redirect.prefix_rewrite.clone()))
+    };
+    let scheme = Some(redirect.scheme.clone()).filter(|scheme| !scheme.is_empty());
+    let code = match redirect.redirect_code {
+        302 => RedirectResponseCode::Found,
+        303 => RedirectResponseCode::SeeOther,
+        307 => RedirectResponseCode::TemporaryRedirect,
+        308 => RedirectResponseCode::PermanentRedirect,
+        _ => RedirectResponseCode::MovedPermanently,
+    };
+    RedirectAction {
+        host_redirect: redirect.authority.clone(),
+        port_redirect: redirect_port(redirect, request_port),
+        response_code: code.into(),
+        scheme_rewrite_specifier: scheme.map(SchemeRewriteSpecifier::SchemeRedirect),
+        path_rewrite_specifier: path,
+        ..Default::default()
+    }
+}
+
+/// The port that a redirect names. 0 names none, which stands for the default of its scheme.
+fn redirect_port(redirect: &HttpRedirect, request_port: u16) -> u32 {
+    let is_derived = redirect.derive_port == Some(DerivePort::FromRequestPort);
+    match (redirect.scheme.as_str(), if is_derived { request_port.into() } else { redirect.port }) {
+        ("http", 80) | ("https", 443) => 0,
+        ("", 80 | 443) if is_derived => 0,
+        (_, port) => port,
+    }
+}
+
+/// Changes of headers, in Envoy's form.
+#[derive(Default)]
+struct Edits {
+    request_add: Vec<HeaderValueOption>,
+    request_remove: Vec<String>,
+    response_add: Vec<HeaderValueOption>,
+    response_remove: Vec<String>,
+}
+
+impl Edits {
+    fn of(headers: Option<&Headers>) -> Self {
+        let Some(Headers { request, response }) = headers else { return Self::default() };
+        let removed = |operations: &Option<HeaderOperations>| {
+            operations.as_ref().map(|operations| operations.remove.clone()).unwrap_or_default()
+        };
+        Self {
+            request_add: additions(request.as_ref()),
+            request_remove: removed(request),
+            response_add: additions(response.as_ref()),
+            response_remove: removed(response),
+        }
+    }
+}
+
+fn additions(operations: Option<&HeaderOperations>) -> Vec<HeaderValueOption> {
+    let Some(operations) = operations else { return Vec::new() };
+    let option = |(key, value): (&String, &String), action: HeaderAppendAction| HeaderValueOption {
+        header: Some(HeaderValue { key: key.clone(), value: value.clone(), ..Default::default() }),
+        append_action: action.into(),
+        ..Default::default()
+    };
+    let set = operations.set.iter().filter(|(name, _)| !is_authority(name));
+    let set = set.map(|pair| option(pair, HeaderAppendAction::OverwriteIfExistsOrAdd));
+    let add = operations.add.iter().map(|pair| option(pair, HeaderAppendAction::AppendIfExistsOrAdd));
+    set.chain(add).collect()
+}
+
+/// The value that the authority is set to. Envoy does not treat it as a header.
+fn set_authority(headers: Option<&Headers>) -> Option<String> {
+    let set = &headers?.request.as_ref()?.set;
+    set.iter().find(|(name, _)| is_authority(name)).map(|(_, value)| value.clone())
+}
+
+/// The weighted clusters of the first TCP entry that fits.
+pub(crate) fn tcp_clusters(entries: &[TcpRoute], context: Context<'_>) -> Option<WeightedClusters> {
+    let fits = |entry: &&TcpRoute| {
+        entry.r#match.is_empty() || entry.r#match.iter().any(|matched| tcp_match_applies(matched, context))
+    };
+    entries.iter().find(fits).map(|entry| weighted_clusters(&entry.route, context))
+}
+
+/// The server names of each entry for passing TLS through, and the weighted clusters that it leads to.
+pub(crate) fn tls_clusters<'a>(entries: &'a [TlsRoute], context: Context<'_>) -> Vec<(Vec<&'a str>, WeightedClusters)> {
+    let fits = |matched: &&TlsMatch| tls_match_applies(matched, context);
+    let names = |entry: &'a TlsRoute| {
+        let matches = entry.r#match.iter().filter(fits);
+        matches.flat_map(|matched| &matched.sni_hosts).map(String::as_str).collect::<Vec<_>>()
+    };
+    let all = entries.iter().map(|entry| (names(entry), weighted_clusters(&entry.route, context)));
+    all.filter(|(names, _)| !names.is_empty()).collect()
+}
+
+pub(super) fn weighted_clusters(route: &[TcpDestination], context: Context<'_>) -> WeightedClusters {
+    let single = route.len() == 1;
+    let weighted = route.iter().filter(|to| single || to.weight > 0);
+    weighted.map(|to| (destination_cluster(to.destination.as_ref(), context), to.weight.max(1))).collect()
+}
+
+/// The mirrors of an entry in Envoy's form. Those that get no requests are left out.
+pub(super) fn mirror_policies(entry: &HttpRoute, context: Context<'_>) -> Vec<RequestMirrorPolicy> {
+    let value = |percentage: &Option<Percent>| percentage.as_ref().map(|percentage| percentage.value);
+    let single = (&entry.mirror, value(&entry.mirror_percentage).or(entry.mirror_percent.map(f64::from)));
+    let listed = entry.mirrors.iter().map(|mirror| (&mirror.destination, value(&mirror.percentage)));
+    let all = listed.chain([single]).filter_map(|(to, percent)| Some((to.as_ref()?, percent.unwrap_or(100.0))));
+    let policy = |(to, percent)| RequestMirrorPolicy {
+        cluster: destination_cluster(Some(to), context),
+        runtime_fraction: Some(RuntimeFractionalPercent { default_value: Some(share(percent)), ..Default::default() }),
+        // A server that routes by host would not know a name that ends with `-shadow`.
+        disable_shadow_host_suffix_append: true,
+        ..Default::default()
+    };
+    all.filter(|(_, percent)| *percent > 0.0).map(policy).collect()
+}
+
+/// The conditions of a match in Envoy's form.
+pub(super) fn claim_matchers(matched: &HttpMatch) -> Vec<MetadataMatcher> {
+    let condition = |(header, value): (&String, &StringMatch), invert| {
+        // Without a condition, the claim has to be there.
+        let text = string_matcher(value).unwrap_or_else(|| whole_text(".*"));
+        Some(MetadataMatcher { invert, ..claim_matcher(&path(header)?, &text) })
+    };
+    let with = matched.headers.iter().filter_map(|one| condition(one, false));
+    with.chain(matched.without_headers.iter().filter_map(|one| condition(one, true))).collect()
+}

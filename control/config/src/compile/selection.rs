@@ -1,0 +1,44 @@
+//! Which hosts a route table of a sidecar is compiled from.
+//!
+//! - Code for sidecars lists hosts and virtual services only through a [`Selection`]. Any other list of them would make a
+//!   change cost as much as the whole mesh. Lookups by name are free to see everything.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use resources::MESH;
+
+use crate::mesh::{
+    Host, Mesh,
+    virtual_services::{Bound, bound_to},
+};
+
+/// The hosts of a route table.
+#[derive(Debug)]
+pub(super) enum Selection {
+    All,
+    /// Those with these full names.
+    Only(BTreeSet<String>),
+}
+
+impl Selection {
+    /// The selected hosts that the namespace `viewer` sees, ordered by name.
+    pub(super) fn hosts<'a>(&self, mesh: &'a Mesh, viewer: &'a str) -> Vec<&'a Arc<Host>> {
+        match self {
+            Self::All => mesh.catalog.seen_by(viewer).collect(),
+            Self::Only(names) => names.iter().filter_map(|name| mesh.catalog.find(name, viewer)).collect(),
+        }
+    }
+
+    /// The virtual services that sidecars of the namespace `viewer` follow, each with its selected hosts. The oldest first.
+    pub(super) fn virtual_services<'a>(&self, mesh: &'a Mesh, viewer: &str) -> Vec<Bound<'a>> {
+        let Self::Only(names) = self else { return bound_to(&mesh.snapshot, MESH, viewer) };
+        let mut services: Vec<_> =
+            names.iter().flat_map(|name| mesh.virtual_services.naming(name, MESH, viewer)).collect();
+        services.sort_by(|left, right| left.stored.age().cmp(&right.stored.age()));
+        services.dedup_by(|left, right| left.stored.id() == right.stored.id());
+        for service in &mut services {
+            service.hosts.retain(|host| names.contains(host));
+        }
+        services
+    }
+}

@@ -1,0 +1,79 @@
+//! Compiles route tables once for all proxies that get the same ones.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use proto::envoy::config::route::v3::RouteConfiguration;
+
+use super::{Compiled, Named, Origin, on_demand, outbound, selection::Selection};
+use crate::{
+    mesh::{Read, note},
+    proxy::{Proxy, Role},
+};
+
+/// A part of the routes of a proxy.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Part {
+    /// All routes.
+    Whole,
+    /// The routes that a proxy which loads hosts on demand always has.
+    Base,
+    /// The routes of requests for a host, by the name that the workload calls.
+    Host(Arc<str>),
+    /// No routes, but a host to which a listener sends connections or questions, by its full name.
+    Target(Arc<str>),
+}
+
+/// The route tables of a [`Part`].
+#[derive(Debug)]
+pub(super) struct Tables {
+    pub(super) named: Arc<Named>,
+    /// Whether they route nothing.
+    pub(super) is_empty: bool,
+    pub(super) origin: Origin,
+}
+
+/// The properties of a proxy that its route tables depend on.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct RouteKey {
+    role: Role,
+    namespace: String,
+    /// For a sidecar: only the labels that some rule asks for.
+    labels: BTreeMap<String, String>,
+    tunnels: bool,
+}
+
+impl Compiled {
+    /// A part of the routes of `proxy`. `last`: the same part of its last configuration.
+    pub(super) fn tables(&self, proxy: &Proxy, part: &Part, last: Option<&Arc<Tables>>) -> Arc<Tables> {
+        let is_current = |tables: &Tables| tables.origin.is_current(&self.changes);
+        if let Some(last) = last.filter(|last| is_current(last)) {
+            return last.clone();
+        }
+        self.table_pool.get_or_make((part.clone(), self.route_key(proxy)), is_current, || {
+            let (tables, origin) = self.compile(|| self.route_tables(proxy, part));
+            let is_empty = tables.iter().all(|table| table.virtual_hosts.is_empty());
+            Tables { named: self.encode(&tables, |table| &table.name, last.map(|last| &last.named)), is_empty, origin }
+        })
+    }
+
+    fn route_tables(&self, proxy: &Proxy, part: &Part) -> Vec<RouteConfiguration> {
+        match (proxy.role, part) {
+            (_, Part::Target(name)) => {
+                note(|| Read::Host(name.to_string()));
+                Vec::new()
+            }
+            (Role::Gateway, _) => self.gateways(proxy).route_tables(),
+            (Role::Sidecar, Part::Whole) => vec![outbound::http_proxy_routes(self, proxy, &Selection::All)],
+            (Role::Sidecar, Part::Base) => vec![on_demand::base_table(self, proxy)],
+            (Role::Sidecar, Part::Host(name)) => vec![on_demand::host_table(self, proxy, name)],
+        }
+    }
+
+    pub(super) fn route_key(&self, proxy: &Proxy) -> RouteKey {
+        let mut labels = proxy.labels.clone();
+        if proxy.role == Role::Sidecar {
+            labels.retain(|label, _| self.source_labels.contains(label));
+        }
+        RouteKey { role: proxy.role, namespace: proxy.namespace.clone(), labels, tunnels: proxy.tunnels }
+    }
+}

@@ -1,0 +1,359 @@
+//! What a proxy reports: traces, access logs, and the labels of its metrics, by `Telemetry` resources.
+//!
+//! - Traces and logs for back ends go to the members, over the cluster that the proxy also gets its configuration from.
+//! - An Envoy also logs everything for the dashboard. Our proxy counts by itself.
+//! - What no Envoy can do, the metrics, is in the metadata of listeners. An Envoy ignores it.
+
+mod format;
+
+use std::collections::BTreeMap;
+
+use proto::{
+    envoy::{
+        config::{
+            accesslog::v3::{
+                AccessLog, AccessLogFilter, ExtensionFilter, access_log, access_log_filter::FilterSpecifier,
+                extension_filter,
+            },
+            core::v3::{
+                ApiVersion, CelExpressionConfig, GrpcService, HeaderValue, TrafficDirection,
+                grpc_service::{EnvoyGrpc, TargetSpecifier},
+            },
+            listener::v3::{Listener, filter},
+            trace::v3::{OpenTelemetryConfig, tracing},
+        },
+        extensions::{
+            access_loggers::{
+                file::v3::FileAccessLog,
+                filters::cel::v3::ExpressionFilter,
+                grpc::v3::{CommonGrpcAccessLogConfig, HttpGrpcAccessLogConfig, TcpGrpcAccessLogConfig},
+            },
+            filters::network::{
+                http_connection_manager::v3::{
+                    HttpConnectionManager, RequestIdExtension, http_connection_manager::Tracing,
+                },
+                tcp_proxy::v3::TcpProxy,
+            },
+            request_id::uuid::v3::UuidRequestIdConfig,
+        },
+        r#type::{
+            metadata::v3::{
+                MetadataKey, MetadataKind,
+                metadata_key::{PathSegment, path_segment::Segment},
+                metadata_kind,
+            },
+            tracing::v3::{CustomTag, custom_tag},
+            v3::Percent,
+        },
+    },
+    google::protobuf::{Any, Value, value},
+};
+use resources::kinds::{
+    telemetry::{MetricOverride, Overrides, Side},
+    telemetry_backend::DASHBOARD,
+};
+use types::TrustDomain;
+
+use super::{
+    inbound::services,
+    names,
+    wire::{any, boolean, edit, fields, list, metadata, structure, text},
+};
+use crate::{
+    mesh::{
+        Catalog, Snapshot,
+        telemetry::{AppliedTelemetry, Provider, Signal, Traces, find_provider, taking, telemetry_of},
+    },
+    proxy::Proxy,
+};
+
+/// The cluster of the members in the bootstrap of an Envoy.
+const MEMBERS: &str = "mesh";
+/// Tells a member which back ends get the spans of a call, separated by commas.
+const BACKENDS: &str = "x-meshstore-backend";
+/// The key of the metadata that only our proxy reads.
+const METADATA: &str = "meshstore";
+/// The revision of workloads without one. As in Istio.
+const LATEST: &str = "latest";
+
+/// Adds to the listeners of a proxy what they report.
+pub(super) fn add(
+    listeners: &mut [Listener],
+    proxy: &Proxy,
+    snapshot: &Snapshot,
+    catalog: &Catalog,
+    mesh: &TrustDomain,
+) {
+    let applying = telemetry_of(snapshot, &proxy.namespace, &proxy.labels);
+    let side = |side| Reports::new(&applying, side, proxy, snapshot, mesh);
+    let [client, server] = [side(Side::Client), side(Side::Server)];
+    for listener in listeners {
+        let is_inbound = listener.traffic_direction == i32::from(TrafficDirection::Inbound);
+        let ports = proxy.inbound.iter().filter(|port| names::listener(port.bind, port.port) == listener.name);
+        let service = ports.flat_map(|port| services(catalog, proxy, port)).next().unwrap_or_default();
+        if is_inbound { server.add(listener, &service) } else { client.add(listener, "") }
+    }
+}
+
+/// What the listeners of one side report.
+struct Reports {
+    tracing: Option<Tracing>,
+    /// An Envoy has to be told the names of spans.
+    names_spans: bool,
+    /// How an Envoy makes IDs of requests, if not in its usual way.
+    request_ids: Option<RequestIdExtension>,
+    logs: Vec<Log>,
+    /// The changed metrics.
+    metrics: Option<Value>,
+    side: Side,
+}
+
+/// An access log with its filter.
+struct Log {
+    target: Target,
+    filter: Option<AccessLogFilter>,
+}
+
+enum Target {
+    /// The name under which members get it.
+    Members(String),
+    File(Box<FileAccessLog>),
+}
+
+impl Reports {
+    fn new(
+        applying: &AppliedTelemetry<'_>,
+        side: Side,
+        proxy: &Proxy,
+        snapshot: &Snapshot,
+        mesh: &TrustDomain,
+    ) -> Self {
+        let traces = applying.traces(side);
+        let by_request_id = traces.as_ref().is_none_or(|traces| traces.by_request_id);
+        let logs = applying.logs(side, &taking(snapshot, Signal::Logs)).into_iter();
+        let logs = logs.filter_map(|(name, filter)| Log::new(name, filter, snapshot));
+        let dashboard = Log { target: Target::Members(DASHBOARD.to_owned()), filter: None };
+        let overrides = applying.overrides(side);
+        Self {
+            tracing: traces.and_then(|traces| tracing(traces, proxy, snapshot, mesh)),
+            names_spans: proxy.is_envoy,
+            request_ids: (proxy.is_envoy && !by_request_id).then(request_ids),
+            logs: logs.chain(proxy.is_envoy.then_some(dashboard)).collect(),
+            metrics: (!overrides.is_empty()).then(|| metrics(overrides)),
+            side,
+        }
+    }
+
+    fn add(&self, listener: &mut Listener, service: &str) {
+        if let Some(metrics) = &self.metrics {
+            listener.metadata = Some(metadata([(METADATA, fields([("metrics", metrics.clone())]))]));
+        }
+        if self.tracing.is_none() && self.logs.is_empty() {
+            return;
+        }
+        for filter in listener.filter_chains.iter_mut().flat_map(|chain| &mut chain.filters) {
+            let Some(filter::ConfigType::TypedConfig(config)) = &mut filter.config_type else { continue };
+            edit::<HttpConnectionManager>(config, |manager| {
+                manager.tracing = self.tracing_of(service);
+                manager.request_id_extension.clone_from(&self.request_ids);
+                manager.access_log = self.logs.iter().map(|log| log.http(self.side, service)).collect();
+            });
+            edit::<TcpProxy>(config, |proxy| {
+                proxy.access_log = self.logs.iter().map(|log| log.tcp(self.side, service)).collect();
+            });
+        }
+    }
+
+    /// Spans are named after method and service, as those of our proxy.
+    fn tracing_of(&self, service: &str) -> Option<Tracing> {
+        let mut tracing = self.tracing.clone()?;
+        if self.names_spans {
+            let service = if service.is_empty() { "%REQ(:AUTHORITY)%" } else { service };
+            tracing.operation = format!("%REQ(:METHOD)% {service}");
+        }
+        Some(tracing)
+    }
+}
+
+/// `None` if no back end takes the traces.
+fn tracing(traces: Traces, proxy: &Proxy, snapshot: &Snapshot, mesh: &TrustDomain) -> Option<Tracing> {
+    let Traces { mut providers, sampling, custom_tags, istio_tags, passed_on, by_request_id: _ } = traces;
+    let known = taking(snapshot, Signal::Traces);
+    providers.retain(|name| known.contains(name));
+    let backends = if providers.is_empty() { known } else { providers };
+    if backends.is_empty() {
+        return None;
+    }
+    let mut members = members();
+    members.initial_metadata =
+        vec![HeaderValue { key: BACKENDS.to_owned(), value: backends.join(","), ..HeaderValue::default() }];
+    let config = OpenTelemetryConfig {
+        grpc_service: Some(members),
+        service_name: format!("{}.{}", service_name(proxy), proxy.namespace),
+        ..OpenTelemetryConfig::default()
+    };
+    let percent = |value| Some(Percent { value });
+    let mut tags: BTreeMap<String, custom_tag::Type> = BTreeMap::new();
+    if istio_tags {
+        tags.extend(istio_labels(proxy, mesh.as_str()).map(|(name, value)| (name.to_owned(), literal(value))));
+    }
+    tags.extend(custom_tags.into_iter().filter_map(|(name, tag)| Some((name, custom_tag(tag)?))));
+    Some(Tracing {
+        client_sampling: percent(100.0),
+        random_sampling: percent(sampling),
+        overall_sampling: percent(100.0),
+        custom_tags: tags.into_iter().map(|(tag, value)| CustomTag { tag, r#type: Some(value) }).collect(),
+        provider: Some(tracing::Http {
+            name: "envoy.tracers.opentelemetry".to_owned(),
+            config_type: Some(tracing::http::ConfigType::TypedConfig(any(&config))),
+        }),
+        no_context_propagation: !passed_on,
+        ..Tracing::default()
+    })
+}
+
+/// IDs that do not decide which requests are traced.
+fn request_ids() -> RequestIdExtension {
+    let config =
+        UuidRequestIdConfig { use_request_id_for_trace_sampling: boolean(false), ..UuidRequestIdConfig::default() };
+    RequestIdExtension { typed_config: Some(any(&config)) }
+}
+
+fn members() -> GrpcService {
+    let cluster = EnvoyGrpc { cluster_name: MEMBERS.to_owned(), ..EnvoyGrpc::default() };
+    GrpcService { target_specifier: Some(TargetSpecifier::EnvoyGrpc(cluster)), ..GrpcService::default() }
+}
+
+/// The first of these labels that the workload has.
+fn label<'a>(proxy: &'a Proxy, names: [&str; 2]) -> Option<&'a str> {
+    names.iter().find_map(|name| proxy.labels.get(*name)).map(String::as_str)
+}
+
+fn service_name(proxy: &Proxy) -> &str {
+    label(proxy, ["service.istio.io/canonical-name", "app"]).unwrap_or(&proxy.service_account)
+}
+
+fn istio_labels<'a>(proxy: &'a Proxy, mesh_id: &'a str) -> [(&'static str, &'a str); 4] {
+    let revision = label(proxy, ["service.istio.io/canonical-revision", "version"]).unwrap_or(LATEST);
+    [
+        ("istio.canonical_revision", revision),
+        ("istio.canonical_service", service_name(proxy)),
+        ("istio.mesh_id", mesh_id),
+        ("istio.namespace", &proxy.namespace),
+    ]
+}
+
+fn literal(value: &str) -> custom_tag::Type {
+    custom_tag::Type::Literal(custom_tag::Literal { value: value.to_owned() })
+}
+
+fn custom_tag(tag: resources::kinds::telemetry::CustomTag) -> Option<custom_tag::Type> {
+    let resources::kinds::telemetry::CustomTag { literal, environment, header, formatter } = tag;
+    let literal = literal.map(|tag| custom_tag::Type::Literal(custom_tag::Literal { value: tag.value }));
+    let environment = environment.map(|resources::kinds::telemetry::NamedTag { name, default_value }| {
+        custom_tag::Type::Environment(custom_tag::Environment { name, default_value })
+    });
+    let header = header.map(|resources::kinds::telemetry::NamedTag { name, default_value }| {
+        custom_tag::Type::RequestHeader(custom_tag::Header { name, default_value })
+    });
+    literal.or(environment).or(header).or_else(|| formatter.map(|tag| custom_tag::Type::Value(tag.value)))
+}
+
+impl Log {
+    /// `None` if the provider takes no logs.
+    fn new(name: String, filter: Option<String>, snapshot: &Snapshot) -> Option<Self> {
+        let (provider, signals) = find_provider(snapshot, &name)?;
+        let target = match provider {
+            Provider::Backend if signals.contains(&Signal::Logs) => Target::Members(name),
+            Provider::File(file) => Target::File(Box::new(format::file(file, &snapshot.settings))),
+            Provider::Backend | Provider::Scraped | Provider::Unusable => return None,
+        };
+        Some(Self { target, filter: filter.map(expression) })
+    }
+
+    fn http(&self, side: Side, service: &str) -> AccessLog {
+        self.log("envoy.access_loggers.http_grpc", |name| {
+            let grpc_status = || vec!["grpc-status".to_owned()];
+            any(&HttpGrpcAccessLogConfig {
+                common_config: Some(common(name, side, service)),
+                additional_request_headers_to_log: vec!["traceparent".to_owned()],
+                additional_response_headers_to_log: grpc_status(),
+                additional_response_trailers_to_log: grpc_status(),
+            })
+        })
+    }
+
+    fn tcp(&self, side: Side, service: &str) -> AccessLog {
+        self.log("envoy.access_loggers.tcp_grpc", |name| {
+            any(&TcpGrpcAccessLogConfig { common_config: Some(common(name, side, service)) })
+        })
+    }
+
+    /// `for_members`: the settings for a log of this name that members get.
+    fn log(&self, logger: &str, for_members: impl FnOnce(&str) -> Any) -> AccessLog {
+        let (logger, config) = match &self.target {
+            Target::Members(name) => (logger, for_members(name)),
+            Target::File(file) => ("envoy.access_loggers.file", any(&**file)),
+        };
+        AccessLog {
+            name: logger.to_owned(),
+            filter: self.filter.clone(),
+            config_type: Some(access_log::ConfigType::TypedConfig(config)),
+        }
+    }
+}
+
+/// `service`: the called service of an inbound listener.
+fn common(name: &str, side: Side, service: &str) -> CommonGrpcAccessLogConfig {
+    let mut tags = vec![("direction", literal(if side == Side::Server { "inbound" } else { "outbound" }))];
+    if !service.is_empty() {
+        tags.push(("service", literal(service)));
+    }
+    if side == Side::Client {
+        tags.push(("destination", custom_tag::Type::Metadata(endpoint_workload())));
+    }
+    CommonGrpcAccessLogConfig {
+        log_name: name.to_owned(),
+        grpc_service: Some(members()),
+        transport_api_version: ApiVersion::V3.into(),
+        custom_tags: tags.into_iter().map(|(tag, of)| CustomTag { tag: tag.to_owned(), r#type: Some(of) }).collect(),
+        ..CommonGrpcAccessLogConfig::default()
+    }
+}
+
+/// The workload of the endpoint that a request went to.
+fn endpoint_workload() -> custom_tag::Metadata {
+    let segment = PathSegment { segment: Some(Segment::Key("workload".to_owned())) };
+    custom_tag::Metadata {
+        kind: Some(MetadataKind { kind: Some(metadata_kind::Kind::Host(metadata_kind::Host {})) }),
+        metadata_key: Some(MetadataKey { key: "istio".to_owned(), path: vec![segment] }),
+        default_value: String::new(),
+    }
+}
+
+fn expression(expression: String) -> AccessLogFilter {
+    let functions = CelExpressionConfig { enable_string_conversion: true, ..CelExpressionConfig::default() };
+    let filter = ExpressionFilter { expression, cel_config: Some(functions) };
+    let extension = ExtensionFilter {
+        name: "envoy.access_loggers.extension_filters.cel".to_owned(),
+        config_type: Some(extension_filter::ConfigType::TypedConfig(any(&filter))),
+    };
+    AccessLogFilter { filter_specifier: Some(FilterSpecifier::ExtensionFilter(extension)) }
+}
+
+/// A list with one entry for each changed metric. A label without expression is removed.
+fn metrics(overrides: Overrides) -> Value {
+    let entry = |(metric, changed): (resources::kinds::telemetry::Metric, MetricOverride)| {
+        let tags = changed.tags.into_iter().map(|(label, expression)| {
+            let removed = Value { kind: Some(value::Kind::NullValue(0)) };
+            (label, expression.map_or(removed, |expression| text(&expression)))
+        });
+        let tags = proto::google::protobuf::Struct { fields: tags.collect() };
+        let disabled = Value { kind: Some(value::Kind::BoolValue(changed.disabled)) };
+        structure(fields([("metric", text(metric.name())), ("disabled", disabled), ("tags", structure(tags))]))
+    };
+    list(overrides.into_iter().map(entry).collect())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,299 @@
+//! Mutual TLS between workloads, for both sides of a connection.
+//!
+//! - A client checks the SPIFFE ID of the server, not its host name. A server accepts every SPIFFE ID of the trust domain.
+//! - Certificates are the proxy's own secrets `default` and `ROOTCA`. They are never in the store.
+
+mod server;
+
+use proto::envoy::{
+    config::{
+        cluster::v3::Cluster,
+        core::v3::{
+            ApiVersion, ConfigSource, DataSource, PathConfigSource, TransportSocket, WatchedDirectory,
+            config_source::ConfigSourceSpecifier, data_source, transport_socket,
+        },
+        listener::v3::Listener,
+    },
+    extensions::transport_sockets::{
+        raw_buffer::v3::RawBuffer,
+        tls::v3::{
+            CertificateValidationContext, CommonTlsContext, DownstreamTlsContext, SdsSecretConfig, Secret,
+            SubjectAltNameMatcher, TlsCertificate, TlsParameters, UpstreamTlsContext,
+            common_tls_context::{CombinedCertificateValidationContext, ValidationContextType},
+            secret,
+            subject_alt_name_matcher::SanType,
+            tls_parameters::TlsProtocol,
+        },
+    },
+    r#type::matcher::v3::StringMatcher,
+};
+use resources::{Protocol, kinds::destination_rule::ClientTls};
+
+use super::{
+    Encoded,
+    wire::{edit, exactly, from_ads, starting_with, transport_socket},
+};
+use crate::mesh::Peer;
+
+pub(crate) use server::{downstream, edge, istio_mutual};
+
+/// The secret with the proxy's certificate and key.
+const CERTIFICATE: &str = "default";
+/// The secret with the root certificates that the proxy trusts.
+pub const ROOTS: &str = "ROOTCA";
+/// The authorities that a host trusts, on most Linux distributions. Our proxy reads it as the host's own, wherever they are.
+const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
+
+/// The servers that a client accepts.
+#[derive(Clone, Debug)]
+pub(super) enum Accept {
+    /// Servers with one of these SPIFFE IDs.
+    OneOf(Vec<String>),
+    /// Servers whose SPIFFE ID has this prefix.
+    Prefix(String),
+}
+
+/// The TLS settings of a client.
+pub(super) fn upstream(accept: &Accept, server_name: String, protocol: Protocol) -> TransportSocket {
+    let names = match accept {
+        Accept::OneOf(uris) => uris.iter().map(|uri| san(exactly(uri))).collect(),
+        Accept::Prefix(prefix) => vec![san(starting_with(prefix))],
+    };
+    let common_tls_context = Some(common(names, client_alpn(protocol)));
+    transport_socket(
+        "envoy.transport_sockets.tls",
+        &UpstreamTlsContext { common_tls_context, sni: server_name, ..Default::default() },
+    )
+}
+
+/// What a client takes from a `Secret` instead of from files.
+#[derive(Default)]
+pub(super) struct Credential {
+    /// PEM.
+    pub(super) authorities: Option<Vec<u8>>,
+    pub(super) revocations: Option<Vec<u8>>,
+    /// The name of the secret whose certificate the client shows.
+    pub(super) certificate: Option<String>,
+}
+
+/// The TLS settings of a client towards `host`, which is outside of the mesh.
+pub(super) fn web(settings: &ClientTls, credential: Credential, host: &str, protocol: Protocol) -> TransportSocket {
+    // A certificate for all names of a wildcard is valid for this one.
+    let concrete = |name: &str| name.replacen('*', "any", 1);
+    let host = concrete(host);
+    let names =
+        if settings.subject_alt_names.is_empty() { vec![host.clone()] } else { settings.subject_alt_names.clone() };
+    let typed = |name: String| {
+        if name.contains("://") {
+            san(exactly(name))
+        } else {
+            SubjectAltNameMatcher { san_type: SanType::Dns.into(), ..san(exactly(concrete(&name))) }
+        }
+    };
+    let roots = Some(&settings.ca_certificates).filter(|file| !file.is_empty()).map_or(SYSTEM_ROOTS, String::as_str);
+    let crl = if settings.ca_crl.is_empty() {
+        credential.revocations.and_then(inline)
+    } else {
+        file_source(&settings.ca_crl)
+    };
+    let from_secret = |name: &String| SdsSecretConfig { name: certificate_name(name), sds_config: Some(from_ads()) };
+    let validation = CertificateValidationContext {
+        trusted_ca: credential.authorities.map_or_else(|| file_source(roots), inline),
+        only_verify_leaf_cert_crl: crl.is_some(),
+        crl,
+        match_typed_subject_alt_names: names.into_iter().map(typed).collect(),
+        ..Default::default()
+    };
+    let certificate = TlsCertificate {
+        certificate_chain: file_source(&settings.client_certificate),
+        private_key: file_source(&settings.private_key),
+        ..Default::default()
+    };
+    let common = CommonTlsContext {
+        tls_params: Some(versions()),
+        tls_certificates: (!settings.private_key.is_empty()).then_some(certificate).into_iter().collect(),
+        tls_certificate_sds_secret_configs: credential.certificate.iter().map(from_secret).collect(),
+        alpn_protocols: client_alpn(protocol),
+        validation_context_type: (!settings.insecure_skip_verify)
+            .then_some(ValidationContextType::ValidationContext(validation)),
+        ..Default::default()
+    };
+    let sni = if settings.sni.is_empty() { host } else { settings.sni.clone() };
+    let context = UpstreamTlsContext { common_tls_context: Some(common), sni, ..Default::default() };
+    transport_socket("envoy.transport_sockets.tls", &context)
+}
+
+fn client_alpn(protocol: Protocol) -> Vec<String> {
+    let alpn: &[&str] = match protocol {
+        Protocol::Http2 | Protocol::Grpc | Protocol::GrpcWeb => &["h2"],
+        Protocol::Http | Protocol::Unknown => &["http/1.1"],
+        Protocol::Tcp => &[],
+    };
+    alpn.iter().map(|&protocol| protocol.to_owned()).collect()
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "every field that takes it is optional")]
+fn file_source(path: &str) -> Option<DataSource> {
+    Some(DataSource { specifier: Some(data_source::Specifier::Filename(path.to_owned())), ..Default::default() })
+}
+
+/// The name under which a proxy asks for the certificate of a `Secret`, as in Istio.
+fn certificate_name(secret: &str) -> String {
+    format!("kubernetes://{secret}")
+}
+
+fn authorities_name(secret: &str) -> String {
+    format!("kubernetes://{secret}-cacert")
+}
+
+/// The certificate and private key of a `Secret`, both PEM.
+pub(super) fn certificate_secret(secret: &str, chain: Vec<u8>, key: Vec<u8>) -> Secret {
+    let certificate =
+        TlsCertificate { certificate_chain: inline(chain), private_key: inline(key), ..Default::default() };
+    Secret { name: certificate_name(secret), r#type: Some(secret::Type::TlsCertificate(certificate)) }
+}
+
+/// The roots of the mesh and the revocation lists of its authorities, PEM.
+pub fn roots_secret(roots: &str, revocations: &str) -> Secret {
+    let has_lists = !revocations.is_empty();
+    let context = CertificateValidationContext {
+        trusted_ca: inline(roots.into()),
+        crl: has_lists.then(|| inline(revocations.into())).flatten(),
+        // Otherwise Envoy also needs a list of each root, whose key is on one member only or offline.
+        only_verify_leaf_cert_crl: has_lists,
+        ..Default::default()
+    };
+    Secret { name: ROOTS.to_owned(), r#type: Some(secret::Type::ValidationContext(context)) }
+}
+
+/// The same for another cluster. It has the name of its trust domain, as in SPIRE.
+pub(super) fn peer_roots_secret(peer: &Peer) -> Secret {
+    let (roots, revocations) = peer.trust();
+    Secret { name: peer_roots_name(peer), ..roots_secret(roots, revocations) }
+}
+
+fn peer_roots_name(peer: &Peer) -> String {
+    format!("spiffe://{}", peer.trust_domain())
+}
+
+/// The same settings of a client or a server, with the roots of `peer` instead of our own.
+pub(super) fn with_roots_of(peer: &Peer, mut socket: TransportSocket) -> TransportSocket {
+    edit_common(&mut socket, |common| {
+        if let Some(ValidationContextType::CombinedValidationContext(combined)) = &mut common.validation_context_type {
+            let roots = SdsSecretConfig { name: peer_roots_name(peer), sds_config: Some(from_ads()) };
+            combined.validation_context_sds_secret_config = Some(roots);
+        }
+    });
+    socket
+}
+
+/// The settings of a server of the mesh, for the clients of `peer` instead of our own.
+pub(super) fn downstream_for(peer: &Peer, mut socket: TransportSocket) -> TransportSocket {
+    let names = vec![san(starting_with(format!("spiffe://{}/", peer.trust_domain())))];
+    edit_common(&mut socket, |own| *own = common(names.clone(), own.alpn_protocols.clone()));
+    with_roots_of(peer, socket)
+}
+
+/// The authorities of clients and their revocation lists, PEM.
+pub(super) fn authorities_secret(secret: &str, authorities: Vec<u8>, revocations: Option<Vec<u8>>) -> Secret {
+    let context = CertificateValidationContext {
+        trusted_ca: inline(authorities),
+        crl: revocations.and_then(inline),
+        ..Default::default()
+    };
+    Secret { name: authorities_name(secret), r#type: Some(secret::Type::ValidationContext(context)) }
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "every field that takes it is optional")]
+fn inline(content: Vec<u8>) -> Option<DataSource> {
+    Some(DataSource { specifier: Some(data_source::Specifier::InlineBytes(content)), ..Default::default() })
+}
+
+/// No TLS.
+pub(super) fn plain() -> TransportSocket {
+    transport_socket("envoy.transport_sockets.raw_buffer", &RawBuffer {})
+}
+
+fn common(names: Vec<SubjectAltNameMatcher>, alpn_protocols: Vec<String>) -> CommonTlsContext {
+    let validation = CertificateValidationContext { match_typed_subject_alt_names: names, ..Default::default() };
+    let combined = CombinedCertificateValidationContext {
+        default_validation_context: Some(validation),
+        validation_context_sds_secret_config: Some(own_secret(ROOTS)),
+        ..Default::default()
+    };
+    CommonTlsContext {
+        tls_params: Some(versions()),
+        tls_certificate_sds_secret_configs: vec![own_secret(CERTIFICATE)],
+        alpn_protocols,
+        validation_context_type: Some(ValidationContextType::CombinedValidationContext(combined)),
+        ..Default::default()
+    }
+}
+
+/// As a client, Envoy uses at most TLS 1.2 by default.
+fn versions() -> TlsParameters {
+    TlsParameters {
+        tls_minimum_protocol_version: TlsProtocol::TlSv12.into(),
+        tls_maximum_protocol_version: TlsProtocol::TlSv13.into(),
+        ..Default::default()
+    }
+}
+
+/// The same resource for an Envoy that reads its secrets from files in `folder`. It notices when they are replaced.
+pub fn with_secrets_from(folder: &str, resource: &Encoded) -> Encoded {
+    let mut body = resource.body.clone();
+    edit(&mut body, |cluster: &mut Cluster| {
+        let by_match = cluster.transport_socket_matches.iter_mut().map(|one| &mut one.transport_socket);
+        by_match.chain([&mut cluster.transport_socket]).flatten().for_each(|socket| set_source(socket, folder));
+    });
+    edit(&mut body, |listener: &mut Listener| {
+        let chains = listener.filter_chains.iter_mut().chain(&mut listener.default_filter_chain);
+        chains.filter_map(|chain| chain.transport_socket.as_mut()).for_each(|socket| set_source(socket, folder));
+    });
+    Encoded { name: resource.name.clone(), version: resource.version, body }
+}
+
+fn set_source(socket: &mut TransportSocket, folder: &str) {
+    edit_common(socket, |common| {
+        let roots = match &mut common.validation_context_type {
+            Some(ValidationContextType::CombinedValidationContext(combined)) => {
+                combined.validation_context_sds_secret_config.as_mut()
+            }
+            _ => None,
+        };
+        let all = common.tls_certificate_sds_secret_configs.iter_mut().chain(roots);
+        // Those with a source come from the control plane.
+        for secret in all.filter(|secret| secret.sds_config.is_none()) {
+            secret.sds_config = Some(file(folder, &secret.name));
+        }
+    });
+}
+
+fn edit_common(socket: &mut TransportSocket, set: impl Fn(&mut CommonTlsContext)) {
+    let Some(transport_socket::ConfigType::TypedConfig(context)) = &mut socket.config_type else { return };
+    edit(context, |context: &mut UpstreamTlsContext| context.common_tls_context.iter_mut().for_each(&set));
+    edit(context, |context: &mut DownstreamTlsContext| context.common_tls_context.iter_mut().for_each(&set));
+}
+
+/// The file `FOLDER/NAME.json`.
+fn file(folder: &str, name: &str) -> ConfigSource {
+    let source = PathConfigSource {
+        path: format!("{folder}/{name}.json"),
+        watched_directory: Some(WatchedDirectory { path: folder.to_owned(), ..Default::default() }),
+        ..Default::default()
+    };
+    ConfigSource {
+        resource_api_version: ApiVersion::V3.into(),
+        config_source_specifier: Some(ConfigSourceSpecifier::PathConfigSource(source)),
+        ..Default::default()
+    }
+}
+
+/// Without a source, a secret is part of the proxy's bootstrap configuration.
+fn own_secret(name: &str) -> SdsSecretConfig {
+    SdsSecretConfig { name: name.to_owned(), sds_config: None }
+}
+
+fn san(matcher: StringMatcher) -> SubjectAltNameMatcher {
+    SubjectAltNameMatcher { san_type: SanType::Uri.into(), matcher: Some(matcher), ..Default::default() }
+}

@@ -1,0 +1,127 @@
+//! The filter that verifies the tokens of users: Envoy's JWT authentication.
+
+use std::collections::{BTreeMap, HashMap};
+
+use proto::{
+    envoy::{
+        config::{
+            core::v3::{DataSource, data_source::Specifier},
+            route::v3::{RouteMatch, route_match::PathSpecifier},
+        },
+        extensions::filters::{
+            http::jwt_authn::v3::{
+                JwtAuthentication, JwtClaimToHeader, JwtHeader, JwtProvider, JwtRequirement, JwtRequirementOrList,
+                RequirementRule,
+                jwt_provider::{JwksSourceSpecifier, NormalizePayload},
+                jwt_requirement::RequiresType,
+                requirement_rule::RequirementType,
+            },
+            network::http_connection_manager::v3::HttpFilter,
+        },
+        r#type::matcher::v3::{
+            ListMatcher, MetadataMatcher, OrMatcher, StringMatcher, ValueMatcher, list_matcher,
+            metadata_matcher::{PathSegment, path_segment::Segment},
+            value_matcher::MatchPattern,
+        },
+    },
+    google::protobuf::Empty,
+};
+use resources::kinds::request_authentication::{JwtRule, public_keys};
+
+use super::{http_filters, wire::any};
+use crate::mesh::{Snapshot, policies::jwt_rules};
+
+/// The filter's name, by which policies refer to what it found.
+const TOKENS: &str = "envoy.filters.http.jwt_authn";
+/// Where the filter puts the claims.
+const CLAIMS: &str = "payload";
+/// Until an issuer has told its keys, all its tokens are refused.
+const NO_KEYS: &str = r#"{"keys":[]}"#;
+/// Claims with several texts between spaces. As in Istio.
+const SPACE_DELIMITED: [&str; 2] = ["scope", "permission"];
+
+/// `None` if no policy holds for a workload of `namespace` with these labels.
+pub(super) fn filter(
+    snapshot: &Snapshot,
+    namespace: &str,
+    labels: &BTreeMap<String, String>,
+    is_gateway: bool,
+) -> Option<HttpFilter> {
+    let rules = jwt_rules(snapshot, namespace, labels).enumerate();
+    let providers: BTreeMap<_, _> =
+        rules.map(|(index, rule)| (format!("rule-{index:04}"), provider(rule, snapshot, is_gateway))).collect();
+    if providers.is_empty() {
+        return None;
+    }
+    // A request may have no token. If it has one, then one of the issuers must have signed it.
+    let requirement = |requires| JwtRequirement { requires_type: Some(requires) };
+    let issuers = providers.keys().map(|name| requirement(RequiresType::ProviderName(name.clone())));
+    let requirements = issuers.chain([requirement(RequiresType::AllowMissing(Empty {}))]).collect();
+    let rule = RequirementRule {
+        r#match: Some(RouteMatch { path_specifier: Some(PathSpecifier::Prefix("/".to_owned())), ..Default::default() }),
+        requirement_type: Some(RequirementType::Requires(requirement(RequiresType::RequiresAny(
+            JwtRequirementOrList { requirements },
+        )))),
+    };
+    let config = JwtAuthentication {
+        providers: HashMap::from_iter(providers),
+        rules: vec![rule],
+        // Browsers never add a token to a preflight request.
+        bypass_cors_preflight: true,
+        ..Default::default()
+    };
+    Some(http_filters::filter(TOKENS, any(&config)))
+}
+
+fn provider(rule: &JwtRule, snapshot: &Snapshot, is_gateway: bool) -> JwtProvider {
+    // Written again, the set has no private keys. People copy them into it by mistake.
+    let written = || public_keys(&rule.jwks).ok().and_then(|keys| serde_json::to_string(&keys).ok());
+    let keys = match rule.key_url() {
+        None => written(),
+        Some(url) => snapshot.issuer_keys.get(&url).cloned(),
+    };
+    let header = |header: &resources::kinds::request_authentication::JwtHeader| JwtHeader {
+        name: header.name.clone(),
+        value_prefix: header.prefix.clone(),
+    };
+    let claims = rule.output_claim_to_headers.iter().map(|output| JwtClaimToHeader {
+        header_name: output.header.clone(),
+        claim_name: output.claim.clone(),
+        ..Default::default()
+    });
+    let space_delimited = SPACE_DELIMITED.map(str::to_owned).into_iter().chain(rule.space_delimited_claims.clone());
+    JwtProvider {
+        issuer: rule.issuer.clone(),
+        audiences: rule.audiences.clone(),
+        forward: rule.forward_original_token,
+        from_headers: rule.from_headers.iter().map(header).collect(),
+        from_params: rule.from_params.clone(),
+        from_cookies: rule.from_cookies.clone(),
+        forward_payload_header: rule.output_payload_to_header.clone(),
+        claim_to_headers: claims.collect(),
+        payload_in_metadata: CLAIMS.to_owned(),
+        // The routes of gateways may depend on claims.
+        clear_route_cache: is_gateway,
+        normalize_payload_in_metadata: Some(NormalizePayload { space_delimited_claims: space_delimited.collect() }),
+        jwks_source_specifier: Some(JwksSourceSpecifier::LocalJwks(DataSource {
+            specifier: Some(Specifier::InlineString(keys.unwrap_or_else(|| NO_KEYS.to_owned()))),
+            ..Default::default()
+        })),
+        ..Default::default()
+    }
+}
+
+/// A condition on the claim to which the names `path` lead: it has to be the text, or a list with it.
+pub(crate) fn claim_matcher(path: &[impl AsRef<str>], matcher: &StringMatcher) -> MetadataMatcher {
+    let value = |pattern| ValueMatcher { match_pattern: Some(pattern) };
+    let text = || value(MatchPattern::StringMatch(matcher.clone()));
+    let list = ListMatcher { match_pattern: Some(list_matcher::MatchPattern::OneOf(Box::new(text()))) };
+    let either = OrMatcher { value_matchers: vec![text(), value(MatchPattern::ListMatch(Box::new(list)))] };
+    let segment = |key: &str| PathSegment { segment: Some(Segment::Key(key.to_owned())) };
+    MetadataMatcher {
+        filter: TOKENS.to_owned(),
+        path: std::iter::once(CLAIMS).chain(path.iter().map(AsRef::as_ref)).map(segment).collect(),
+        value: Some(value(MatchPattern::OrMatch(either))),
+        invert: false,
+    }
+}

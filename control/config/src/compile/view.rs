@@ -1,0 +1,262 @@
+//! The clusters and endpoints for equal callers.
+//!
+//! - A host is compiled once for all callers that follow the same destination rules for it, unless those tell them apart.
+//! - It is compiled again only if its resource, its rules, its workloads or something else that it was compiled from changed.
+//! - The next view costs as much as what changed. Without an earlier one, all hosts are compiled.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::{Arc, Weak},
+};
+
+use parking_lot::Mutex;
+use resources::{
+    Kind, Protocol, Stored,
+    kinds::{destination_rule::Subset, gateway_api::GATEWAY_LABEL},
+};
+use types::TrustDomain;
+
+use super::{
+    Encoded, Named, Origin,
+    cluster::{self, Destination},
+    endpoint, named,
+    resource::replaced,
+};
+use crate::mesh::{
+    Changes, Host, Mesh, OrderedMap, Port, Read, Reads,
+    destination_rules::{Caller, Merged},
+    mutual_tls::PeerAuthentications,
+    recording,
+};
+
+/// All clusters and endpoints for equal callers.
+#[derive(Debug)]
+pub(super) struct View {
+    pub(super) clusters: Arc<Named>,
+    pub(super) endpoints: Arc<Named>,
+    hosts: OrderedMap<String, Arc<CompiledHost>>,
+    /// What hosts were compiled from, beside themselves. If it changes, all are looked at.
+    common: Arc<BTreeSet<Read>>,
+    /// The state that the view belongs to.
+    changes: Arc<Changes>,
+    /// Shared with the views of the same callers at other revisions.
+    series: Arc<()>,
+}
+
+/// The inputs of a view.
+#[derive(Clone, Copy)]
+pub(super) struct Inputs<'a> {
+    pub(super) mesh: &'a Mesh,
+    pub(super) peer_authentications: &'a PeerAuthentications,
+    pub(super) trust_domain: &'a TrustDomain,
+}
+
+/// A compiled host, with the resources that it was compiled from.
+#[derive(Debug)]
+pub(super) struct CompiledHost {
+    declared: Arc<Stored>,
+    /// Other service entries may add to those of `declared`.
+    ports: Vec<Port>,
+    /// The destination rules, and the policies for mutual TLS.
+    rules: [Vec<Arc<Stored>>; 3],
+    workloads: Vec<Arc<Stored>>,
+    /// What the rules ask of a caller.
+    caller: Caller,
+    /// Everything else.
+    origin: Origin,
+    pub(super) clusters: Vec<Arc<Encoded>>,
+    pub(super) endpoints: Vec<Arc<Encoded>>,
+}
+
+impl CompiledHost {
+    /// Whether it was compiled from exactly these resources.
+    fn is_of(&self, host: &Host, rules: &[Vec<Arc<Stored>>; 3]) -> bool {
+        let same = |left: &[Arc<Stored>], right: &[Arc<Stored>]| {
+            left.len() == right.len() && left.iter().zip(right).all(|(left, right)| Arc::ptr_eq(left, right))
+        };
+        Arc::ptr_eq(&self.declared, &host.stored)
+            && self.ports == host.ports
+            && self.rules.iter().zip(rules).all(|(own, rules)| same(own, rules))
+            && same(&self.workloads, &host.workloads)
+    }
+}
+
+/// The compiled hosts that are in use, by name. A host has several entries if namespaces follow different rules for it.
+#[derive(Debug, Default)]
+pub(super) struct Pool(Mutex<Compilations>);
+
+#[derive(Debug, Default)]
+struct Compilations {
+    hosts: HashMap<String, Vec<Weak<CompiledHost>>>,
+    /// With more names than this, unused ones are forgotten.
+    names_max: usize,
+}
+
+impl Pool {
+    fn get(&self, host: &Host, rules: [Vec<Arc<Stored>>; 3], caller: Caller, inputs: Inputs<'_>) -> Arc<CompiledHost> {
+        let fits = |compiled: &Arc<CompiledHost>| {
+            compiled.is_of(host, &rules)
+                && compiled.caller == caller
+                && compiled.origin.is_current(&inputs.mesh.changes)
+        };
+        let known = self.0.lock().hosts.get(&host.name).and_then(|all| all.iter().filter_map(Weak::upgrade).find(fits));
+        if let Some(compiled) = known {
+            compiled.origin.reads.note();
+            return compiled;
+        }
+        let compiled = Arc::new(compile_host(host, rules, caller, inputs));
+        let mut known = self.0.lock();
+        let same_name = known.hosts.entry(host.name.clone()).or_default();
+        same_name.retain(|compiled| compiled.strong_count() > 0);
+        same_name.push(Arc::downgrade(&compiled));
+        known.forget_unused();
+        compiled
+    }
+}
+
+impl Compilations {
+    fn forget_unused(&mut self) {
+        if self.hosts.len() > self.names_max {
+            self.hosts.retain(|_, compiled| compiled.iter().any(|compiled| compiled.strong_count() > 0));
+            self.names_max = 2 * self.hosts.len() + 100;
+        }
+    }
+}
+
+/// The host `name` as `caller` sees it, with what it was compiled from.
+pub(super) fn host(caller: &Caller, name: &str, inputs: Inputs<'_>, pool: &Pool) -> (Option<Arc<CompiledHost>>, Reads) {
+    recording(|| {
+        let Mesh { snapshot, catalog, destination_rules, .. } = inputs.mesh;
+        let host = catalog.find(name, &caller.namespace)?;
+        let rules = destination_rules.followed(&host.name, host.namespace(), caller);
+        let mut relevant = Merged(&rules).relevant(caller, &snapshot.settings);
+        relevant.is_gateway = caller.is_gateway && host.ports.iter().any(|port| port.protocol == Protocol::Unknown);
+        // A Gateway may show a certificate of its own to a backend with TLS.
+        let has_policy =
+            || snapshot.attached_to_host(host).iter().any(|stored| stored.id().kind == Kind::BackendTlsPolicy);
+        if let Some(gateway) = caller.labels.get(GATEWAY_LABEL).filter(|_| has_policy()) {
+            relevant.namespace.clone_from(&caller.namespace);
+            relevant.labels.insert(GATEWAY_LABEL.to_owned(), gateway.clone());
+        }
+        let [now, before] = inputs.peer_authentications.of(host.namespace());
+        Some(pool.get(host, [rules, now, before], relevant, inputs))
+    })
+}
+
+impl View {
+    /// Compiles the view of `caller`. What did not change is taken from `earlier`.
+    pub(super) fn new(caller: &Caller, inputs: Inputs<'_>, pool: &Pool, earlier: Option<&Arc<Self>>) -> Self {
+        let changed = earlier.and_then(|earlier| Some((earlier, earlier.changed_hosts(&inputs.mesh.changes)?)));
+        if let Some((earlier, changed)) = changed {
+            return earlier.next(caller, &changed, inputs, pool);
+        }
+        let (mut hosts, mut common) = (OrderedMap::default(), BTreeSet::new());
+        for seen in inputs.mesh.catalog.seen_by(&caller.namespace) {
+            let (compiled, reads) = host(caller, &seen.name, inputs, pool);
+            add_common(&mut common, &seen.name, &reads);
+            hosts.extend(compiled.map(|compiled| (seen.name.clone(), compiled)));
+        }
+        let clusters = hosts.values().flat_map(|host| host.clusters.iter().cloned());
+        let endpoints = hosts.values().flat_map(|host| host.endpoints.iter().cloned());
+        Self {
+            clusters: named(clusters, earlier.map(|earlier| &earlier.clusters)),
+            endpoints: named(endpoints, earlier.map(|earlier| &earlier.endpoints)),
+            hosts,
+            common: Arc::new(common),
+            series: earlier.map(|earlier| earlier.series.clone()).unwrap_or_default(),
+            changes: inputs.mesh.changes.clone(),
+        }
+    }
+
+    /// Whether a proxy has this view, or one that it follows.
+    pub(super) fn is_used(self: &Arc<Self>) -> bool {
+        Arc::strong_count(self) > 1 || Arc::strong_count(&self.series) > 1
+    }
+
+    /// The names of the hosts that may differ now. `None` if all may.
+    fn changed_hosts(&self, history: &Changes) -> Option<BTreeSet<String>> {
+        let changed = history.since(&self.changes)?;
+        let is_common = !changed.patterns.is_empty() || changed.parts.iter().any(|part| self.common.contains(part));
+        let name = |part| if let Read::Host(name) | Read::Workloads(name) = part { Some(name) } else { None };
+        (!is_common).then(|| changed.parts.into_iter().filter_map(name).collect())
+    }
+
+    /// The view after some hosts have changed.
+    fn next(&self, caller: &Caller, changed: &BTreeSet<String>, inputs: Inputs<'_>, pool: &Pool) -> Self {
+        let (mut hosts, mut common) = (self.hosts.clone(), self.common.clone());
+        let (mut clusters, mut endpoints) = (Vec::new(), Vec::new());
+        for name in changed {
+            let (now, reads) = host(caller, name, inputs, pool);
+            add_common(Arc::make_mut(&mut common), name, &reads);
+            let before = hosts.get(name).cloned();
+            let gone = |all: &[Arc<Encoded>]| all.iter().map(|old| (old.name.clone(), None)).collect::<Vec<_>>();
+            let new =
+                |all: &[Arc<Encoded>]| all.iter().map(|new| (new.name.clone(), Some(new.clone()))).collect::<Vec<_>>();
+            let replace = |all: fn(&CompiledHost) -> &[Arc<Encoded>]| {
+                let new = now.iter().flat_map(|now| new(all(now))).collect::<Vec<_>>();
+                let mut gone = before.iter().flat_map(|before| gone(all(before))).collect::<Vec<_>>();
+                gone.retain(|(name, _)| new.iter().all(|(other, _)| other != name));
+                gone.into_iter().chain(new)
+            };
+            clusters.extend(replace(|host| &host.clusters));
+            endpoints.extend(replace(|host| &host.endpoints));
+            match now {
+                Some(now) => hosts.insert(name.clone(), now),
+                None => hosts.remove(name),
+            }
+        }
+        Self {
+            clusters: replaced(&self.clusters, clusters),
+            endpoints: replaced(&self.endpoints, endpoints),
+            hosts,
+            common,
+            series: self.series.clone(),
+            changes: inputs.mesh.changes.clone(),
+        }
+    }
+}
+
+/// Adds what a host was compiled from, beside itself.
+fn add_common(common: &mut BTreeSet<Read>, host: &str, reads: &Reads) {
+    let is_own = |read: &&Read| matches!(read, Read::Host(name) | Read::Workloads(name) if name == host);
+    for read in reads.iter().filter(|read| !is_own(read)) {
+        if !common.contains(read) {
+            common.insert(read.clone());
+        }
+    }
+}
+
+fn compile_host(host: &Host, rules: [Vec<Arc<Stored>>; 3], caller: Caller, inputs: Inputs<'_>) -> CompiledHost {
+    let ((clusters, endpoints), reads) = recording(|| compile(host, &rules, &caller, inputs));
+    let (declared, workloads) = (host.stored.clone(), host.workloads.clone());
+    let origin = Origin::new(reads, &inputs.mesh.changes);
+    CompiledHost { declared, ports: host.ports.clone(), rules, workloads, caller, origin, clusters, endpoints }
+}
+
+/// The clusters and endpoints of a host.
+fn compile(
+    host: &Host,
+    rules: &[Vec<Arc<Stored>>; 3],
+    caller: &Caller,
+    inputs: Inputs<'_>,
+) -> (Vec<Arc<Encoded>>, Vec<Arc<Encoded>>) {
+    let Inputs { mesh: Mesh { snapshot, .. }, trust_domain, .. } = inputs;
+    let [destination_rules, now, before] = rules;
+    let peer_authentications = &[now.clone(), before.clone()];
+    let merged = Merged(destination_rules);
+    let subsets: Vec<Option<&Subset>> = std::iter::once(None).chain(merged.subsets().into_iter().map(Some)).collect();
+    let (mut clusters, mut endpoints) = (Vec::new(), Vec::new());
+    for port in &host.ports {
+        for subset in subsets.iter().copied() {
+            let policy = merged.policy(port, subset);
+            let destination =
+                Destination { host, port, subset, policy, caller, peer_authentications, snapshot, trust_domain };
+            let cluster = cluster::outbound(&destination);
+            clusters.push(Encoded::new(&cluster.name, &cluster, snapshot.revision));
+            if cluster.eds_cluster_config.is_some() {
+                endpoints.push(Encoded::new(&cluster.name, &endpoint::assignment(&destination), snapshot.revision));
+            }
+        }
+    }
+    (clusters, endpoints)
+}

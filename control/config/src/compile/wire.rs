@@ -1,0 +1,135 @@
+//! Short constructors for messages of Envoy and protobuf.
+
+use std::{collections::HashMap, net::IpAddr, time::Duration};
+
+use prost::Name;
+use proto::{
+    envoy::{
+        config::core::v3::{
+            Address, AggregatedConfigSource, ApiVersion, ConfigSource, Metadata, SocketAddress, TransportSocket,
+            address, config_source, socket_address, transport_socket,
+        },
+        r#type::matcher::v3::{RegexMatcher, StringMatcher, regex_matcher, string_matcher},
+    },
+    google::{
+        protobuf as pb,
+        protobuf::{Any, BoolValue, ListValue, Struct, UInt32Value, Value, value},
+    },
+};
+use resources::StringMatch;
+
+use super::canonical::canonical;
+
+/// Packs a message together with its type. Equal messages give equal bytes.
+pub(crate) fn any<M: Name>(message: &M) -> Any {
+    Any { type_url: M::type_url(), value: canonical(&M::full_name(), &message.encode_to_vec()) }
+}
+
+/// Changes the packed message, if it is of this type.
+pub(crate) fn edit<M: Name + Default>(packed: &mut Any, change: impl FnOnce(&mut M)) {
+    if packed.type_url == M::type_url()
+        && let Ok(mut message) = M::decode(&packed.value[..])
+    {
+        change(&mut message);
+        *packed = any(&message);
+    }
+}
+
+#[expect(clippy::cast_possible_wrap, reason = "durations are validated to be at most a day")]
+pub(crate) fn duration(span: Duration) -> pb::Duration {
+    pb::Duration { seconds: span.as_secs() as i64, nanos: span.subsec_nanos() as i32 }
+}
+
+/// The value of an optional field.
+#[expect(clippy::unnecessary_wraps, reason = "every field that takes it is optional")]
+pub(crate) fn number(value: u32) -> Option<UInt32Value> {
+    Some(UInt32Value { value })
+}
+
+/// The value of an optional field.
+#[expect(clippy::unnecessary_wraps, reason = "every field that takes it is optional")]
+pub(crate) fn boolean(value: bool) -> Option<BoolValue> {
+    Some(BoolValue { value })
+}
+
+/// Says that a resource comes from the same ADS stream.
+pub(crate) fn from_ads() -> ConfigSource {
+    ConfigSource {
+        resource_api_version: ApiVersion::V3.into(),
+        config_source_specifier: Some(config_source::ConfigSourceSpecifier::Ads(AggregatedConfigSource {})),
+        ..Default::default()
+    }
+}
+
+pub(crate) fn socket(host: impl Into<String>, port: u16) -> Address {
+    let port_specifier = Some(socket_address::PortSpecifier::PortValue(port.into()));
+    let socket = SocketAddress { address: host.into(), port_specifier, ..Default::default() };
+    Address { address: Some(address::Address::SocketAddress(socket)) }
+}
+
+pub(crate) fn ip_socket(ip: IpAddr, port: u16) -> Address {
+    socket(ip.to_string(), port)
+}
+
+pub(crate) fn transport_socket<M: Name>(name: &str, config: &M) -> TransportSocket {
+    let config_type = Some(transport_socket::ConfigType::TypedConfig(any(config)));
+    TransportSocket { name: name.to_owned(), config_type }
+}
+
+pub(crate) fn metadata(entries: impl IntoIterator<Item = (&'static str, Struct)>) -> Metadata {
+    let filter_metadata = entries.into_iter().map(|(name, fields)| (name.to_owned(), fields)).collect();
+    Metadata { filter_metadata, typed_filter_metadata: HashMap::new() }
+}
+
+pub(crate) fn fields(entries: impl IntoIterator<Item = (&'static str, Value)>) -> Struct {
+    Struct { fields: entries.into_iter().map(|(name, value)| (name.to_owned(), value)).collect() }
+}
+
+pub(crate) fn text(text: &str) -> Value {
+    Value { kind: Some(value::Kind::StringValue(text.to_owned())) }
+}
+
+pub(crate) fn list(values: Vec<Value>) -> Value {
+    Value { kind: Some(value::Kind::ListValue(ListValue { values })) }
+}
+
+pub(crate) fn structure(fields: Struct) -> Value {
+    Value { kind: Some(value::Kind::StructValue(fields)) }
+}
+
+pub(crate) fn exactly(text: impl Into<String>) -> StringMatcher {
+    StringMatcher { ignore_case: false, match_pattern: Some(string_matcher::MatchPattern::Exact(text.into())) }
+}
+
+pub(crate) fn starting_with(text: impl Into<String>) -> StringMatcher {
+    StringMatcher { ignore_case: false, match_pattern: Some(string_matcher::MatchPattern::Prefix(text.into())) }
+}
+
+/// Matches the whole text with an RE2 expression.
+#[expect(deprecated, reason = "without it, an Envoy that Istio did not start refuses most expressions as too large")]
+pub(crate) fn regex(regex: &str) -> RegexMatcher {
+    let any_size = regex_matcher::GoogleRe2 { max_program_size: number(u32::MAX) };
+    RegexMatcher { engine_type: Some(regex_matcher::EngineType::GoogleRe2(any_size)), ..short_regex(regex) }
+}
+
+/// The same for a short expression, which no Envoy refuses.
+pub(crate) fn short_regex(regex: &str) -> RegexMatcher {
+    RegexMatcher { regex: regex.to_owned(), ..Default::default() }
+}
+
+/// Matches a text that fits an RE2 expression from its begin to its end.
+pub(crate) fn whole_text(expression: &str) -> StringMatcher {
+    let pattern = string_matcher::MatchPattern::SafeRegex(regex(expression));
+    StringMatcher { ignore_case: false, match_pattern: Some(pattern) }
+}
+
+/// `None` if the text only has to be present.
+pub(crate) fn string_matcher(matched: &StringMatch) -> Option<StringMatcher> {
+    let pattern = match matched {
+        StringMatch { exact: Some(text), .. } => string_matcher::MatchPattern::Exact(text.clone()),
+        StringMatch { prefix: Some(text), .. } => string_matcher::MatchPattern::Prefix(text.clone()),
+        StringMatch { regex: Some(text), .. } => string_matcher::MatchPattern::SafeRegex(regex(text)),
+        StringMatch { exact: None, prefix: None, regex: None } => return None,
+    };
+    Some(StringMatcher { ignore_case: false, match_pattern: Some(pattern) })
+}

@@ -1,0 +1,312 @@
+//! What a resource does to the requests of a service, in one sentence.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use resources::{
+    Id, MESH, ROOT_NAMESPACE, Spec, Stored, covers, full_name,
+    kinds::{
+        authorization_policy::{Action, AuthorizationPolicy, is_dry_run},
+        destination_rule::{ClientTlsMode, DestinationRule, LoadBalancer, SimpleLb, TrafficPolicy},
+        gateway::{Gateway, Server, gateway_id},
+        gateway_api::{KubernetesGateway, ListenerSet},
+        objective::Objective,
+        peer_authentication::{MutualTlsMode, PeerAuthentication},
+        policy_scope::Scope,
+        request_authentication::RequestAuthentication,
+        service_export::ServiceExport,
+        sidecar::{OutboundTrafficMode, Sidecar},
+        telemetry::{ProviderRef, Telemetry},
+        virtual_service::{HttpRoute, VirtualService},
+    },
+    selects,
+};
+
+use super::{gateway_api, routes};
+use crate::{
+    compile::Compiled,
+    mesh::{
+        Host, Source,
+        policies::{applies_to, selector_applies_to},
+    },
+};
+
+/// A service whose requests resources change.
+pub(super) struct Subject<'a> {
+    compiled: &'a Compiled,
+    host: &'a Host,
+    /// The labels of its workloads. Without workloads, those that it selects them by.
+    labels: Vec<&'a BTreeMap<String, String>>,
+}
+
+impl<'a> Subject<'a> {
+    pub(super) fn new(compiled: &'a Compiled, host: &'a Host) -> Self {
+        let mut labels: Vec<_> = host.endpoints().into_iter().map(|(_, workload)| &workload.labels).collect();
+        if let (true, Source::Selector(selector)) = (labels.is_empty(), &host.source) {
+            labels.push(selector);
+        }
+        Self { compiled, host, labels }
+    }
+
+    /// `None` if the resource changes nothing here.
+    pub(super) fn effect_of(&self, stored: &Arc<Stored>) -> Option<String> {
+        match &stored.resource.spec {
+            Spec::Service(_) | Spec::ServiceEntry(_) | Spec::ServiceImport(_) => self.declaration(stored),
+            Spec::ServiceExport(export) => self.export(stored, export),
+            Spec::VirtualService(service) => self.virtual_service(stored, service),
+            Spec::HealthCheck(_) => self.health_check(stored),
+            Spec::DestinationRule(rule) => self.destination_rule(stored, rule),
+            Spec::Gateway(gateway) => self.gateway(stored, gateway),
+            Spec::PeerAuthentication(policy) => self.peer_authentication(stored, policy),
+            Spec::RequestAuthentication(policy) => self.request_authentication(stored, policy),
+            Spec::AuthorizationPolicy(policy) => self.authorization_policy(stored, policy),
+            Spec::Sidecar(sidecar) => self.sidecar(stored, sidecar),
+            Spec::Telemetry(telemetry) => self.telemetry(stored, telemetry),
+            Spec::Objective(objective) => self.objective(stored, objective),
+            Spec::HttpRoute(_) | Spec::GrpcRoute(_) | Spec::TlsRoute(_) | Spec::TcpRoute(_) => {
+                self.virtual_service(stored, &gateway_api::outline(self.compiled, stored)?)
+            }
+            Spec::KubernetesGateway(KubernetesGateway { listeners, .. })
+            | Spec::ListenerSet(ListenerSet { listeners, .. }) => {
+                gateway_api::listeners(self.compiled, stored, listeners, self.host)
+            }
+            Spec::BackendTlsPolicy(_) => gateway_api::policy(self.compiled, stored, self.host),
+            Spec::WorkloadEntry(_)
+            | Spec::WorkloadGroup(_)
+            | Spec::GatewayClass(_)
+            | Spec::ReferenceGrant(_)
+            | Spec::Namespace(_)
+            | Spec::Secret(_)
+            | Spec::ConfigMap(_)
+            | Spec::ClusterPeer(_)
+            | Spec::PeerState(_)
+            | Spec::RegistrationEntry(_)
+            | Spec::HostGrant(_)
+            | Spec::TelemetryBackend(_)
+            | Spec::EndpointSlice(_)
+            | Spec::Endpoints(_) => None,
+        }
+    }
+
+    fn declaration(&self, stored: &Arc<Stored>) -> Option<String> {
+        let ports: Vec<_> = self.host.ports.iter().map(|port| port.number.to_string()).collect();
+        let ports = if ports.len() == 1 { format!("port {}", ports[0]) } else { format!("ports {}", ports.join(", ")) };
+        Arc::ptr_eq(stored, &self.host.stored).then(|| format!("Declares the service with {ports}."))
+    }
+
+    fn export(&self, stored: &Stored, export: &ServiceExport) -> Option<String> {
+        let peers = if export.to.is_empty() { "all other clusters".to_owned() } else { export.to.join(", ") };
+        let merged = if export.merge { ", and lets its callers fail over to theirs" } else { "" };
+        let is_for_host = full_name(&stored.id().name, &stored.id().namespace) == self.host.name;
+        is_for_host.then(|| format!("Exports the service to {peers}{merged}."))
+    }
+
+    fn virtual_service(&self, stored: &Stored, service: &VirtualService) -> Option<String> {
+        let namespace = &stored.id().namespace;
+        let is_host = service.hosts.iter().any(|host| full_name(host, namespace) == self.host.name);
+        if !is_host && !routes::leads_to(service, namespace, &self.host.name) {
+            return None;
+        }
+        let mut settings = Vec::new();
+        for route in &service.http {
+            settings.extend(route_settings(route));
+        }
+        settings.dedup();
+        let hosts = if service.hosts == ["*"] { "all hosts".to_owned() } else { service.hosts.join(", ") };
+        let settings = if settings.is_empty() { String::new() } else { format!(", with {}", settings.join(", ")) };
+        Some(format!("Routes requests for {hosts}{settings}."))
+    }
+
+    /// Callers follow the rules of their own namespace, else those of the service's, else those of the mesh.
+    fn destination_rule(&self, stored: &Arc<Stored>, rule: &DestinationRule) -> Option<String> {
+        let namespace = &stored.id().namespace;
+        if !covers(&full_name(&rule.host, namespace), &self.host.name) {
+            return None;
+        }
+        let owner = self.host.namespace();
+        let client = if namespace == ROOT_NAMESPACE { owner } else { namespace };
+        let followed = self.compiled.destination_rules.of(&self.host.name, owner, client);
+        if !followed.iter().any(|rule| Arc::ptr_eq(rule, stored)) {
+            return None;
+        }
+        let mut does = rule.traffic_policy.as_ref().map(policy_settings).unwrap_or_default();
+        if !rule.subsets.is_empty() {
+            let names: Vec<_> = rule.subsets.iter().map(|subset| &*subset.name).collect();
+            does.push(format!("know the subsets {}", names.join(", ")));
+        }
+        let callers = if rule.selector().is_some() {
+            format!("Selected callers in {namespace}")
+        } else if namespace == owner || namespace == ROOT_NAMESPACE {
+            "Callers".to_owned()
+        } else {
+            format!("Callers in {namespace}")
+        };
+        let does = if does.is_empty() { "use the default settings".to_owned() } else { does.join(", ") };
+        Some(format!("{callers} {does}."))
+    }
+
+    fn health_check(&self, stored: &Arc<Stored>) -> Option<String> {
+        let rules = &self.compiled.destination_rules;
+        let made = rules.health_checks(&self.host.name, self.host.namespace(), &stored.id().namespace);
+        let is_made = made.iter().any(|check| Arc::ptr_eq(check, stored));
+        is_made.then(|| "Callers check each endpoint, and avoid those that fail.".to_owned())
+    }
+
+    /// A gateway matters if one of its virtual services leads here.
+    fn gateway(&self, stored: &Stored, gateway: &Gateway) -> Option<String> {
+        let leads_here = services_at(self.compiled, stored.id())
+            .any(|(service, spec)| routes::leads_to(spec, &service.id().namespace, &self.host.name));
+        let port = |server: &Server| {
+            let hosts: Vec<_> = server.host_names().map(|host| if host == "*" { "all hosts" } else { host }).collect();
+            format!("port {} for {}", server.port.as_ref().map_or(0, |port| port.number), hosts.join(", "))
+        };
+        let ports: Vec<_> = gateway.servers.iter().map(port).collect();
+        leads_here.then(|| format!("Lets requests from outside the mesh in by {}.", ports.join("; ")))
+    }
+
+    fn peer_authentication(&self, stored: &Stored, policy: &PeerAuthentication) -> Option<String> {
+        let mode = policy.mtls.as_ref().map(|mtls| mtls.mode).unwrap_or_default();
+        let accepts = match mode {
+            MutualTlsMode::Strict => "Refuses connections without mutual TLS",
+            MutualTlsMode::Permissive => "Accepts connections with and without mutual TLS",
+            MutualTlsMode::Disable => "Accepts only connections without mutual TLS",
+            MutualTlsMode::Unset if policy.port_level_mtls.is_empty() => return None,
+            MutualTlsMode::Unset => "Sets whether single ports need mutual TLS",
+        };
+        let narrower = if policy.selector.is_none() { ", unless a narrower policy says otherwise" } else { "" };
+        self.labels
+            .iter()
+            .any(|labels| selector_applies_to(stored, policy.selector.as_ref(), self.host.namespace(), labels))
+            .then(|| format!("{accepts}{narrower}."))
+    }
+
+    fn request_authentication(&self, stored: &Stored, policy: &RequestAuthentication) -> Option<String> {
+        let issuers: Vec<_> = policy.jwt_rules.iter().map(|rule| &*rule.issuer).collect();
+        let holds = self.holds(stored, policy.scope()) && !issuers.is_empty();
+        holds.then(|| format!("Checks users' tokens of {}, and refuses invalid ones.", issuers.join(", ")))
+    }
+
+    fn authorization_policy(&self, stored: &Stored, policy: &AuthorizationPolicy) -> Option<String> {
+        if !self.holds(stored, policy.scope()) {
+            return None;
+        }
+        let rules = match policy.rules.len() {
+            1 => "its rule".to_owned(),
+            count => format!("one of its {count} rules"),
+        };
+        let provider = policy.provider.as_ref().map(|provider| &*provider.name).unwrap_or_default();
+        let effect = match policy.action {
+            Action::Allow if policy.rules.is_empty() => "Refuses requests that no other policy allows".to_owned(),
+            Action::Allow => format!("Allows requests that match {rules}; others need another policy"),
+            Action::Deny => format!("Refuses requests that match {rules}"),
+            Action::Audit => format!("Marks requests that match {rules}"),
+            Action::Custom => format!("Asks {provider} about requests that match {rules}"),
+        };
+        Some(if is_dry_run(stored) { format!("On trial, only counted: {effect}.") } else { format!("{effect}.") })
+    }
+
+    fn sidecar(&self, stored: &Stored, sidecar: &Sidecar) -> Option<String> {
+        let namespace = &stored.id().namespace;
+        let selector = sidecar.workload_selector.as_ref().map(|selector| &selector.labels);
+        let selects_one = selector.is_none_or(|selector| self.labels.iter().any(|labels| selects(selector, labels)));
+        let holds = (namespace == self.host.namespace() || namespace == ROOT_NAMESPACE) && selects_one;
+        let does = match sidecar.outbound_traffic_policy.as_ref()?.mode {
+            OutboundTrafficMode::RegistryOnly => "may call only hosts that the mesh knows",
+            OutboundTrafficMode::AllowAny | OutboundTrafficMode::DynamicDns => {
+                "may call hosts that the mesh does not know"
+            }
+        };
+        holds.then(|| format!("Its workloads {does}."))
+    }
+
+    fn telemetry(&self, stored: &Stored, telemetry: &Telemetry) -> Option<String> {
+        let names = |providers: &[ProviderRef]| {
+            let names: Vec<_> = providers.iter().map(|provider| &*provider.name).collect();
+            if names.is_empty() { String::new() } else { format!(" to {}", names.join(", ")) }
+        };
+        let traces = telemetry.tracing.iter().map(|entry| match entry.random_sampling_percentage {
+            _ if entry.disable_span_reporting == Some(true) => "sends no traces".to_owned(),
+            Some(share) => format!("traces {share} % of requests{}", names(&entry.providers)),
+            None => format!("traces requests{}", names(&entry.providers)),
+        });
+        let logs = telemetry.access_logging.iter().map(|entry| match &entry.filter {
+            _ if entry.disabled == Some(true) => "logs nothing".to_owned(),
+            Some(filter) => format!("logs requests with {}{}", filter.expression, names(&entry.providers)),
+            None => format!("logs requests{}", names(&entry.providers)),
+        });
+        let metrics = (!telemetry.metrics.is_empty()).then(|| "changes metrics".to_owned());
+        let does: Vec<_> = traces.chain(logs).chain(metrics).collect();
+        let narrower = if telemetry.is_wide() { ", unless a narrower resource says otherwise" } else { "" };
+        let holds = !does.is_empty() && self.holds(stored, telemetry.scope());
+        holds.then(|| format!("Its proxy {}{narrower}.", does.join(", ")))
+    }
+
+    fn objective(&self, stored: &Stored, objective: &Objective) -> Option<String> {
+        let is_for = full_name(&objective.service, &stored.id().namespace) == self.host.name;
+        let rollback = objective.rollback.as_ref().map(|rollback| {
+            format!(" Otherwise, a change of VirtualService {} is set back.", rollback.virtual_service)
+        });
+        is_for.then(|| format!("Asks that {}.{}", objective.goal(), rollback.unwrap_or_default()))
+    }
+
+    /// Whether a policy holds for one of the workloads.
+    fn holds(&self, policy: &Stored, scope: Scope<'_>) -> bool {
+        self.labels
+            .iter()
+            .any(|labels| applies_to(scope, policy, &self.compiled.snapshot, self.host.namespace(), labels))
+    }
+}
+
+/// The virtual services of a gateway.
+pub(super) fn services_at<'a>(
+    compiled: &'a Compiled,
+    gateway: &'a Id,
+) -> impl Iterator<Item = (&'a Arc<Stored>, &'a VirtualService)> {
+    let is_bound = move |(service, spec): &(&Arc<Stored>, &VirtualService)| {
+        let mut gateways = spec.gateways.iter().filter(|name| *name != MESH);
+        gateways.any(|name| gateway_id(name, &service.id().namespace) == *gateway)
+    };
+    compiled.snapshot.all::<VirtualService>().filter(is_bound)
+}
+
+fn route_settings(route: &HttpRoute) -> Vec<String> {
+    let settings = [
+        route.timeout.filter(|timeout| !timeout.0.is_zero()).map(|timeout| format!("a timeout of {timeout}")),
+        route.retries.as_ref().filter(|retries| retries.attempts > 0).map(|_| "retries".to_owned()),
+        route.fault.as_ref().map(|_| "injected faults".to_owned()),
+        route.rewrite.as_ref().map(|_| "rewritten paths or hosts".to_owned()),
+        route.headers.as_ref().map(|_| "changed headers".to_owned()),
+        route.redirect.as_ref().map(|_| "redirects".to_owned()),
+        route.direct_response.as_ref().map(|_| "fixed responses".to_owned()),
+    ];
+    settings.into_iter().flatten().collect()
+}
+
+/// What callers do by a traffic policy.
+fn policy_settings(policy: &TrafficPolicy) -> Vec<String> {
+    let pool = policy.connection_pool.as_ref();
+    let connections = pool.and_then(|pool| pool.tcp.as_ref()).map_or(0, |tcp| tcp.max_connections);
+    let tls = policy.tls.as_ref().map(|tls| match tls.mode {
+        ClientTlsMode::Disable => "use no TLS",
+        ClientTlsMode::IstioMutual => "use mutual TLS",
+        ClientTlsMode::Simple | ClientTlsMode::Mutual => "use TLS of their own settings",
+    });
+    let settings = [
+        policy.load_balancer.as_deref().and_then(balancing).map(str::to_owned),
+        (connections > 0).then(|| format!("open at most {connections} connections")),
+        pool.and_then(|pool| pool.http.as_ref()).map(|_| "limit their requests".to_owned()),
+        policy.outlier_detection.as_ref().map(|_| "avoid failing endpoints".to_owned()),
+        tls.map(str::to_owned),
+        (!policy.port_level_settings.is_empty()).then(|| "have settings for single ports".to_owned()),
+    ];
+    settings.into_iter().flatten().collect()
+}
+
+fn balancing(balancer: &LoadBalancer) -> Option<&'static str> {
+    match balancer.simple {
+        SimpleLb::Unspecified => balancer.consistent_hash.as_ref().map(|_| "choose endpoints by a hash"),
+        SimpleLb::Passthrough => Some("do not balance the load"),
+        SimpleLb::LeastConn | SimpleLb::LeastRequest => Some("prefer endpoints with fewer requests"),
+        SimpleLb::Random => Some("choose endpoints at random"),
+        SimpleLb::RoundRobin => Some("take endpoints in turn"),
+    }
+}

@@ -1,0 +1,48 @@
+//! What the resources of the Gateway API do to the requests of a service.
+
+use resources::{
+    Stored,
+    kinds::{
+        gateway_api::{ListenerSpec, Route},
+        virtual_service::VirtualService,
+    },
+};
+
+use super::routes::leads_to;
+use crate::{
+    compile::Compiled,
+    mesh::{
+        Host,
+        gateway_api::{Resolver, backend_tls},
+    },
+};
+
+/// A route as a virtual service. `None` for other resources, and for a route that no parent accepts.
+pub(super) fn outline(compiled: &Compiled, stored: &Stored) -> Option<VirtualService> {
+    Resolver::of(compiled).outline(Route::of(stored)?)
+}
+
+/// A listener matters if one of its routes leads to `host`.
+pub(super) fn listeners(
+    compiled: &Compiled,
+    owner: &Stored,
+    listeners: &[ListenerSpec],
+    host: &Host,
+) -> Option<String> {
+    let resolver = Resolver::of(compiled);
+    let leads_here = |route: Route<'_>| {
+        resolver.outline(route).is_some_and(|outline| leads_to(&outline, &route.id.namespace, &host.name))
+    };
+    let used = listeners
+        .iter()
+        .filter(|listener| resolver.routes_of_listener(owner.id(), listener).into_iter().any(leads_here));
+    let ports: Vec<_> =
+        used.map(|one| format!("port {} for {}", one.port, one.hostname.as_deref().unwrap_or("all hosts"))).collect();
+    (!ports.is_empty()).then(|| format!("Lets requests from outside the mesh in by {}.", ports.join("; ")))
+}
+
+/// A `BackendTLSPolicy` matters if it counts for a port of `host`.
+pub(super) fn policy(compiled: &Compiled, stored: &Stored, host: &Host) -> Option<String> {
+    let mut all = host.ports.iter().filter_map(|port| backend_tls(&compiled.snapshot, host, port));
+    all.find(|tls| tls.policy == stored.id()).map(|tls| format!("Callers use TLS with the server name {}.", tls.sni))
+}

@@ -1,0 +1,272 @@
+//! What the configuration says about the services of the mesh, for people.
+//!
+//! Owns: the description of a service, its routes, its endpoints and the resources that apply to it.
+//! In:   the compiled configuration of this member.
+//! Out:  [`MeshDescription`], which the dashboard asks.
+//!
+//! - The list of services is made once for each revision. Everything else is made for one service at a time.
+//! - Descriptions show no secrets.
+
+mod effects;
+mod gateway_api;
+mod routes;
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use resources::{Protocol, Stored};
+use types::Revision;
+
+use crate::{
+    compile::{Compiled, own_name, remote::imports},
+    mesh::{Host, Port},
+};
+use effects::{Subject, services_at};
+
+/// Describes the services of the mesh. Clones share the configuration.
+#[derive(Clone)]
+pub struct MeshDescription {
+    newest: Arc<dyn Fn() -> Option<Arc<Compiled>> + Send + Sync>,
+    /// The services of the last revision that was asked for.
+    services: Arc<Mutex<Option<(Revision, Services)>>>,
+}
+
+/// All services, shared.
+type Services = Arc<Vec<ServiceDescription>>;
+
+/// A service of the mesh.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ServiceDescription {
+    /// The namespace of the resource that declares it.
+    pub namespace: String,
+    /// The name of a `Service`, or the host of a `ServiceEntry`.
+    pub name: String,
+    /// The host name, as reports have it.
+    pub host: String,
+    /// Its ports.
+    pub ports: Vec<PortDescription>,
+    /// The registered workloads and fixed endpoints behind it.
+    pub endpoints: Vec<EndpointDescription>,
+}
+
+/// A port of a service.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PortDescription {
+    /// For example `http`.
+    pub name: String,
+    /// The port that callers use.
+    pub number: u16,
+    /// For example `HTTP`.
+    pub protocol: String,
+}
+
+/// An endpoint of a service.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct EndpointDescription {
+    /// The name of the workload; empty if it has none.
+    pub workload: String,
+    /// The label `version`.
+    pub version: String,
+    /// `IP:PORT` for each port of the service that it serves, in their order.
+    pub addresses: Vec<String>,
+}
+
+/// A route to a service, with the shares that its rule asks for.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct SplitDescription {
+    /// The kind of the resource with the rule, for example `VirtualService` or `HTTPRoute`.
+    pub kind: String,
+    /// Its namespace and name.
+    pub resource: (String, String),
+    /// Which requests it takes, for example `all requests` or `header end-user is jason`.
+    pub matches: String,
+    /// The destinations with their percentages.
+    pub destinations: Vec<DestinationDescription>,
+}
+
+/// A destination of a route.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct DestinationDescription {
+    /// The host name of the service.
+    pub host: String,
+    /// The subset; empty for all workloads of the service.
+    pub subset: String,
+    /// The label `version` of the subset's workloads; empty if the subset selects by other labels.
+    pub version: String,
+    /// The share of the requests, from 0 to 100.
+    pub percent: f64,
+}
+
+/// A resource that changes what happens to requests of a service.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ResourceDescription {
+    /// The kind, for example `AuthorizationPolicy`.
+    pub kind: String,
+    /// Its namespace.
+    pub namespace: String,
+    /// Its name.
+    pub name: String,
+    /// What it does to the service's requests, in a sentence.
+    pub effect: String,
+    /// The resource as YAML.
+    pub yaml: String,
+}
+
+/// A resource that a search found.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FoundResource {
+    /// The kind, for example `VirtualService`.
+    pub kind: String,
+    /// Its namespace.
+    pub namespace: String,
+    /// Its name.
+    pub name: String,
+    /// Namespace and name of the first service whose requests it changes.
+    pub service: Option<(String, String)>,
+}
+
+impl std::fmt::Debug for MeshDescription {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("MeshDescription")
+    }
+}
+
+impl Default for MeshDescription {
+    /// A mesh without configuration.
+    fn default() -> Self {
+        Self::new(|| None)
+    }
+}
+
+impl MeshDescription {
+    /// `newest` returns the newest configuration; `None` until one was read.
+    pub fn new(newest: impl Fn() -> Option<Arc<Compiled>> + Send + Sync + 'static) -> Self {
+        Self { newest: Arc::new(newest), services: Arc::default() }
+    }
+
+    /// All services, by namespace and name.
+    pub fn services(&self) -> Arc<Vec<ServiceDescription>> {
+        let Some(compiled) = self.compiled() else { return Arc::default() };
+        let mut known = self.services.lock();
+        match &*known {
+            Some((revision, services)) if *revision == compiled.revision() => services.clone(),
+            _ => {
+                let mut services: Vec<_> = compiled.catalog.all().map(|host| service(host, &compiled)).collect();
+                services.sort_by(|left, right| (&left.namespace, &left.name).cmp(&(&right.namespace, &right.name)));
+                let services = Arc::new(services);
+                *known = Some((compiled.revision(), services.clone()));
+                services
+            }
+        }
+    }
+
+    /// The routes that lead to the service with this host name.
+    pub fn splits(&self, host: &str) -> Vec<SplitDescription> {
+        self.compiled().map(|compiled| routes::to(&compiled, host)).unwrap_or_default()
+    }
+
+    /// The resources that apply to the service with this host name: routes, policies, settings.
+    pub fn resources(&self, host: &str) -> Vec<ResourceDescription> {
+        let Some(compiled) = self.compiled() else { return Vec::new() };
+        let Some(host) = compiled.catalog.first(host) else { return Vec::new() };
+        let subject = Subject::new(&compiled, host);
+        let effects = compiled.snapshot.iter().filter_map(|stored| Some((stored, subject.effect_of(stored)?)));
+        effects.map(|(stored, effect)| resource(stored, effect)).collect()
+    }
+
+    /// At most `max` resources whose names contain `text`, in lower case.
+    pub fn find(&self, text: &str, max: usize) -> Vec<FoundResource> {
+        let Some(compiled) = self.compiled() else { return Vec::new() };
+        let found = compiled.snapshot.iter().filter(|stored| stored.id().name.contains(text)).take(max);
+        let service = |stored: &Arc<Stored>| {
+            // A gateway is for the services of its first virtual service. To ask it about each host would take long.
+            let mut bound = services_at(&compiled, stored.id());
+            let stored = bound.next().map_or(stored, |(service, _)| service);
+            let affected =
+                compiled.catalog.all().find(|host| Subject::new(&compiled, host).effect_of(stored).is_some());
+            affected.map(|host| (host.namespace().to_owned(), name(host)))
+        };
+        let describe = |stored: &Arc<Stored>| FoundResource {
+            kind: stored.id().kind.name().to_owned(),
+            namespace: stored.id().namespace.clone(),
+            name: stored.id().name.clone(),
+            service: service(stored),
+        };
+        found.map(describe).collect()
+    }
+
+    fn compiled(&self) -> Option<Arc<Compiled>> {
+        (self.newest)()
+    }
+}
+
+fn service(host: &Host, compiled: &Compiled) -> ServiceDescription {
+    let port = |port: &Port| PortDescription {
+        name: port.name.clone(),
+        number: port.number,
+        protocol: protocol(port.protocol).to_owned(),
+    };
+    ServiceDescription {
+        namespace: host.namespace().to_owned(),
+        name: name(host),
+        host: host.name.clone(),
+        ports: host.ports.iter().map(port).collect(),
+        endpoints: endpoints(host).into_iter().chain(peers(host, compiled)).collect(),
+    }
+}
+
+/// The name of a `Service`, or the host of a `ServiceEntry`, which may have several.
+fn name(host: &Host) -> String {
+    if host.is_service() { host.stored.id().name.clone() } else { host.name.clone() }
+}
+
+fn protocol(protocol: Protocol) -> &'static str {
+    match protocol {
+        Protocol::Http | Protocol::Unknown => "HTTP",
+        Protocol::Http2 => "HTTP/2",
+        Protocol::Grpc | Protocol::GrpcWeb => "gRPC",
+        Protocol::Tcp => "TCP",
+    }
+}
+
+fn endpoints(host: &Host) -> Vec<EndpointDescription> {
+    let endpoints = host.endpoints().into_iter().map(|(id, workload)| {
+        let ports = host.ports.iter().filter_map(|port| port.at(workload));
+        EndpointDescription {
+            workload: id.map(|id| own_name(id, workload).to_owned()).unwrap_or_default(),
+            version: workload.labels.get("version").cloned().unwrap_or_default(),
+            addresses: ports.map(|port| address(&workload.address, port)).collect(),
+        }
+    });
+    endpoints.collect()
+}
+
+/// One endpoint for each other cluster that has workloads for the host.
+fn peers<'a>(host: &'a Host, compiled: &'a Compiled) -> impl Iterator<Item = EndpointDescription> {
+    let imports = imports(&compiled.snapshot, host).into_iter();
+    imports.filter(|(_, import)| import.has_endpoints()).map(|(peer, _)| EndpointDescription {
+        workload: String::new(),
+        version: format!("cluster {}", peer.name()),
+        addresses: peer.gateways().iter().map(|gateway| gateway.address.clone()).collect(),
+    })
+}
+
+fn address(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+fn resource(stored: &Stored, effect: String) -> ResourceDescription {
+    let mut shown = stored.resource.clone();
+    shown.hide_secrets();
+    let document: serde_json::Value = serde_json::from_str(&shown.to_json()).unwrap_or_default();
+    ResourceDescription {
+        kind: shown.id.kind.name().to_owned(),
+        namespace: shown.id.namespace,
+        name: shown.id.name,
+        effect,
+        yaml: serde_saphyr::to_string(&document).unwrap_or_default(),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,103 @@
+use super::*;
+use crate::testing::{BOOKINFO, mesh, secret, trust_domain};
+
+fn described(text: &str) -> MeshDescription {
+    let compiled = Compiled::new(mesh(text), &trust_domain(), None);
+    // The sender may go: a receiver keeps the last value.
+    let compiled = Arc::new(compiled);
+    MeshDescription::new(move || Some(compiled.clone()))
+}
+
+const REVIEWS: &str = "reviews.default.svc.cluster.local";
+
+#[test]
+fn services_have_their_ports_and_endpoints() {
+    let services = described(BOOKINFO).services();
+    let names: Vec<_> = services.iter().map(|service| &*service.name).collect();
+    assert_eq!(names, ["books.example.com", "details", "productpage", "ratings", "reviews"]);
+    let reviews = &services[4];
+    assert_eq!((&*reviews.host, reviews.ports[0].number, &*reviews.ports[0].protocol), (REVIEWS, 9080, "HTTP"));
+    let endpoints: Vec<_> =
+        reviews.endpoints.iter().map(|one| (&*one.workload, &*one.version, &one.addresses[..])).collect();
+    let addresses = ["127.0.0.1:19081".to_owned(), "127.0.0.1:19082".to_owned()];
+    assert_eq!(endpoints, [("reviews-v1", "v1", &addresses[..1]), ("reviews-v2", "v2", &addresses[1..])]);
+}
+
+#[test]
+fn routes_are_told_in_words_with_their_shares() {
+    let mesh = described(BOOKINFO);
+    let told = |host: &str| {
+        let splits = mesh.splits(host).into_iter();
+        let to = |to: &DestinationDescription| format!("{} {} %", to.version, to.percent);
+        let told =
+            splits.map(|split| (split.matches, split.destinations.iter().map(to).collect::<Vec<_>>().join(", ")));
+        told.collect::<Vec<_>>()
+    };
+    let pair = |matches: &str, to: &str| (matches.to_owned(), to.to_owned());
+    assert_eq!(
+        told(REVIEWS),
+        [pair("header end-user is jason", "v2 100 %"), pair("all other requests", "v1 90 %, v3 10 %")]
+    );
+    let page = told("productpage.default.svc.cluster.local");
+    assert!(page[0].0.starts_with("path is /productpage, or path starts with /static, or "), "{page:?}");
+}
+
+#[test]
+fn routes_of_the_gateway_api_are_told_alike() {
+    let files = [
+        BOOKINFO,
+        include_str!("../../../../examples/gateway-api/gateway.yaml"),
+        include_str!("../../../../examples/gateway-api/canary.yaml"),
+    ];
+    let mesh = described(&files.join("---\n"));
+    let split = mesh.splits("reviews-v2.default.svc.cluster.local").remove(0);
+    let shares: Vec<_> = split.destinations.iter().map(|to| to.percent).collect();
+    assert_eq!((&*split.kind, &*split.matches, shares), ("HTTPRoute", "all requests", vec![90.0, 10.0]));
+    let resources = mesh.resources("productpage.default.svc.cluster.local");
+    for (kind, name) in [("Gateway", "edge"), ("HTTPRoute", "bookinfo")] {
+        assert!(resources.iter().any(|one| one.kind == kind && one.name == name), "{kind}");
+    }
+}
+
+#[test]
+fn each_resource_says_what_it_does_to_a_service() {
+    let policy = "---\napiVersion: security.istio.io/v1\nkind: AuthorizationPolicy\nmetadata: {name: only}\nspec:\n  selector: {matchLabels: {app: reviews}}\n  rules: [{}]\n";
+    let telemetry = "---\napiVersion: telemetry.istio.io/v1\nkind: Telemetry\nmetadata: {name: all, namespace: istio-system}\nspec:\n  tracing: [{randomSamplingPercentage: 5}]\n  accessLogging: [{providers: [{name: envoy}], filter: {expression: response.code >= 500}}]\n";
+    let mesh = described(&format!("{BOOKINFO}{policy}{telemetry}---\n{}", secret("shop", "shop.example")));
+    let effects = |host: &str| {
+        let all = mesh.resources(host).into_iter();
+        all.map(|one| format!("{} {}: {}", one.kind, one.name, one.effect)).collect::<Vec<_>>()
+    };
+    assert_eq!(
+        effects(REVIEWS),
+        [
+            "Service reviews: Declares the service with port 9080.",
+            "VirtualService reviews: Routes requests for reviews, with a timeout of 2s.",
+            "DestinationRule reviews: Callers choose endpoints at random, open at most 7 connections, limit their requests, avoid \
+         failing endpoints, know the subsets v1, v2, v3.",
+            "PeerAuthentication default: Refuses connections without mutual TLS, unless a narrower policy says otherwise.",
+            "AuthorizationPolicy only: Allows requests that match its rule; others need another policy.",
+            "Telemetry all: Its proxy traces 5 % of requests, logs requests with response.code >= 500 to envoy, unless a \
+         narrower resource says otherwise.",
+        ]
+    );
+    let page = effects("productpage.default.svc.cluster.local");
+    let gateway = "Gateway bookinfo: Lets requests from outside the mesh in by port 8080 for all hosts.";
+    assert!(page.iter().any(|effect| effect == gateway), "{page:?}");
+    assert_eq!(effects("unknown"), [""; 0]);
+    assert!(mesh.resources(REVIEWS)[1].yaml.contains("kind: VirtualService\n"));
+}
+
+#[test]
+fn a_search_leads_to_the_service_that_a_resource_changes() {
+    let found = described(BOOKINFO).find("book", 10);
+    let found: Vec<_> =
+        found.iter().map(|one| (&*one.kind, &*one.name, one.service.as_ref().map(|(_, name)| &**name))).collect();
+    let expected = [
+        ("ServiceEntry", "books", Some("books.example.com")),
+        ("VirtualService", "bookinfo", Some("productpage")),
+        ("Gateway", "bookinfo", Some("productpage")),
+    ];
+    assert_eq!(found, expected);
+    assert_eq!(described(BOOKINFO).find("", 2).len(), 2);
+}

@@ -1,0 +1,148 @@
+//! Functions for the fuzz targets in `tests/fuzz/` and for tests.
+//!
+//! - No input causes a panic, unless the control plane has a bug.
+
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+};
+
+use proto::envoy::service::discovery::v3::Resource;
+use resources::{SourceText, Stored, parse};
+use types::{Revision, TrustDomain};
+
+use crate::{
+    compile::{Compiled, ResourceType},
+    mesh::Snapshot,
+    proxy::{Inbound, Proxy, Role, TcpOutbound},
+    validate::validate,
+};
+
+/// Reads `text` as a file of resources, writes and reads their JSON, and validates them as a whole configuration. If it
+/// is valid, compiles it for a sidecar and a gateway.
+///
+/// # Panics
+/// If the JSON of a resource does not contain the same resource.
+pub fn documents(text: &str) {
+    let source = SourceText { name: "fuzz.yaml".to_owned(), text: text.to_owned() };
+    let (parsed, problems) = parse(&[source], "default");
+    let before = Snapshot::empty(Revision::FIRST);
+    let mut after = before.clone();
+    for one in &parsed {
+        let json = one.resource.to_json();
+        let resource =
+            resources::Resource::from_json(&one.resource.id, json.as_bytes()).expect("what was stored is read");
+        assert_eq!(resource.to_json(), json);
+        after.revision = after.revision.next();
+        after.put(Arc::new(Stored { resource, created: after.revision, modified: after.revision }));
+    }
+    let verdict = validate(&parsed, &before, &after, &trust_domain());
+    if problems.is_empty() && verdict.problems.is_empty() {
+        let compiled = Compiled::new(after, &trust_domain(), None);
+        for role in [Role::Sidecar, Role::Gateway] {
+            let _configuration = compiled.for_proxy(&proxy(role), None);
+        }
+    }
+}
+
+/// The xDS resources of a sidecar and a gateway for the configuration `text`.
+pub fn resources(text: &str) -> Vec<Resource> {
+    let compiled = Compiled::new(mesh(text, 0), &trust_domain(), None);
+    let mut resources = Vec::new();
+    for config in [Role::Sidecar, Role::Gateway].map(|role| compiled.for_proxy(&proxy(role), None)) {
+        for one in ResourceType::all().flat_map(|kind| config.resources(kind).iter()) {
+            let (name, resource) = (one.name.clone(), Some(one.body.clone()));
+            resources.push(Resource { name, resource, ..Resource::default() });
+        }
+    }
+    resources
+}
+
+/// The configuration `text`, which must be valid, at a revision after `changes` changes.
+pub fn mesh(text: &str, changes: usize) -> Snapshot {
+    let source = SourceText { name: "fuzz.yaml".to_owned(), text: text.to_owned() };
+    let (parsed, problems) = parse(&[source], "default");
+    assert_eq!(problems, []);
+    let mut mesh = Snapshot::empty(Revision::FIRST);
+    for one in parsed {
+        mesh.put(Arc::new(Stored { resource: one.resource, created: mesh.revision, modified: mesh.revision }));
+    }
+    (0..changes).for_each(|_| mesh.revision = mesh.revision.next());
+    mesh
+}
+
+/// `cluster.local`.
+pub fn trust_domain() -> TrustDomain {
+    TrustDomain::parse("cluster.local").expect("valid")
+}
+
+/// A proxy with listeners of all types.
+pub fn proxy(role: Role) -> Proxy {
+    let is_sidecar = role == Role::Sidecar;
+    let loopback = IpAddr::V4(Ipv4Addr::LOCALHOST);
+    let inbound = |name: &str, protocol: &str, port| Inbound {
+        name: name.to_owned(),
+        protocol: protocol.to_owned(),
+        bind: loopback,
+        port,
+        app_port: 9080,
+    };
+    let outbound = TcpOutbound { bind: loopback, port: 27017, host: "ratings.default".to_owned(), service_port: 27017 };
+    Proxy {
+        id: "sidecar~127.0.0.1~a.default~default.svc.cluster.local".to_owned(),
+        role,
+        namespace: "default".to_owned(),
+        service_account: "default".to_owned(),
+        labels: BTreeMap::from([("app".to_owned(), "a".to_owned()), ("istio".to_owned(), "ingressgateway".to_owned())]),
+        http_proxy_port: is_sidecar.then_some(15001),
+        inbound: if is_sidecar {
+            vec![inbound("http", "http", 19_080), inbound("db", "tcp", 19_081)]
+        } else {
+            Vec::new()
+        },
+        tcp_outbound: if is_sidecar { vec![outbound] } else { Vec::new() },
+        demand: None,
+        is_envoy: false,
+        tunnels: true,
+        trusted_proxies: None,
+        secrets_dir: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::testing::BOOKINFO;
+
+    #[test]
+    fn a_whole_mesh_is_compiled() {
+        documents(BOOKINFO);
+        let kinds = resources(BOOKINFO).into_iter().filter_map(|one| one.resource).map(|any| any.type_url);
+        assert_eq!(kinds.collect::<BTreeSet<_>>().len(), 4);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(64))]
+
+        #[test]
+        fn damaged_meshes_are_read_or_refused(lines in prop::collection::vec((any::<prop::sample::Index>(), 0..4), 1..6)) {
+            let mut text: Vec<String> = BOOKINFO.lines().map(str::to_owned).collect();
+            for (at, damage) in lines {
+                let at = at.index(text.len());
+                let line = text.remove(at);
+                match damage {
+                    0 => {}
+                    1 => text.insert(at, format!("{line}{line}")),
+                    2 => text.insert(at, line.replace(':', ": -1")),
+                    _ => text.insert(at, format!("  {line}")),
+                }
+            }
+            documents(&text.join("\n"));
+        }
+    }
+}

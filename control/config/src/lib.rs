@@ -1,0 +1,43 @@
+//! The configuration of a mesh at one revision: validates it as a whole, and compiles it to xDS.
+//!
+//! Owns: the [`Snapshot`] of all resources with its indexes, the checks of references, and the compiler.
+//! In:   typed resources from the crate `resources`; the properties of a [`Proxy`].
+//! Out:  [`Compiled`], from which each proxy gets its Envoy resources; problems and conditions; descriptions for people.
+//!
+//! - Everything is a pure function of a snapshot: no runtime, no store, no clock.
+//! - Each step costs as much as the change, not as the mesh.
+//!
+//! From the bottom up: `mesh` indexes the resources, `compile` turns them into xDS, `validate` checks a change, and `describe`,
+//! `analyze` and `access` answer people's queries.
+
+mod access;
+mod analyze;
+mod compile;
+mod describe;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
+mod mesh;
+mod proxy;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+mod validate;
+mod wire;
+
+pub use access::{Callee, callees};
+pub use analyze::{Level, Message, analyze, declared_resources};
+pub use compile::{
+    Compiled, Encoded, Named, ProxyConfig, ROOTS, ResourceType, Resources, Stage, TLS_MODE_LABEL,
+    east_west::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, GATEWAY_PORT_NAME, exports, gateways},
+    named, roots_secret, with_secrets_from,
+};
+pub use describe::{
+    DestinationDescription, EndpointDescription, FoundResource, MeshDescription, PortDescription, ResourceDescription,
+    ServiceDescription, SplitDescription,
+};
+pub use mesh::{
+    Catalog, Learned, Mesh, Peer, Registered, Snapshot, complete_entry, gateway_api::Resolver, granting,
+    policies::key_urls, probe_of, registered, telemetry::TelemetrySettings,
+};
+pub use proxy::{Proxy, Role};
+pub use validate::{Dependents, Verdict, validate_affected, validate_alone, validate_workload};
+pub use wire::{problem, resource_name, sources};

@@ -1,0 +1,57 @@
+//! Finds the resources that attach themselves to another one: the routes of a Gateway, the policies of a Service.
+
+use std::sync::Arc;
+
+use resources::{
+    Id, MESH, Stored,
+    kinds::{gateway::gateway_id, virtual_service::VirtualService},
+};
+
+use super::{ChangedResource, Changes, OrderedMap, Read, Snapshot, gateway_api, hosts::declared_hosts};
+
+/// Resources by their parent and their own name. The parent need not exist.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Attachments(Arc<OrderedMap<Key, Arc<Stored>>>);
+
+/// No entry has `None`, which marks where those of a parent start.
+type Key = (Id, Option<Id>);
+
+impl Attachments {
+    /// Follows the change of one resource.
+    pub(super) fn replace(&mut self, before: Option<&Arc<Stored>>, after: Option<&Arc<Stored>>) {
+        if let Some(before) = before {
+            keys(before).for_each(|key| Arc::make_mut(&mut self.0).remove(&key));
+        }
+        if let Some(after) = after {
+            keys(after).for_each(|key| Arc::make_mut(&mut self.0).insert(key, after.clone()));
+        }
+    }
+
+    /// The resources that name `parent`: the oldest first, then by namespace and name, as the Gateway API orders them.
+    pub(super) fn of(&self, parent: &Id) -> Vec<&Stored> {
+        let own = self.0.from(&(parent.clone(), None)).take_while(|((other, _), _)| other == parent);
+        let mut found: Vec<_> = own.map(|(_, stored)| &**stored).collect();
+        found.sort_by_key(|stored| (stored.created, &stored.id().namespace, &stored.id().name));
+        found
+    }
+}
+
+fn parents(stored: &Stored) -> Vec<Id> {
+    let Some(service) = stored.spec::<VirtualService>() else { return gateway_api::parents(stored) };
+    service.gateways.iter().filter(|name| *name != MESH).map(|name| gateway_id(name, &stored.id().namespace)).collect()
+}
+
+fn keys(stored: &Stored) -> impl Iterator<Item = Key> {
+    parents(stored).into_iter().map(|parent| (parent, Some(stored.id().clone())))
+}
+
+/// Notes which parents, and which of their hosts, have other attachments now.
+pub(super) fn note_changes(snapshot: &Snapshot, changed: &[ChangedResource], history: &mut Changes) {
+    let states = changed.iter().flat_map(|change| change.before.iter().chain(&change.after));
+    for parent in states.flat_map(|stored| parents(stored)) {
+        for host in snapshot.get(&parent).into_iter().flat_map(declared_hosts) {
+            history.change_hosts(&host.name);
+        }
+        history.change(Read::Attached(parent));
+    }
+}

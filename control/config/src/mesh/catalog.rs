@@ -1,0 +1,393 @@
+//! The hosts of the mesh with their ports and workloads.
+//!
+//! - A change of the configuration replaces the hosts that it affects. All others are shared with the earlier catalog.
+
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    sync::Arc,
+};
+
+use resources::{
+    Id, Kind, Protocol, Resolution, Stored, Subnet, full_name,
+    kinds::{
+        service::Service,
+        service_entry::ServiceEntry,
+        workload_entry::{WorkloadEntry, app_ports},
+    },
+    selects, visible,
+};
+
+use super::{
+    ChangedResource, Changes, OrderedMap, Read, Snapshot,
+    endpoints::{self, with_all_labels},
+    hosts::{declared_hosts, join_ports},
+    note,
+};
+
+/// The port of a workload that belongs to a port of a service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Target {
+    Number(u16),
+    /// The name of one of the workload's ports. A workload without such a port does not serve the service's port.
+    Name(String),
+}
+
+/// A port of a host.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Port {
+    pub(crate) number: u16,
+    pub(crate) name: String,
+    pub(crate) protocol: Protocol,
+    pub(crate) target: Target,
+}
+
+impl Port {
+    /// The port of `workload` that serves this port.
+    pub(crate) fn at(&self, workload: &WorkloadEntry) -> Option<u16> {
+        let named = |name: &str| workload.ports.get(name).and_then(|port| u16::try_from(*port).ok());
+        match &self.target {
+            Target::Name(name) => named(name),
+            Target::Number(number) => {
+                let in_front = || named(app_ports(&workload.labels).find(|(_, port)| port == number)?.0);
+                named(&self.name).or_else(in_front).or(Some(*number))
+            }
+        }
+    }
+}
+
+/// Which endpoints a host has.
+#[derive(Clone, Debug)]
+pub(crate) enum Source {
+    /// The workloads of its namespace with these labels.
+    Selector(BTreeMap<String, String>),
+    /// The endpoints that the resource lists.
+    Inline,
+}
+
+/// A host that clients can send requests to.
+#[derive(Clone, Debug)]
+pub(crate) struct Host {
+    /// The full name, or a wildcard.
+    pub(crate) name: String,
+    /// The Service or `ServiceEntry` that declares it.
+    pub(crate) stored: Arc<Stored>,
+    pub(crate) ports: Vec<Port>,
+    pub(crate) source: Source,
+    pub(crate) resolution: Resolution,
+    /// The SPIFFE IDs of its endpoints, if the resource lists them.
+    pub(crate) subject_alt_names: Vec<String>,
+    /// The namespaces that see it; empty means all.
+    pub(crate) export_to: Vec<String>,
+    /// The workloads that the selector selects, ordered by name. Empty for inline endpoints.
+    pub(crate) workloads: Vec<Arc<Stored>>,
+}
+
+impl Host {
+    pub(crate) fn namespace(&self) -> &str {
+        &self.stored.id().namespace
+    }
+
+    /// Whether it is a service of another cluster.
+    pub(crate) fn is_of_peer(&self) -> bool {
+        self.stored.id().kind == Kind::ServiceImport
+    }
+
+    /// Whether it is a Service, which also has shorter names.
+    pub(crate) fn is_service(&self) -> bool {
+        self.stored.id().kind == Kind::Service
+    }
+
+    /// The addresses by which clients may call it instead of its name.
+    pub(crate) fn addresses(&self) -> Vec<Subnet> {
+        let of_service = self.stored.spec::<Service>().into_iter().flat_map(Service::addresses);
+        let of_entry = self.stored.spec::<ServiceEntry>().into_iter().flat_map(|entry| &entry.addresses);
+        of_service.chain(of_entry).filter_map(|address| address.parse().ok()).collect()
+    }
+
+    /// The host that it is another name of.
+    pub(crate) fn alias_of(&self) -> Option<&str> {
+        self.stored.spec::<Service>()?.alias_of()
+    }
+
+    /// Whether clients of the namespace `viewer` see it.
+    pub(crate) fn is_visible(&self, viewer: &str) -> bool {
+        visible(&self.export_to, self.namespace(), viewer)
+    }
+
+    /// Its endpoints. Those that are resources of their own have a name.
+    pub(crate) fn endpoints(&self) -> Vec<(Option<&Id>, &WorkloadEntry)> {
+        note(|| Read::Workloads(self.name.clone()));
+        let listed = self.stored.spec::<ServiceEntry>().map(|entry| &entry.endpoints[..]).unwrap_or_default();
+        let listed = listed.iter().map(|endpoint| (None, endpoint));
+        let workloads = self.workloads.iter();
+        let selected = workloads.filter_map(|stored| Some((Some(stored.id()), stored.spec::<WorkloadEntry>()?)));
+        listed.chain(selected).collect()
+    }
+}
+
+/// All hosts of a snapshot.
+#[derive(Clone, Debug, Default)]
+pub struct Catalog {
+    /// By name. Several namespaces may declare the same host. Services come first, then the oldest resource.
+    hosts: OrderedMap<String, Vec<Arc<Host>>>,
+    /// The names of the hosts that select workloads.
+    selecting: OrderedMap<Selecting, ()>,
+}
+
+/// A host that selects workloads, by the first label of its selector.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct Selecting {
+    namespace: String,
+    label: String,
+    value: String,
+    host: String,
+}
+
+impl Selecting {
+    /// `None` if the host selects no workloads. An empty selector selects none, as in Kubernetes.
+    fn of(host: &Host) -> Option<Self> {
+        let Source::Selector(selector) = &host.source else { return None };
+        let (label, value) = selector.first_key_value()?;
+        let (namespace, host) = (host.namespace().to_owned(), host.name.clone());
+        Some(Self { namespace, label: label.clone(), value: value.clone(), host })
+    }
+}
+
+impl Host {
+    /// Whether its selector selects workloads of this namespace with these labels.
+    pub(crate) fn selects(&self, namespace: &str, labels: &BTreeMap<String, String>) -> bool {
+        match &self.source {
+            Source::Selector(selector) => {
+                self.namespace() == namespace && !selector.is_empty() && selects(selector, labels)
+            }
+            Source::Inline => false,
+        }
+    }
+}
+
+impl Catalog {
+    /// Indexes the hosts of a snapshot.
+    pub fn new(snapshot: &Snapshot) -> Self {
+        let (nothing, mut catalog) = (Snapshot::empty(snapshot.revision), Self::default());
+        catalog.update(snapshot, &snapshot.differences(&nothing));
+        catalog
+    }
+
+    /// Follows a change of the configuration to `snapshot`.
+    pub(super) fn update(&mut self, snapshot: &Snapshot, changed: &[ChangedResource]) {
+        let mut added = HashSet::new();
+        for change in changed {
+            let gone = change.before.iter().flat_map(declared_hosts);
+            gone.for_each(|host| self.remove(&host));
+            for host in change.after.iter().flat_map(declared_hosts) {
+                added.extend(Selecting::of(&host));
+                self.add(host);
+            }
+        }
+        self.select_workloads(snapshot, &added);
+        self.update_workloads(changed, &added);
+        self.list_workloads(snapshot, changed);
+    }
+
+    /// Gives Services without a selector the addresses of their endpoint slices.
+    fn list_workloads(&mut self, snapshot: &Snapshot, changed: &[ChangedResource]) {
+        let states = changed.iter().flat_map(|change| change.before.iter().chain(&change.after));
+        for id in states.filter_map(|stored| endpoints::service_of(stored)).collect::<HashSet<_>>() {
+            let Some(workloads) = endpoints::listed_workloads(snapshot, &id) else { continue };
+            let name = full_name(&id.name, &id.namespace);
+            let mut declared = self.hosts.get(&name).cloned().unwrap_or_default();
+            if let Some(host) = declared.iter_mut().find(|host| *host.stored.id() == id) {
+                Arc::make_mut(host).workloads = workloads;
+                self.hosts.insert(name, declared);
+            }
+        }
+    }
+
+    fn remove(&mut self, gone: &Host) {
+        if let Some(selecting) = Selecting::of(gone) {
+            self.selecting.remove(&selecting);
+        }
+        let declared = self.hosts.get(&gone.name).into_iter().flatten();
+        let left: Vec<_> = declared.filter(|host| host.stored.id() != gone.stored.id()).cloned().collect();
+        if left.is_empty() {
+            self.hosts.remove(&gone.name);
+        } else {
+            self.hosts.insert(gone.name.clone(), join_ports(left));
+        }
+    }
+
+    fn add(&mut self, host: Host) {
+        if let Some(selecting) = Selecting::of(&host) {
+            self.selecting.insert(selecting, ());
+        }
+        let mut declared = self.hosts.get(&host.name).cloned().unwrap_or_default();
+        let name = host.name.clone();
+        declared.push(Arc::new(host));
+        declared.sort_by(|left, right| {
+            let (left, right) = (&left.stored, &right.stored);
+            (left.id().kind, left.age()).cmp(&(right.id().kind, right.age()))
+        });
+        self.hosts.insert(name, join_ports(declared));
+    }
+
+    /// Finds the workloads of new hosts. One pass over the workloads of their namespaces is enough for all of them.
+    fn select_workloads(&mut self, snapshot: &Snapshot, added: &HashSet<Selecting>) {
+        let mut by_label = HashMap::<_, Vec<_>>::new();
+        for Selecting { namespace, label, value, host } in added {
+            by_label.entry((&**namespace, &**label, &**value)).or_default().push(&**host);
+        }
+        let mut found = HashMap::<&str, Vec<Arc<Stored>>>::new();
+        for namespace in added.iter().map(|one| &*one.namespace).collect::<HashSet<_>>() {
+            for stored in snapshot.all_in::<WorkloadEntry>(namespace).map(with_all_labels) {
+                let Some(entry) = stored.spec::<WorkloadEntry>() else { continue };
+                let hosts = entry.labels.iter().filter_map(|(label, value)| by_label.get(&(namespace, label, value)));
+                hosts.flatten().for_each(|host| found.entry(host).or_default().push(stored.clone()));
+            }
+        }
+        for (host, workloads) in found {
+            self.replace_workloads(host, &workloads, |_| false);
+        }
+    }
+
+    /// Adds changed workloads to the hosts that select them, and removes them from the others.
+    fn update_workloads(&mut self, changed: &[ChangedResource], added: &HashSet<Selecting>) {
+        let mut affected = HashMap::<String, Vec<&ChangedResource>>::new();
+        for change in changed.iter().filter(|change| change.key.kind == Kind::WorkloadEntry) {
+            let states: Vec<_> = change.before.iter().chain(&change.after).map(with_all_labels).collect();
+            let hosts = states.iter().flat_map(|stored| self.selecting(stored)).filter(|one| !added.contains(*one));
+            for host in hosts.map(|one| one.host.clone()).collect::<HashSet<_>>() {
+                affected.entry(host).or_default().push(change);
+            }
+        }
+        for (host, changes) in affected {
+            let now: Vec<_> = changes.iter().filter_map(|change| change.after.as_ref().map(with_all_labels)).collect();
+            let ids: HashSet<_> = changes.iter().map(|change| &change.key).collect();
+            self.replace_workloads(&host, &now, |stored| ids.contains(stored.id()));
+        }
+    }
+
+    /// The hosts that may select a workload: they have one of its labels in their selectors.
+    fn selecting<'a>(&'a self, workload: &'a Stored) -> impl Iterator<Item = &'a Selecting> {
+        let labels = workload.spec::<WorkloadEntry>().into_iter().flat_map(|entry| &entry.labels);
+        labels.flat_map(|(label, value)| self.selecting_by(&workload.id().namespace, label, value))
+    }
+
+    fn selecting_by(&self, namespace: &str, label: &str, value: &str) -> impl Iterator<Item = &Selecting> + use<'_> {
+        let (namespace, label, value) = (namespace.to_owned(), label.to_owned(), value.to_owned());
+        let first = Selecting { namespace, label, value, host: String::new() };
+        let from_first = self.selecting.from(&first).map(|(one, ())| one);
+        from_first.take_while(move |one| {
+            (&one.namespace, &one.label, &one.value) == (&first.namespace, &first.label, &first.value)
+        })
+    }
+
+    /// Removes workloads from the hosts of a name, and adds those of `workloads` that they select.
+    fn replace_workloads(&mut self, name: &str, workloads: &[Arc<Stored>], is_gone: impl Fn(&Stored) -> bool) {
+        let Some(declared) = self.hosts.get(name) else { return };
+        let replaced = declared.iter().map(|host| {
+            let selects = |stored: &&Arc<Stored>| {
+                stored.spec::<WorkloadEntry>().is_some_and(|entry| host.selects(&stored.id().namespace, &entry.labels))
+            };
+            let kept = host.workloads.iter().filter(|stored| !is_gone(stored));
+            let mut now: Vec<_> = kept.chain(workloads.iter().filter(selects)).cloned().collect();
+            now.sort_by(|left, right| left.id().cmp(right.id()));
+            now.dedup_by(|left, right| left.id() == right.id() && left.modified == right.modified);
+            Arc::new(Host { workloads: now, ..Host::clone(host) })
+        });
+        let replaced = replaced.collect();
+        self.hosts.insert(name.to_owned(), replaced);
+    }
+
+    /// Notes what differs from the catalog `before`.
+    pub(super) fn note_changes(&self, before: &Self, changes: &mut Changes) {
+        let is_same = |left: &Vec<Arc<Host>>, right: &Vec<Arc<Host>>| {
+            left.len() == right.len() && left.iter().zip(right).all(|(left, right)| Arc::ptr_eq(left, right))
+        };
+        for host in self.hosts.differences(&before.hosts, is_same) {
+            changes.change(Read::Workloads(host.key.clone()));
+            let (before, after) = (host.before.unwrap_or_default(), host.after.unwrap_or_default());
+            let declaration = |host: &Arc<Host>| Arc::as_ptr(&host.stored);
+            if before.iter().map(declaration).eq(after.iter().map(declaration)) {
+                continue;
+            }
+            changes.change(Read::Hosts);
+            changes.change_hosts(&host.key);
+            let only_in = |one: &'_ [Arc<Host>], other: &'_ [Arc<Host>]| {
+                let is_in = |host: &Arc<Host>| other.iter().any(|known| Arc::ptr_eq(&known.stored, &host.stored));
+                one.iter().filter(|host| !is_in(host)).filter_map(|host| Selecting::of(host)).collect::<Vec<_>>()
+            };
+            for Selecting { namespace, label, value, .. } in
+                [only_in(&before, &after), only_in(&after, &before)].concat()
+            {
+                changes.change(Read::Selector { namespace, label, value });
+            }
+        }
+    }
+
+    /// The names of all hosts.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        note(|| Read::Hosts);
+        self.hosts.keys().map(String::as_str)
+    }
+
+    /// The host that the full name `name` means in the namespace `viewer`: the one that the namespace declares itself, else
+    /// the first one that it sees.
+    pub(crate) fn find(&self, name: &str, viewer: &str) -> Option<&Arc<Host>> {
+        note(|| Read::Host(name.to_owned()));
+        Self::seen(self.hosts.get(name)?, viewer)
+    }
+
+    /// Like [`Self::find`], but another name of a host of the mesh means that host.
+    pub(crate) fn resolve(&self, name: &str, viewer: &str) -> Option<&Arc<Host>> {
+        /// Aliases may form a circle.
+        const STEPS_MAX: usize = 8;
+        std::iter::successors(self.find(name, viewer), |host| self.find(host.alias_of()?, viewer))
+            .take(STEPS_MAX)
+            .last()
+    }
+
+    fn seen<'a>(declared: &'a [Arc<Host>], viewer: &str) -> Option<&'a Arc<Host>> {
+        let own = declared.iter().find(|host| host.namespace() == viewer && host.is_visible(viewer));
+        own.or_else(|| declared.iter().find(|host| host.is_visible(viewer)))
+    }
+
+    /// All hosts that the namespace `viewer` sees, ordered by name.
+    pub(crate) fn seen_by<'a>(&'a self, viewer: &'a str) -> impl Iterator<Item = &'a Arc<Host>> {
+        note(|| Read::Hosts);
+        self.hosts.values().filter_map(move |declared| Self::seen(declared, viewer))
+    }
+
+    /// The host with this full name. Of several, the one that counts for namespaces that declare none themselves.
+    pub(crate) fn first(&self, name: &str) -> Option<&Arc<Host>> {
+        self.named(name).first()
+    }
+
+    /// All hosts with this full name.
+    pub(crate) fn named(&self, name: &str) -> &[Arc<Host>] {
+        note(|| Read::Host(name.to_owned()));
+        self.hosts.get(name).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// The number of names.
+    pub(crate) fn len(&self) -> usize {
+        note(|| Read::Hosts);
+        self.hosts.len()
+    }
+
+    /// All hosts, also several with the same name.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<Host>> {
+        note(|| Read::Hosts);
+        self.hosts.values().flatten()
+    }
+
+    /// The hosts that select workloads of `namespace` with these labels, ordered by name.
+    pub(crate) fn serving(&self, namespace: &str, labels: &BTreeMap<String, String>) -> Vec<&Arc<Host>> {
+        let names = labels.iter().flat_map(|(label, value)| {
+            note(|| Read::Selector { namespace: namespace.to_owned(), label: label.clone(), value: value.clone() });
+            self.selecting_by(namespace, label, value).map(|one| &*one.host)
+        });
+        let names: std::collections::BTreeSet<_> = names.collect();
+        let declared = names.into_iter().filter_map(|name| self.hosts.get(name)).flatten();
+        declared.filter(|host| host.selects(namespace, labels)).collect()
+    }
+}

@@ -1,0 +1,192 @@
+//! Which destination rules and health checks a client follows.
+//!
+//! - The client's namespace is searched first, then that of the host's Service, then the root namespace. The first one with a
+//!   matching rule counts, and in it the rules with the most specific host.
+//! - Of these, the rules whose `workloadSelector` selects the client replace those without one.
+
+mod caller;
+mod policy;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use resources::{
+    Id, ROOT_NAMESPACE, Stored, covers, full_name,
+    kinds::{
+        config_map::MeshConfig,
+        destination_rule::{DestinationRule, Locality, LocalityLbSetting},
+        gateway_api::GATEWAY_LABEL,
+        health_check::HealthCheck,
+    },
+    more_specific, selects, visible,
+};
+
+use super::{ChangedResource, Changes, OrderedMap, Read, note};
+use crate::proxy::{Proxy, Role};
+
+pub(crate) use caller::Caller;
+pub(crate) use policy::{Merged, Policy, is_checked};
+
+/// The destination rules and health checks of a snapshot.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DestinationRules {
+    rules: ByHost,
+    health_checks: ByHost,
+    /// The labels of callers that rules ask for, and how often.
+    labels: OrderedMap<String, usize>,
+    /// The rules that name a secret with a client certificate.
+    with_certificates: OrderedMap<Id, Arc<Stored>>,
+}
+
+/// Resources by namespace and full host, which may be a pattern. The oldest first.
+#[derive(Clone, Debug, Default)]
+struct ByHost(OrderedMap<(String, String), Vec<Arc<Stored>>>);
+
+impl DestinationRules {
+    /// Follows a change of the configuration.
+    pub(crate) fn update(&mut self, changed: &[ChangedResource], history: &mut Changes) {
+        for change in changed {
+            for (stored, is_now) in
+                change.before.iter().map(|old| (old, false)).chain(change.after.iter().map(|new| (new, true)))
+            {
+                if let Some(check) = stored.spec::<HealthCheck>() {
+                    self.health_checks.update(&check.host, stored, is_now, history);
+                }
+                let Some(rule) = stored.spec::<DestinationRule>() else { continue };
+                self.rules.update(&rule.host, stored, is_now, history);
+                self.count_labels(rule, is_now);
+                if rule.client_certificates().next().is_some() {
+                    history.change(Read::ClientCertificates);
+                    self.with_certificates.remove(stored.id());
+                    self.with_certificates.extend(is_now.then(|| (stored.id().clone(), stored.clone())));
+                }
+            }
+        }
+    }
+
+    fn count_labels(&mut self, rule: &DestinationRule, is_now: bool) {
+        let selected = rule.selector().into_iter().flat_map(BTreeMap::keys);
+        for label in selected.chain(rule.localities().flat_map(LocalityLbSetting::caller_labels)) {
+            match self.labels.get(label).copied().unwrap_or(0).saturating_add_signed(if is_now { 1 } else { -1 }) {
+                0 => self.labels.remove(label),
+                count => self.labels.insert(label.clone(), count),
+            }
+        }
+    }
+
+    /// Of a proxy, what any rule asks for.
+    pub(crate) fn caller(&self, proxy: &Proxy, mesh: &MeshConfig) -> Caller {
+        let of_mesh = || mesh.locality_lb_setting.iter().flat_map(LocalityLbSetting::caller_labels);
+        let is_asked = |name: &String| {
+            name == GATEWAY_LABEL || self.labels.contains_key(name) || of_mesh().any(|asked| asked == name)
+        };
+        let asked = proxy.labels.iter().filter(|(name, _)| is_asked(name));
+        let asked = asked.map(|(name, value)| (name.clone(), value.clone()));
+        Caller {
+            namespace: proxy.namespace.clone(),
+            labels: asked.chain(Locality::of_labels(&proxy.labels).labels()).collect(),
+            is_gateway: proxy.role == Role::Gateway,
+            gets_keys: proxy.role == Role::Gateway && self.with_certificates.keys().next().is_some(),
+        }
+    }
+
+    /// The rules and health checks that `caller` follows for `host`, whose Service is in namespace `owner`. The oldest first.
+    pub(crate) fn followed(&self, host: &str, owner: &str, caller: &Caller) -> Vec<Arc<Stored>> {
+        let is_for_caller = |stored: &Stored| selector(stored).is_none_or(|wanted| selects(wanted, &caller.labels));
+        let mut rules = self.rules.find(host, owner, &caller.namespace, is_for_caller);
+        if rules.iter().any(|stored| selector(stored).is_some()) {
+            rules.retain(|stored| selector(stored).is_some());
+        }
+        rules.extend(self.health_checks(host, owner, &caller.namespace));
+        rules
+    }
+
+    /// The rules that any client of the namespace `client` may follow for `host`, whatever its labels.
+    pub(crate) fn of(&self, host: &str, owner: &str, client: &str) -> Vec<Arc<Stored>> {
+        let found = |selective| self.rules.find(host, owner, client, |stored| selector(stored).is_some() == selective);
+        [found(false), found(true)].concat()
+    }
+
+    /// The rules that all callers of `stored` follow together with it, itself included. The oldest first.
+    pub(crate) fn merged_with(&self, stored: &Stored) -> Vec<(&Id, &DestinationRule)> {
+        let Some(rule) = stored.spec::<DestinationRule>() else { return Vec::new() };
+        let key = (stored.id().namespace.clone(), full_name(&rule.host, &stored.id().namespace));
+        note(|| Read::Host(key.1.clone()));
+        let of_host = self.rules.0.get(&key).into_iter().flatten();
+        let of_host = of_host.filter_map(|other| Some((other.id(), other.spec::<DestinationRule>()?)));
+        let has_same_callers =
+            |other: &DestinationRule| other.selector() == rule.selector() && other.export_to == rule.export_to;
+        of_host.filter(|(id, other)| *id == stored.id() || has_same_callers(other)).collect()
+    }
+
+    /// The health checks that the clients of the namespace `client` make of `host`.
+    pub(crate) fn health_checks(&self, host: &str, owner: &str, client: &str) -> Vec<Arc<Stored>> {
+        self.health_checks.find(host, owner, client, |_| true)
+    }
+
+    /// The names of the secrets whose certificates `proxy` may show to endpoints.
+    pub(crate) fn client_certificates(&self, proxy: &Proxy) -> BTreeSet<&str> {
+        note(|| Read::ClientCertificates);
+        let rules = self.with_certificates.values().filter(|stored| {
+            is_visible(stored, &proxy.namespace)
+                && selector(stored).map_or(proxy.role == Role::Gateway, |wanted| selects(wanted, &proxy.labels))
+        });
+        rules.filter_map(|stored| stored.spec()).flat_map(DestinationRule::client_certificates).collect()
+    }
+}
+
+impl ByHost {
+    fn update(&mut self, host: &str, stored: &Arc<Stored>, is_now: bool, history: &mut Changes) {
+        let namespace = &stored.id().namespace;
+        let key = (namespace.clone(), full_name(host, namespace));
+        history.change_hosts(&key.1);
+        let mut rules = self.0.get(&key).cloned().unwrap_or_default();
+        rules.retain(|known| known.id() != stored.id());
+        rules.extend(is_now.then(|| stored.clone()));
+        rules.sort_by(|left, right| left.age().cmp(&right.age()));
+        if rules.is_empty() { self.0.remove(&key) } else { self.0.insert(key, rules) }
+    }
+
+    fn find(&self, host: &str, owner: &str, client: &str, counts: impl Fn(&Stored) -> bool) -> Vec<Arc<Stored>> {
+        note(|| Read::Host(host.to_owned()));
+        let counts = |stored: &Stored| is_visible(stored, client) && counts(stored);
+        // What the root namespace exports is a default for the mesh. It comes last for the gateways there, too.
+        let is_own = |stored: &Stored| client != ROOT_NAMESPACE || !is_visible(stored, owner);
+        self.within(client, host, |stored| counts(stored) && is_own(stored))
+            .or_else(|| self.within(owner, host, counts))
+            .or_else(|| self.within(ROOT_NAMESPACE, host, counts))
+            .unwrap_or_default()
+    }
+
+    fn within(&self, namespace: &str, host: &str, counts: impl Fn(&Stored) -> bool) -> Option<Vec<Arc<Stored>>> {
+        let counting = |rules: &Vec<Arc<Stored>>| {
+            let counting: Vec<_> = rules.iter().filter(|stored| counts(stored)).cloned().collect();
+            (!counting.is_empty()).then_some(counting)
+        };
+        if let Some(exact) = self.0.get(&(namespace.to_owned(), host.to_owned())).and_then(counting) {
+            return Some(exact);
+        }
+        // A star comes before all letters.
+        let patterns = self.0.from(&(namespace.to_owned(), "*".to_owned()));
+        let patterns = patterns.take_while(|((of, pattern), _)| of == namespace && pattern.starts_with('*'));
+        let covering = patterns
+            .filter(|((_, pattern), _)| covers(pattern, host))
+            .filter_map(|((_, pattern), rules)| Some((pattern, counting(rules)?)));
+        covering.min_by(|(left, _), (right, _)| more_specific(left, right)).map(|(_, rules)| rules)
+    }
+}
+
+fn selector(stored: &Stored) -> Option<&BTreeMap<String, String>> {
+    stored.spec::<DestinationRule>()?.selector()
+}
+
+/// A rule with a selector never leaves its namespace. A health check always does.
+fn is_visible(stored: &Stored, viewer: &str) -> bool {
+    let namespace = &stored.id().namespace;
+    stored.spec::<DestinationRule>().is_none_or(|rule| match rule.selector() {
+        Some(_) => namespace == viewer,
+        None => visible(&rule.export_to, namespace, viewer),
+    })
+}

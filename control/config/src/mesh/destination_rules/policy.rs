@@ -1,0 +1,136 @@
+//! The traffic policy of one port of one subset.
+//!
+//! - The settings of a port replace all four blocks that a port can have. Unset fields have their defaults.
+//! - A subset's policy replaces the host's policy block by block.
+
+use std::sync::Arc;
+
+use resources::{
+    Stored,
+    kinds::{
+        config_map::MeshConfig,
+        destination_rule::{
+            ClientTls, ConnectionPool, DestinationRule, LOCALITY_LABELS, LoadBalancer, LocalityLbSetting,
+            OutlierDetection, PortPolicy, ProxyProtocol, RetryBudget, Subset, TrafficPolicy, Tunnel,
+        },
+        health_check::HealthCheck,
+    },
+};
+
+use super::Caller;
+use crate::mesh::Port;
+
+/// The traffic policy of a cluster. Unset blocks have their defaults.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Policy {
+    pub(crate) load_balancer: LoadBalancer,
+    pub(crate) pool: ConnectionPool,
+    pub(crate) outliers: Option<OutlierDetection>,
+    pub(crate) tls: Option<Box<ClientTls>>,
+    pub(crate) tunnel: Option<Box<Tunnel>>,
+    pub(crate) proxy_protocol: Option<ProxyProtocol>,
+    pub(crate) retry_budget: Option<RetryBudget>,
+    pub(crate) health_check: Option<HealthCheck>,
+}
+
+/// All destination rules and health checks that one client follows for one host, as one rule.
+#[derive(Clone, Copy)]
+pub(crate) struct Merged<'a>(pub(crate) &'a [Arc<Stored>]);
+
+impl<'a> Merged<'a> {
+    fn rules(self) -> impl Iterator<Item = &'a DestinationRule> {
+        self.0.iter().filter_map(|stored| stored.spec::<DestinationRule>())
+    }
+
+    /// Of a caller, what the clusters of these rules depend on. For most hosts that is nothing, so all proxies share them.
+    pub(crate) fn relevant(self, caller: &Caller, mesh: &MeshConfig) -> Caller {
+        let of_mesh = mesh.locality_lb_setting.iter();
+        let has_policy = self
+            .0
+            .iter()
+            .any(|stored| stored.spec::<DestinationRule>().is_none_or(|rule| rule.policies().next().is_some()));
+        let mut relevant = Caller::default();
+        if has_policy || of_mesh.clone().any(|setting| !setting.distribute.is_empty()) {
+            let mut names = LOCALITY_LABELS.to_vec();
+            for setting in self.rules().flat_map(DestinationRule::localities) {
+                names.extend(setting.caller_labels().map(String::as_str));
+            }
+            names.extend(of_mesh.flat_map(LocalityLbSetting::caller_labels).map(String::as_str));
+            relevant.labels.clone_from(&caller.labels);
+            relevant.labels.retain(|name, _| names.contains(&name.as_str()));
+        }
+        if self.rules().any(|rule| rule.credentials().next().is_some()) {
+            relevant.namespace.clone_from(&caller.namespace);
+            relevant.gets_keys = caller.gets_keys || self.rules().all(|rule| rule.selector().is_some());
+        }
+        relevant
+    }
+
+    /// All subsets. Of several with the same name, the oldest counts.
+    pub(crate) fn subsets(self) -> Vec<&'a Subset> {
+        let mut subsets = Vec::<&Subset>::new();
+        for subset in self.rules().flat_map(|rule| &rule.subsets) {
+            if subsets.iter().all(|earlier| earlier.name != subset.name) {
+                subsets.push(subset);
+            }
+        }
+        subsets
+    }
+
+    /// The policy for a port, of a subset or of the whole host.
+    pub(crate) fn policy(self, port: &Port, subset: Option<&Subset>) -> Policy {
+        let mut checks = self.0.iter().filter_map(|stored| stored.spec::<HealthCheck>());
+        let mut policy =
+            Policy { health_check: checks.find(|check| is_checked(check, port)).cloned(), ..Policy::default() };
+        if let Some(base) = self.rules().find_map(|rule| rule.traffic_policy.as_ref()) {
+            policy.replace(base, port.number);
+        }
+        if let Some(own) = subset.and_then(|subset| subset.traffic_policy.as_ref()) {
+            policy.replace(own, port.number);
+        }
+        policy
+    }
+}
+
+impl Policy {
+    /// Which endpoints callers prefer. Failover needs something that notices when the near ones fail.
+    pub(crate) fn locality(&self, mesh: &MeshConfig) -> Option<LocalityLbSetting> {
+        let own = self.load_balancer.locality_lb_setting.as_ref();
+        let notices_failures = self.outliers.is_some() || self.health_check.is_some();
+        LocalityLbSetting::effective(own, mesh.locality_lb_setting.as_ref())
+            .filter(|setting| notices_failures || !setting.distribute.is_empty())
+    }
+
+    /// Replaces the blocks that `over` sets for `port`.
+    fn replace(&mut self, over: &TrafficPolicy, port: u16) {
+        self.tunnel = over.tunnel.clone().or(self.tunnel.take());
+        self.proxy_protocol = over.proxy_protocol.clone().or(self.proxy_protocol.take());
+        self.retry_budget = over.retry_budget.clone().or(self.retry_budget.take());
+        let is_port = |setting: &&PortPolicy| setting.port.as_ref().is_some_and(|on| on.number == u32::from(port));
+        if let Some(setting) = over.port_level_settings.iter().find(is_port) {
+            *self = Self {
+                load_balancer: *setting.load_balancer.clone().unwrap_or_default(),
+                pool: *setting.connection_pool.clone().unwrap_or_default(),
+                outliers: setting.outlier_detection.clone(),
+                tls: setting.tls.clone(),
+                ..std::mem::take(self)
+            };
+            return;
+        }
+        if let Some(load_balancer) = over.load_balancer.as_deref() {
+            self.load_balancer = load_balancer.clone();
+        }
+        if let Some(pool) = over.connection_pool.as_deref() {
+            self.pool = pool.clone();
+        }
+        self.outliers = over.outlier_detection.clone().or(self.outliers.take());
+        self.tls = over.tls.clone().or(self.tls.take());
+    }
+}
+
+/// Whether endpoints are checked on this port.
+pub(crate) fn is_checked(check: &HealthCheck, port: &Port) -> bool {
+    (check.ports.is_empty() || check.ports.contains(&port.number.into()))
+        && (check.http.is_none() || port.protocol.is_http())
+        && (check.grpc.is_none() || port.protocol.is_http2())
+}

@@ -1,0 +1,102 @@
+//! Resolves the references of Gateway API resources: where routes attach, which listeners work, and the status of each.
+
+mod attachment;
+mod authorities;
+mod backend_tls;
+mod listeners;
+mod outline;
+mod status;
+mod termination;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use resources::{
+    Id, Kind, Stored,
+    kinds::gateway_api::{
+        BackendTlsPolicy, Fault, FromNamespaces, GATEWAY_LABEL, KubernetesGateway, ListenerSet, Namespaces,
+        ReferenceGrant, Route,
+    },
+};
+
+use super::{Catalog, Mesh, Snapshot, visibility};
+
+pub(crate) use attachment::NO_BACKEND;
+pub(crate) use backend_tls::{BackendTls, backend_tls, client_certificate};
+pub(crate) use listeners::Listener;
+pub(crate) use status::Report;
+
+/// Follows the references between resources.
+#[derive(Clone, Copy)]
+pub struct Resolver<'a> {
+    /// The resources.
+    pub snapshot: &'a Snapshot,
+    /// The hosts.
+    pub catalog: &'a Catalog,
+}
+
+impl<'a> Resolver<'a> {
+    pub(crate) fn of(mesh: &'a Mesh) -> Self {
+        Self { snapshot: &mesh.snapshot, catalog: &mesh.catalog }
+    }
+}
+
+/// The resources that `stored` attaches itself to.
+pub(super) fn parents(stored: &Stored) -> Vec<Id> {
+    let namespace = &stored.id().namespace;
+    if let Some(route) = Route::of(stored) {
+        route.parent_refs.iter().filter_map(|parent| parent.target(namespace).id()).collect()
+    } else if let Some(set) = stored.spec::<ListenerSet>() {
+        set.parent_ref.target(namespace).id().into_iter().collect()
+    } else if let Some(policy) = stored.spec::<BackendTlsPolicy>() {
+        policy.target_refs.iter().filter_map(|target| target.target(namespace).id()).collect()
+    } else {
+        Vec::new()
+    }
+}
+
+/// The Gateway that a proxy of `namespace` with these labels serves.
+pub(crate) fn gateway_of<'a>(
+    snapshot: &'a Snapshot,
+    namespace: &str,
+    labels: &BTreeMap<String, String>,
+) -> Option<(&'a Stored, &'a KubernetesGateway)> {
+    let stored = snapshot.get(&Id::new(Kind::KubernetesGateway, namespace, labels.get(GATEWAY_LABEL)?))?;
+    Some((stored, stored.spec()?))
+}
+
+/// Checks that `user` may refer to `target`.
+fn permit(snapshot: &Snapshot, user: &Id, target: &Id) -> Result<(), Fault> {
+    let grants = || snapshot.all::<ReferenceGrant>().filter(|(stored, _)| stored.id().namespace == target.namespace);
+    if user.namespace == target.namespace || grants().any(|(_, grant)| grant.allows(user, target)) {
+        return Ok(());
+    }
+    let message = format!("no ReferenceGrant in namespace {} lets {user} refer to {target}", target.namespace);
+    Err(Fault::new("RefNotPermitted", message))
+}
+
+/// The resource `id`. If it is missing, the fault has `reason`.
+fn existing<'a>(snapshot: &'a Snapshot, id: &Id, reason: &'static str) -> Result<&'a Arc<Stored>, Fault> {
+    snapshot.get(id).ok_or_else(|| Fault::new(reason, format!("there is no {id}")))
+}
+
+/// Whether a resource of the namespace `own` admits the namespace `other`. `default` stands for an unset `from`.
+pub(super) fn admits(
+    namespaces: &Namespaces,
+    default: FromNamespaces,
+    own: &str,
+    other: &str,
+    snapshot: &Snapshot,
+) -> bool {
+    match namespaces.from.unwrap_or(default) {
+        FromNamespaces::Same => own == other,
+        FromNamespaces::All => true,
+        FromNamespaces::None => false,
+        FromNamespaces::Selector => namespaces
+            .selector
+            .as_ref()
+            .is_some_and(|selector| selector.selects(&visibility::namespace_labels(snapshot, other))),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,160 @@
+//! Which routes a listener or a port of a Service has, and where their backends are.
+
+use resources::{
+    DOMAIN, Id, Kind,
+    kinds::{
+        gateway_api::{Backend, Fault, Filter, FromNamespaces, ListenerSpec, ParentRef, Place, Route},
+        virtual_service::{Destination, PortSelector},
+    },
+};
+
+use super::{Resolver, admits, existing, permit};
+use crate::mesh::{Host, Port, hosts::declared_hosts};
+
+const NO_PARENT: &str = "NoMatchingParent";
+const NOT_ALLOWED: &str = "NotAllowedByListeners";
+pub(crate) const NO_BACKEND: &str = "BackendNotFound";
+
+impl<'a> Resolver<'a> {
+    /// The routes of a listener of `owner`, the oldest first.
+    pub(crate) fn routes_of_listener(self, owner: &Id, listener: &ListenerSpec) -> Vec<Route<'a>> {
+        let routes = self.snapshot.attached(owner).into_iter().filter_map(Route::of);
+        let asking = routes.filter(|route| route.asks_for(owner, &listener.name, listener.port));
+        asking.filter(|route| self.allows(owner, listener, *route) && !route.hosts_at(listener).is_empty()).collect()
+    }
+
+    /// The routes that callers in the namespace `caller` follow for a port, the oldest first: those of their own namespace, else
+    /// those of the Service's.
+    pub(crate) fn routes_of_port(
+        self,
+        host: &Host,
+        port: &Port,
+        caller: &str,
+        fits: impl Fn(Route<'a>) -> bool,
+    ) -> Vec<Route<'a>> {
+        let routes = self.snapshot.attached_to_host(host).into_iter().filter_map(Route::of);
+        let mut routes: Vec<_> = routes
+            .filter(|route| fits(*route) && route.asks_for(host.stored.id(), &port.name, port.number.into()))
+            .collect();
+        let namespace = if routes.iter().any(|route| route.id.namespace == caller) { caller } else { host.namespace() };
+        routes.retain(|route| route.id.namespace == namespace);
+        routes
+    }
+
+    fn allows(self, owner: &Id, listener: &ListenerSpec, route: Route<'_>) -> bool {
+        let namespaces = &listener.allowed_routes.namespaces;
+        listener.route_kinds().contains(&route.id.kind)
+            && admits(namespaces, FromNamespaces::Same, &owner.namespace, &route.id.namespace, self.snapshot)
+    }
+
+    /// Checks that some listener or port of a parent has the route.
+    pub(super) fn attach(self, route: Route<'_>, parent: &ParentRef) -> Result<(), Fault> {
+        let kinds = [Kind::KubernetesGateway, Kind::ListenerSet, Kind::Service, Kind::ServiceEntry];
+        let id = parent.target(&route.id.namespace).of_kinds(&kinds, NO_PARENT)?;
+        match parent.place() {
+            Place::Gateway => self.attach_to_listeners(route, parent, &id),
+            Place::Sidecar => self.attach_to_ports(route, parent, &id),
+        }
+    }
+
+    fn attach_to_listeners(self, route: Route<'_>, parent: &ParentRef, id: &Id) -> Result<(), Fault> {
+        let owner = self
+            .parent(existing(self.snapshot, id, NO_PARENT)?)
+            .map_err(|fault| Fault { reason: NO_PARENT, ..fault })?;
+        let mut listeners: Vec<_> = owner.listeners.iter().filter(|one| parent.selects(&one.name, one.port)).collect();
+        if listeners.is_empty() {
+            let known: Vec<_> =
+                owner.listeners.iter().map(|one| format!("{} on port {}", one.name, one.port)).collect();
+            return Err(Fault::new(NO_PARENT, format!("{id} has no such listener, only {}", known.join(", "))));
+        }
+        listeners.retain(|listener| self.allows(id, listener, route));
+        if listeners.is_empty() {
+            return Err(Fault::new(
+                NOT_ALLOWED,
+                format!("the protocol or allowedRoutes of the listeners of {id} exclude {}", route.id),
+            ));
+        }
+        if listeners.iter().all(|listener| route.hosts_at(listener).is_empty()) {
+            let known: Vec<_> = listeners.iter().map(|listener| listener.hostname()).collect();
+            let message = format!("{id} serves none of the route's hostnames, only {}", known.join(", "));
+            return Err(Fault::new("NoMatchingListenerHostname", message));
+        }
+        Ok(())
+    }
+
+    fn attach_to_ports(self, route: Route<'_>, parent: &ParentRef, id: &Id) -> Result<(), Fault> {
+        let mut ports = self.ports(id, NO_PARENT)?;
+        ports.retain(|port| parent.selects(&port.name, port.number.into()));
+        if ports.is_empty() {
+            return Err(Fault::new(NO_PARENT, format!("{id} has no such port")));
+        }
+        if route.is_for_requests() && !ports.iter().any(|port| port.protocol.is_http()) {
+            return Err(Fault::new(NOT_ALLOWED, format!("the protocol of this port of {id} is not HTTP")));
+        }
+        Ok(())
+    }
+
+    /// The ports of a Service or `ServiceEntry`. If it is missing, the fault has `reason`.
+    pub(super) fn ports(self, id: &Id, reason: &'static str) -> Result<Vec<Port>, Fault> {
+        existing(self.snapshot, id, reason)?;
+        Ok(self.hosts(id).into_iter().next().map(|host| host.ports).unwrap_or_default())
+    }
+
+    /// The hosts that a resource declares.
+    pub(super) fn hosts(self, id: &Id) -> Vec<Host> {
+        self.snapshot.get(id).map(declared_hosts).unwrap_or_default()
+    }
+
+    /// The host and port of a backend of `route`.
+    pub(crate) fn destination(self, route: &Id, backend: &Backend<'_>, place: Place) -> Result<Destination, Fault> {
+        let Backend { target, port, .. } = *backend;
+        // Istio's way to name the host of a `ServiceEntry`.
+        let is_hostname = (target.group, target.kind) == (Kind::ServiceEntry.group(), "Hostname");
+        let name = if is_hostname {
+            target.name.to_owned()
+        } else {
+            target.of_kinds(&[Kind::Service], "InvalidKind")?;
+            format!("{}.{}.svc.{DOMAIN}", target.name, target.namespace)
+        };
+        let host = self.catalog.resolve(&name, &route.namespace);
+        if place == Place::Gateway {
+            // A Service also needs its grant if a hostname or an `ExternalName` leads to it.
+            let reached = host.filter(|host| host.is_service()).map(|host| host.stored.id());
+            target.id().iter().chain(reached).try_for_each(|service| permit(self.snapshot, route, service))?;
+        }
+        let host = host.ok_or_else(|| Fault::new(NO_BACKEND, format!("there is no {target}")))?;
+        let ports = || host.ports.iter().map(|port| u32::from(port.number));
+        let number = port.filter(|port| ports().any(|known| known == *port)).ok_or_else(|| {
+            let known: Vec<_> = ports().map(|port| port.to_string()).collect();
+            Fault::new(NO_BACKEND, format!("{target} has no such port, only {}", known.join(", ")))
+        })?;
+        Ok(Destination { host: host.name.clone(), port: Some(PortSelector { number }), ..Destination::default() })
+    }
+
+    /// The broken references of a route, with their fields.
+    pub(super) fn unresolved(self, route: Route<'_>, place: Place) -> Vec<(String, Fault)> {
+        let mut faults = Vec::new();
+        for (index, rule) in route.rules().iter().enumerate() {
+            let field = format!("spec.rules[{index}]");
+            faults.extend(self.unresolved_filters(route.id, &field, rule.filters, place));
+            for (index, backend) in rule.backends.iter().enumerate() {
+                let field = format!("{field}.backendRefs[{index}]");
+                faults.extend(self.unresolved_filters(route.id, &field, backend.filters, place));
+                faults.extend(self.destination(route.id, backend, place).err().map(|fault| (field, fault)));
+            }
+        }
+        faults
+    }
+
+    fn unresolved_filters(self, route: &Id, field: &str, filters: &[Filter], place: Place) -> Vec<(String, Fault)> {
+        let fault = |filter: &Filter| match &filter.extension_ref {
+            Some(extension) => {
+                let kind = extension.target(&route.namespace).kind;
+                Some(Fault::new("InvalidKind", format!("there are no filters of kind {kind}, so these requests fail")))
+            }
+            None => self.destination(route, &filter.request_mirror.as_ref()?.backend(&route.namespace), place).err(),
+        };
+        let with_field = |(index, filter)| Some((format!("{field}.filters[{index}]"), fault(filter)?));
+        filters.iter().enumerate().filter_map(with_field).collect()
+    }
+}

@@ -1,0 +1,91 @@
+//! The TLS that a `BackendTLSPolicy` asks for.
+
+use std::collections::BTreeMap;
+
+use resources::{
+    Id, Stored,
+    kinds::{
+        gateway_api::{BackendTlsPolicy, BackendValidation, Fault, KubernetesGateway, PolicyTarget, SERVICES},
+        secret::Secret,
+    },
+};
+
+use super::{Resolver, authorities::Authorities, gateway_of, termination::certificate};
+use crate::mesh::{Host, Port, Snapshot};
+
+/// How proxies connect to a port.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct BackendTls<'a> {
+    pub(crate) policy: &'a Id,
+    pub(crate) sni: String,
+    /// The certificate needs one of these DNS names and URIs.
+    pub(crate) names: Vec<String>,
+    /// PEM, which is empty if none is valid. `None`: those that the proxy's host trusts.
+    pub(crate) authorities: Option<Vec<u8>>,
+}
+
+/// The TLS that a policy asks for at a port.
+pub(crate) fn backend_tls<'a>(snapshot: &'a Snapshot, host: &Host, port: &Port) -> Option<BackendTls<'a>> {
+    let (attached, service) = (snapshot.attached_to_host(host), host.stored.id());
+    let (id, policy) = oldest(&attached, service, Some(&port.name)).or_else(|| oldest(&attached, service, None))?;
+    let BackendValidation { hostname, subject_alt_names, .. } = &policy.validation;
+    let authorities =
+        policy.validation.well_known_ca_certificates.is_none().then(|| policy_authorities(policy, id, snapshot).pem);
+    let names = if subject_alt_names.is_empty() {
+        vec![hostname.clone()]
+    } else {
+        subject_alt_names.iter().flat_map(|name| name.hostname.iter().chain(&name.uri)).cloned().collect()
+    };
+    Some(BackendTls { policy: id, sni: hostname.clone(), names, authorities })
+}
+
+/// The secret whose certificate a proxy of `namespace` with these labels shows to backends.
+pub(crate) fn client_certificate<'a>(
+    snapshot: &'a Snapshot,
+    namespace: &str,
+    labels: &BTreeMap<String, String>,
+) -> Option<(Id, &'a Secret)> {
+    let (stored, gateway) = gateway_of(snapshot, namespace, labels)?;
+    gateway_certificate(gateway, stored.id(), snapshot)?.ok()
+}
+
+impl Resolver<'_> {
+    /// Checks that the policy `id` is the one that counts for a target.
+    pub(super) fn attach_policy(self, id: &Id, target: &PolicyTarget) -> Result<(), Fault> {
+        let (service, section) =
+            (target.target(&id.namespace).of_kinds(&SERVICES, "Invalid")?, target.section_name.as_deref());
+        let ports = self.ports(&service, "TargetNotFound")?;
+        if let Some(name) = section.filter(|name| ports.iter().all(|port| port.name != *name)) {
+            return Err(Fault::new("TargetNotFound", format!("{service} has no port with the name {name:?}")));
+        }
+        match oldest(&self.snapshot.attached(&service), &service, section) {
+            Some((other, _)) if other != id => {
+                Err(Fault::new("Conflicted", format!("{other} has the same target, and precedence")))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The first policy of `attached` for exactly this part of a Service.
+fn oldest<'a>(attached: &[&'a Stored], service: &Id, section: Option<&str>) -> Option<(&'a Id, &'a BackendTlsPolicy)> {
+    let fits = |own: &PolicyTarget| {
+        own.section_name.as_deref() == section && own.target(&service.namespace).id().as_ref() == Some(service)
+    };
+    let mut policies = attached.iter().filter_map(|stored| Some((stored.id(), stored.spec::<BackendTlsPolicy>()?)));
+    policies.find(|(_, policy)| policy.target_refs.iter().any(fits))
+}
+
+/// `None` if it names none.
+pub(super) fn gateway_certificate<'a>(
+    gateway: &KubernetesGateway,
+    id: &Id,
+    snapshot: &'a Snapshot,
+) -> Option<Result<(Id, &'a Secret), Fault>> {
+    let reference = gateway.tls.backend.client_certificate_ref.as_ref()?;
+    Some(certificate(snapshot, id, reference, "InvalidClientCertificateRef"))
+}
+
+pub(super) fn policy_authorities(policy: &BackendTlsPolicy, id: &Id, snapshot: &Snapshot) -> Authorities {
+    Authorities::of(snapshot, id, &policy.validation.ca_certificate_refs, "InvalidKind")
+}

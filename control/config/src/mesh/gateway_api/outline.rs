@@ -1,0 +1,60 @@
+//! A route as a virtual service, for descriptions of the mesh.
+
+use resources::{
+    StringMatch,
+    kinds::{
+        gateway_api::{Path, Place, Route, Rule},
+        virtual_service::{HttpDestination, HttpMatch, HttpRoute, TcpDestination, TcpRoute, VirtualService},
+    },
+};
+
+use super::Resolver;
+
+impl Resolver<'_> {
+    /// The matches, backends and timeouts of a route's rules, the most specific rule first. An invalid backend keeps its weight
+    /// and has no destination. `None` if no parent accepts the route.
+    pub(crate) fn outline(self, route: Route<'_>) -> Option<VirtualService> {
+        let parent = route.parent_refs.iter().find(|parent| self.attach(route, parent).is_ok())?;
+        let hosts = match parent.place() {
+            Place::Sidecar => {
+                self.hosts(&parent.target(&route.id.namespace).id()?).into_iter().map(|host| host.name).collect()
+            }
+            Place::Gateway if route.hostnames.is_empty() => vec!["*".to_owned()],
+            Place::Gateway => route.hostnames.to_vec(),
+        };
+        let mut outline = VirtualService { hosts, ..VirtualService::default() };
+        let mut rules = route.rules();
+        rules.sort_by_key(|rule| std::cmp::Reverse(rule.matches.iter().map(|matched| matched.rank).max()));
+        for rule in &rules {
+            let backends =
+                rule.backends.iter().map(|to| (self.destination(route.id, to, parent.place()).ok(), to.weight));
+            if route.is_for_requests() {
+                let route = backends
+                    .map(|(destination, weight)| HttpDestination { destination, weight, headers: None })
+                    .collect();
+                outline.http.push(HttpRoute {
+                    r#match: matches(rule),
+                    route,
+                    timeout: rule.timeouts.request,
+                    ..HttpRoute::default()
+                });
+            } else {
+                let route = backends.map(|(destination, weight)| TcpDestination { destination, weight }).collect();
+                outline.tcp.push(TcpRoute { route, ..TcpRoute::default() });
+            }
+        }
+        Some(outline)
+    }
+}
+
+fn matches(rule: &Rule<'_>) -> Vec<HttpMatch> {
+    let all = rule.matches.iter().flat_map(|matched| match &matched.path {
+        Path::Prefix(prefix) => {
+            let uri =
+                (!prefix.is_empty()).then(|| StringMatch { prefix: Some(prefix.clone()), ..StringMatch::default() });
+            vec![HttpMatch { uri, ..matched.rest.clone() }]
+        }
+        Path::Exact(_) | Path::Regex(_) => matched.alternatives(),
+    });
+    all.collect()
+}

@@ -1,0 +1,209 @@
+//! The `status` of a resource in the specification's words, and a warning for each fault in it.
+
+use std::collections::BTreeSet;
+
+use resources::{
+    Spec, Stored,
+    kinds::gateway_api::{
+        BackendTlsPolicy, Fault, GROUP, GatewayAddress, KubernetesGateway, ListenerProtocol, ListenerSpec, Route,
+    },
+    narrower,
+};
+use serde_json::{Value, json};
+
+use super::{
+    Resolver,
+    backend_tls::{gateway_certificate, policy_authorities},
+    listeners::{CONTROLLER, Declared, PENDING},
+};
+
+const ACCEPTED: &str = "Accepted";
+const PROGRAMMED: &str = "Programmed";
+const RESOLVED_REFS: &str = "ResolvedRefs";
+const LISTENERS_NOT_VALID: &str = "ListenersNotValid";
+
+impl Resolver<'_> {
+    /// The status of a resource. `None` if its kind has none.
+    pub fn status(self, stored: &Stored) -> Option<Value> {
+        Report { resolver: self, stored, faults: Vec::new() }.status()
+    }
+}
+
+/// Writes the status of one resource, and collects its faults with their fields.
+pub(crate) struct Report<'a> {
+    pub(crate) resolver: Resolver<'a>,
+    pub(crate) stored: &'a Stored,
+    pub(crate) faults: Vec<(String, Fault)>,
+}
+
+impl<'a> Report<'a> {
+    pub(crate) fn status(&mut self) -> Option<Value> {
+        match &self.stored.resource.spec {
+            Spec::GatewayClass(_) => {
+                let fault = self.resolver.own_class(&self.stored.id().name).err();
+                Some(json!({ "conditions": [self.check(ACCEPTED, "spec.controllerName", fault)] }))
+            }
+            Spec::KubernetesGateway(_) => Some(self.parent("spec.gatewayClassName")),
+            Spec::ListenerSet(_) => Some(self.parent("spec.parentRef")),
+            Spec::BackendTlsPolicy(policy) => Some(self.policy(policy)),
+            _ => Route::of(self.stored).map(|route| self.route(route)),
+        }
+    }
+
+    fn route(&mut self, route: Route<'_>) -> Value {
+        let parents = route.parent_refs.iter().enumerate().map(|(index, parent)| {
+            let refusal = self.resolver.attach(route, parent).err();
+            let accepted = self.check(ACCEPTED, &format!("spec.parentRefs[{index}]"), refusal);
+            let unresolved = self.resolver.unresolved(route, parent.place());
+            let resolved = self.unless(RESOLVED_REFS, unresolved.first().map(|(_, fault)| fault));
+            for (field, fault) in unresolved {
+                self.note(&field, fault);
+            }
+            json!({ "parentRef": parent, "controllerName": CONTROLLER, "conditions": [accepted, resolved] })
+        });
+        json!({ "parents": parents.collect::<Vec<_>>() })
+    }
+
+    /// A policy holds for all callers of a Service, so the Service is its ancestor.
+    fn policy(&mut self, policy: &BackendTlsPolicy) -> Value {
+        let authorities = policy_authorities(policy, self.stored.id(), self.resolver.snapshot);
+        let resolved = self.check(RESOLVED_REFS, "spec.validation.caCertificateRefs", authorities.fault.clone());
+        let ancestors = policy.target_refs.iter().enumerate().map(|(index, target)| {
+            let accepted = match self.resolver.attach_policy(self.stored.id(), target) {
+                Ok(()) => self.unless(ACCEPTED, authorities.none_valid().as_ref()),
+                Err(fault) => self.check(ACCEPTED, &format!("spec.targetRefs[{index}]"), Some(fault)),
+            };
+            json!({ "ancestorRef": target, "controllerName": CONTROLLER, "conditions": [accepted, resolved] })
+        });
+        json!({ "ancestors": ancestors.collect::<Vec<_>>() })
+    }
+
+    /// The status of a Gateway or `ListenerSet`. `field` names what it belongs to.
+    fn parent(&mut self, field: &str) -> Value {
+        let all = match self.resolver.parent(self.stored) {
+            Ok(parent) => self.resolver.declared(parent),
+            Err(fault) => {
+                let conditions = [ACCEPTED, PROGRAMMED].map(|kind| self.check(kind, field, Some(fault.clone())));
+                return json!({ "conditions": conditions });
+            }
+        };
+        let own: Vec<_> = all.iter().filter(|listener| listener.parent.id == self.stored.id()).collect();
+        let listeners: Vec<_> =
+            own.iter().enumerate().map(|(index, listener)| self.listener(index, listener, &all)).collect();
+        let Some(gateway) = self.stored.spec::<KubernetesGateway>() else {
+            return json!({ "conditions": self.summary(&own, LISTENERS_NOT_VALID), "listeners": listeners });
+        };
+        let conditions = [self.summary(&own, "Invalid"), self.gateway_conditions(gateway, &own)].concat();
+        let of_sets = all[own.len()..].iter().filter(|listener| self.resolver.programmed(listener).is_ok());
+        let sets: BTreeSet<_> = of_sets.map(|listener| listener.parent.id).collect();
+        let addresses = gateway.addresses.iter().filter_map(GatewayAddress::ip);
+        let addresses: Vec<_> = addresses.map(|ip| json!({ "type": GatewayAddress::IP, "value": ip })).collect();
+        json!({ "addresses": addresses, "conditions": conditions, "listeners": listeners, "attachedListenerSets": sets.len() })
+    }
+
+    /// `Accepted` and `Programmed`, which hold if one listener serves. `not_programmed` is the reason if none does.
+    fn summary(&self, listeners: &[&Declared<'a>], not_programmed: &'static str) -> Vec<Value> {
+        let invalid = listeners.iter().filter(|listener| self.resolver.programmed(listener).is_err());
+        let invalid: Vec<_> = invalid.map(|listener| listener.spec.name.as_str()).collect();
+        let message = format!("these listeners are not valid: {}", invalid.join(", "));
+        if invalid.is_empty() {
+            vec![self.unless(ACCEPTED, None), self.unless(PROGRAMMED, None)]
+        } else if invalid.len() < listeners.len() {
+            vec![self.condition(ACCEPTED, "True", LISTENERS_NOT_VALID, &message), self.unless(PROGRAMMED, None)]
+        } else {
+            vec![
+                self.condition(ACCEPTED, "False", LISTENERS_NOT_VALID, &message),
+                self.condition(PROGRAMMED, "False", not_programmed, &message),
+            ]
+        }
+    }
+
+    fn gateway_conditions(&mut self, gateway: &KubernetesGateway, listeners: &[&Declared<'a>]) -> Vec<Value> {
+        let unresolved = listeners.iter().find_map(|listener| self.unresolved(listener));
+        let unresolved = unresolved.map(|fault| Fault { reason: "ListenersNotResolved", ..fault });
+        let mut conditions = vec![match gateway_certificate(gateway, self.stored.id(), self.resolver.snapshot) {
+            Some(Err(fault)) => self.check(RESOLVED_REFS, "spec.tls.backend.clientCertificateRef", Some(fault)),
+            _ => self.unless(RESOLVED_REFS, unresolved.as_ref()),
+        }];
+        if gateway.tls.has_insecure_fallback() {
+            let (kind, message) =
+                ("InsecureFrontendValidationMode", "AllowInsecureFallback admits clients without a valid certificate");
+            conditions.push(self.condition(kind, "True", "ConfigurationChanged", message));
+            self.note("spec.tls.frontend", Fault::new(kind, message));
+        }
+        conditions
+    }
+
+    fn listener(&mut self, index: usize, listener: &Declared<'a>, all: &[Declared<'a>]) -> Value {
+        let (field, spec) = (format!("spec.listeners[{index}]"), listener.spec);
+        let mut conditions = vec![
+            self.check(ACCEPTED, &field, self.resolver.accepted(listener).err()),
+            self.check(RESOLVED_REFS, &field, self.unresolved(listener)),
+            self.check(PROGRAMMED, &field, self.resolver.programmed(listener).err()),
+            match &listener.conflict {
+                Some(Fault { reason, message }) => self.condition("Conflicted", "True", reason, message),
+                None => self.condition("Conflicted", "False", "NoConflicts", ""),
+            },
+        ];
+        if let Some(other) = all.iter().find(|other| overlap(spec, other.spec)) {
+            let message = format!("the hostname overlaps with that of listener {}", other.spec.name);
+            conditions.push(self.condition("OverlappingTLSConfig", "True", "OverlappingHostnames", &message));
+        }
+        let kinds: Vec<_> =
+            spec.route_kinds().iter().map(|kind| json!({ "group": GROUP, "kind": kind.name() })).collect();
+        let routes = self.resolver.routes_of_listener(listener.parent.id, spec).len();
+        json!({ "name": spec.name, "supportedKinds": kinds, "attachedRoutes": routes, "conditions": conditions })
+    }
+
+    /// The first broken reference of a listener.
+    fn unresolved(&self, listener: &Declared<'a>) -> Option<Fault> {
+        let Declared { parent, spec, .. } = *listener;
+        let supported = spec.route_kinds();
+        let invalid =
+            spec.allowed_routes.kinds.iter().find(|one| !one.kind().is_some_and(|kind| supported.contains(&kind)));
+        let kinds = invalid.map(|one| {
+            Fault::new("InvalidRouteKinds", format!("a listener for {} takes no {}", spec.protocol, one.kind))
+        });
+        self.resolver.termination(parent, spec).err().or(self.resolver.client_authorities(parent, spec).fault).or(kinds)
+    }
+
+    /// As [`Self::unless`], and notes the fault for a warning about `field`.
+    fn check(&mut self, kind: &str, field: &str, fault: Option<Fault>) -> Value {
+        let condition = self.unless(kind, fault.as_ref());
+        if let Some(fault) = fault {
+            self.note(field, fault);
+        }
+        condition
+    }
+
+    /// One cause often fails several conditions. It gets one warning.
+    fn note(&mut self, field: &str, fault: Fault) {
+        if !self.faults.iter().any(|(at, known)| at == field && known.message == fault.message) {
+            self.faults.push((field.to_owned(), fault));
+        }
+    }
+
+    /// A condition that holds unless there is a fault.
+    fn unless(&self, kind: &str, fault: Option<&Fault>) -> Value {
+        match fault {
+            None => self.condition(kind, "True", kind, ""),
+            Some(Fault { reason: PENDING, message }) => self.condition(kind, "Unknown", PENDING, message),
+            Some(Fault { reason, message }) => self.condition(kind, "False", reason, message),
+        }
+    }
+
+    /// The revision of a resource's last change is its generation.
+    fn condition(&self, kind: &str, status: &str, reason: &str, message: &str) -> Value {
+        let generation = self.stored.modified.get();
+        json!({ "type": kind, "status": status, "reason": reason, "message": message, "observedGeneration": generation })
+    }
+}
+
+/// Whether a client may send requests for one listener over its TLS connection to the other.
+fn overlap(left: &ListenerSpec, right: &ListenerSpec) -> bool {
+    let have_tls = [left, right].iter().all(|one| one.protocol().is_some_and(ListenerProtocol::has_tls));
+    have_tls
+        && left.port == right.port
+        && left.hostname != right.hostname
+        && narrower(left.hostname(), right.hostname()).is_some()
+}

@@ -1,0 +1,87 @@
+//! The certificates with which a listener terminates TLS.
+
+use resources::{
+    Id, Kind,
+    kinds::{
+        config_map::AUTHORITIES,
+        gateway::TlsMode,
+        gateway_api::{Fault, FrontendMode, ListenerSpec, ListenerTlsMode, MODE_OPTION, ObjectRef},
+        secret::Secret,
+    },
+};
+
+use super::{Resolver, authorities::Authorities, existing, listeners::Parent, permit};
+use crate::mesh::Snapshot;
+
+const INVALID_CERTIFICATE: &str = "InvalidCertificateRef";
+
+/// The TLS of a listener, in the terms of Istio's servers.
+#[derive(Default)]
+pub(crate) struct Termination<'a> {
+    pub(crate) mode: TlsMode,
+    /// Each has a certificate.
+    pub(crate) secrets: Vec<(Id, &'a Secret)>,
+    /// The authorities of clients, PEM.
+    pub(crate) authorities: Option<Vec<u8>>,
+    /// Their revocation lists, PEM.
+    pub(crate) revocations: Option<Vec<u8>>,
+    /// Whether a client gets in with a certificate of another authority.
+    pub(crate) accepts_invalid: bool,
+}
+
+impl<'a> Resolver<'a> {
+    /// How a listener of `parent` terminates TLS. `None` if it does not.
+    pub(super) fn termination(
+        self,
+        parent: Parent<'a>,
+        listener: &ListenerSpec,
+    ) -> Result<Option<Termination<'a>>, Fault> {
+        let Some(tls) = listener.tls.as_ref().filter(|tls| tls.mode == ListenerTlsMode::Terminate) else {
+            return Ok(None);
+        };
+        let mode = tls.istio_mode().unwrap_or(TlsMode::Mutual);
+        if mode == TlsMode::IstioMutual {
+            return Ok(Some(Termination { mode, ..Termination::default() }));
+        }
+        let secrets = tls
+            .certificate_refs
+            .iter()
+            .map(|secret| certificate(self.snapshot, parent.id, secret, INVALID_CERTIFICATE));
+        let mut termination =
+            Termination { mode, secrets: secrets.collect::<Result<_, _>>()?, ..Termination::default() };
+        if let Some(validation) = parent.gateway.tls.validation(listener) {
+            termination.accepts_invalid = validation.mode == FrontendMode::AllowInsecureFallback;
+            termination.mode = if termination.accepts_invalid { TlsMode::OptionalMutual } else { TlsMode::Mutual };
+            termination.authorities = Some(self.client_authorities(parent, listener).pem);
+        } else if mode != TlsMode::Simple {
+            let trusted =
+                termination.secrets.iter().map(|(_, secret)| *secret).find(|secret| secret.authorities().is_some());
+            let trusted = trusted.ok_or_else(|| {
+                Fault::new(INVALID_CERTIFICATE, format!("{MODE_OPTION} needs a Secret with {AUTHORITIES}"))
+            })?;
+            (termination.authorities, termination.revocations) = (trusted.authorities(), trusted.revocations());
+        }
+        Ok(Some(termination))
+    }
+
+    /// The authorities that the Gateway names for the clients of a listener.
+    pub(super) fn client_authorities(self, parent: Parent<'_>, listener: &ListenerSpec) -> Authorities {
+        let references = parent.gateway.tls.validation(listener).map(|validation| &validation.ca_certificate_refs[..]);
+        Authorities::of(self.snapshot, parent.gateway_id, references.unwrap_or_default(), "InvalidCACertificateKind")
+    }
+}
+
+/// The secret with a certificate that `user` refers to. If it is invalid, the fault has `reason`.
+pub(super) fn certificate<'a>(
+    snapshot: &'a Snapshot,
+    user: &Id,
+    reference: &ObjectRef,
+    reason: &'static str,
+) -> Result<(Id, &'a Secret), Fault> {
+    let id = reference.target(&user.namespace).of_kinds(&[Kind::Secret], reason)?;
+    permit(snapshot, user, &id)?;
+    match existing(snapshot, &id, reason)?.spec::<Secret>() {
+        Some(secret) if secret.certificate().is_some() => Ok((id, secret)),
+        _ => Err(Fault::new(reason, format!("{id} lacks tls.crt or tls.key"))),
+    }
+}

@@ -1,0 +1,219 @@
+//! What is refused, and what statuses say. The tables in `tests/end_to_end/beside_envoy/` test the traffic.
+
+use resources::kinds::gateway_api::GROUP;
+use serde_json::{Value, json};
+
+use super::{Resolver, backend_tls::backend_tls, listeners::CONTROLLER};
+use crate::{
+    mesh::{Catalog, Snapshot},
+    testing::{certificate, mesh, problems, read, secret, warnings, with},
+};
+
+const BASE: &str = "
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {ports: [{name: http, port: 80}, {name: tcp, port: 81}]}
+---
+{apiVersion: v1, kind: Namespace, metadata: {name: blue, labels: {team: blue}}}
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: Gateway
+metadata: {name: edge}
+spec:
+  gatewayClassName: istio
+  allowedListeners: {namespaces: {from: Same}}
+  listeners:
+  - {name: own, port: 80, protocol: HTTP, hostname: '*.own.test'}
+  - name: teams
+    port: 80
+    protocol: HTTP
+    allowedRoutes: {namespaces: {from: Selector, selector: {matchExpressions: [{key: team, operator: Exists}]}}}
+";
+
+fn base() -> Snapshot {
+    let authority = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "ca"}, "data": {"ca.crt": certificate("ca.test").0}});
+    mesh(&[BASE, &secret("shop", "shop.test"), &authority.to_string()].join("\n---\n"))
+}
+
+/// `name` is `NAME` or `NAMESPACE/NAME`.
+fn resource(kind: &str, name: &str, spec: &str) -> String {
+    let (namespace, name) = name.split_once('/').unwrap_or(("default", name));
+    format!(
+        "apiVersion: {GROUP}/v1\nkind: {kind}\nmetadata: {{name: {name}, namespace: {namespace}}}\nspec: {{{spec}}}\n"
+    )
+}
+
+/// The status of the last resource of `text`, once it is applied.
+fn status(before: &Snapshot, text: &str) -> Value {
+    let (snapshot, id) = (with(before, text), read(text).pop().expect("a resource").resource.id);
+    let resolver = Resolver { snapshot: &snapshot, catalog: &Catalog::new(&snapshot) };
+    resolver.status(snapshot.get(&id).expect("applied")).expect("a status")
+}
+
+/// The conditions that tell of something unusual, as `TYPE:REASON`.
+fn unusual(part: &Value) -> String {
+    let conditions = part["conditions"].as_array().expect("conditions").iter();
+    let unusual = conditions.filter(|one| one["type"] != one["reason"] && one["reason"] != "NoConflicts");
+    unusual.map(|one| format!("{}:{}", one["type"], one["reason"]).replace('"', "")).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn a_route_says_why_it_is_not_attached() {
+    let base = base();
+    for (name, parent, hostname, expected) in [
+        ("r", "name: edge", "a.own.test", ""),
+        ("r", "name: edge", "own.test", "Accepted:NoMatchingListenerHostname"),
+        ("r", "name: nobody", "", "Accepted:NoMatchingParent"),
+        ("r", "name: edge, sectionName: own, port: 81", "", "Accepted:NoMatchingParent"),
+        ("r", "name: edge, sectionName: teams", "", "Accepted:NotAllowedByListeners"),
+        ("blue/r", "name: edge, namespace: default", "", ""),
+        ("red/r", "name: edge, namespace: default", "", "Accepted:NotAllowedByListeners"),
+        ("r", "group: core, kind: Service, name: web", "", ""),
+        ("r", "kind: Service, name: web", "", "Accepted:NoMatchingParent"),
+        ("r", "group: '', kind: Service, name: web, port: 81", "", "Accepted:NotAllowedByListeners"),
+    ] {
+        let route = resource("HTTPRoute", name, &format!("parentRefs: [{{{parent}}}], hostnames: [{hostname}]"));
+        assert_eq!(unusual(&status(&base, &route)["parents"][0]), expected, "{route}");
+        assert_eq!(warnings(&base, &route).len(), usize::from(!expected.is_empty()), "{route}");
+    }
+}
+
+#[test]
+fn a_route_says_which_backend_is_invalid() {
+    let base = base();
+    let by_hostname = "group: networking.istio.io, kind: Hostname, name: web.default.svc.cluster.local, port: 80";
+    for (name, backend, expected) in [
+        ("r", "name: nobody, port: 80", "BackendNotFound"),
+        ("r", "name: web, port: 82", "BackendNotFound"),
+        ("r", "kind: Bucket, name: web", "InvalidKind"),
+        ("blue/r", "name: web, namespace: default, port: 80", "RefNotPermitted"),
+        ("blue/r", "name: nobody, namespace: default, port: 80", "RefNotPermitted"),
+        ("blue/r", by_hostname, "RefNotPermitted"),
+    ] {
+        let spec =
+            format!("parentRefs: [{{name: edge, namespace: default}}], rules: [{{backendRefs: [{{{backend}}}]}}]");
+        let route = resource("GRPCRoute", name, &spec);
+        assert_eq!(unusual(&status(&base, &route)["parents"][0]), format!("ResolvedRefs:{expected}"), "{route}");
+        assert_eq!(warnings(&base, &route)[0].field, "spec.rules[0].backendRefs[0]");
+    }
+}
+
+#[test]
+fn a_listener_says_why_it_does_not_serve() {
+    let base = base();
+    for (listener, expected) in [
+        ("port: 443, protocol: HTTPS, tls: {certificateRefs: [{name: shop}]}", ""),
+        (
+            "port: 443, protocol: HTTPS, tls: {certificateRefs: [{name: x}]}",
+            "ResolvedRefs:InvalidCertificateRef Programmed:Invalid",
+        ),
+        (
+            "port: 443, protocol: TLS, tls: {certificateRefs: [{name: x, namespace: blue}]}",
+            "ResolvedRefs:RefNotPermitted Programmed:Invalid",
+        ),
+        (
+            "port: 444, protocol: HTTPS, tls: {certificateRefs: [{name: shop}]}",
+            "Accepted:NoValidCACertificate ResolvedRefs:InvalidCACertificateRef Programmed:Invalid",
+        ),
+        ("port: 80, protocol: UDP", "Accepted:UnsupportedProtocol Programmed:Invalid"),
+        ("port: 81, protocol: HTTP, allowedRoutes: {kinds: [{kind: TCPRoute}]}", "ResolvedRefs:InvalidRouteKinds"),
+        (
+            "port: 80, protocol: TCP",
+            "Accepted:ProtocolConflict Programmed:ProtocolConflict Conflicted:ProtocolConflict",
+        ),
+    ] {
+        let tls = "{frontend: {perPort: [{port: 444, tls: {validation: {caCertificateRefs: [{kind: ConfigMap, name: x}]}}}]}}";
+        let listeners = format!("[{{name: a, {listener}}}, {{name: b, port: 80, protocol: HTTP}}]");
+        let gateway = resource("Gateway", "g", &format!("gatewayClassName: istio, tls: {tls}, listeners: {listeners}"));
+        assert_eq!(unusual(&status(&base, &gateway)["listeners"][0]), expected, "{listener}");
+        assert_eq!(warnings(&base, &gateway).is_empty(), expected.is_empty(), "{listener}");
+    }
+}
+
+#[test]
+fn only_gateways_of_our_classes_are_served() {
+    let gateway = resource("Gateway", "g", "gatewayClassName: own, listeners: [{name: a, port: 80, protocol: HTTP}]");
+    let class = |controller: &str| resource("GatewayClass", "own", &format!("controllerName: {controller}"));
+    let pending = "Accepted:Pending Programmed:Pending";
+    for (class, expected) in [(String::new(), pending), (class("example.com/other"), pending), (class(CONTROLLER), "")]
+    {
+        assert_eq!(unusual(&status(&mesh(&class), &gateway)), expected, "{class}");
+    }
+}
+
+#[test]
+fn a_listener_set_takes_only_what_is_free() {
+    let invalid = "Accepted:ListenersNotValid Programmed:ListenersNotValid";
+    let mut snapshot = base();
+    for (name, listener, expected) in [
+        ("blue/stranger", "protocol: HTTP, hostname: a.test", "Accepted:NotAllowed Programmed:NotAllowed"),
+        ("tcp", "protocol: TCP", invalid),
+        ("older", "protocol: HTTP, hostname: a.test", ""),
+        ("newer", "protocol: HTTP, hostname: a.test", invalid),
+    ] {
+        let spec =
+            format!("parentRef: {{name: edge, namespace: default}}, listeners: [{{name: a, port: 80, {listener}}}]");
+        let set = resource("ListenerSet", name, &spec);
+        assert_eq!(unusual(&status(&snapshot, &set)), expected, "{name}");
+        snapshot = with(&snapshot, &set);
+    }
+    let gateway = status(&with(&snapshot, &resource("HTTPRoute", "r", "parentRefs: [{name: edge}]")), BASE);
+    assert_eq!(gateway["attachedListenerSets"], 1);
+    assert_eq!([0, 1].map(|at| gateway["listeners"][at]["attachedRoutes"].as_u64()), [Some(1), Some(0)]);
+}
+
+#[test]
+fn one_policy_counts_for_a_port() {
+    let mut snapshot = base();
+    for (name, target, authority, expected) in [
+        ("older", "name: web", "ca", ""),
+        ("newer", "name: web", "ca", "Accepted:Conflicted"),
+        (
+            "port",
+            "name: web, sectionName: tcp",
+            "x",
+            "Accepted:NoValidCACertificate ResolvedRefs:InvalidCACertificateRef",
+        ),
+        ("lost", "name: web, sectionName: x", "ca", "Accepted:TargetNotFound"),
+    ] {
+        let validation =
+            format!("{{hostname: {name}.test, caCertificateRefs: [{{kind: ConfigMap, name: {authority}}}]}}");
+        let policy =
+            resource("BackendTLSPolicy", name, &format!("targetRefs: [{{{target}}}], validation: {validation}"));
+        assert_eq!(unusual(&status(&snapshot, &policy)["ancestors"][0]), expected, "{name}");
+        snapshot = with(&snapshot, &policy);
+    }
+    let catalog = Catalog::new(&snapshot);
+    let host = catalog.first("web.default.svc.cluster.local").expect("declared");
+    let names: Vec<_> =
+        host.ports.iter().filter_map(|port| backend_tls(&snapshot, host, port)).map(|tls| tls.sni).collect();
+    assert_eq!(names, ["older.test", "port.test"]);
+}
+
+#[test]
+fn rules_are_refused_where_kubernetes_refuses_them() {
+    let rewrite = "{type: URLRewrite, urlRewrite: {path: {type: ReplacePrefixMatch, replacePrefixMatch: /b}}}";
+    let redirect = "{type: RequestRedirect, requestRedirect: {}}";
+    let mirror =
+        "{type: RequestMirror, requestMirror: {backendRef: {name: web, port: 80}, fraction: {denominator: 0}}}";
+    for (rule, field) in [
+        ("matches: [{path: {value: a}}]", "matches[0].path.value"),
+        ("matches: [{path: {value: /a/../b}}]", "matches[0].path.value"),
+        ("matches: [{path: {type: RegularExpression, value: '('}}]", "matches[0].path.value"),
+        ("matches: [{method: get}]", "matches[0].method"),
+        ("backendRefs: [{name: web}]", "backendRefs[0]"),
+        ("timeouts: {request: 1s, backendRequest: 2s}", "timeouts.backendRequest"),
+        ("filters: [{type: CORS}]", "filters[0]"),
+        ("filters: [{type: CORS, cors: {allowOrigins: [a.test]}}]", "filters[0].cors.allowOrigins[0]"),
+        (&format!("filters: [{mirror}]"), "filters[0].requestMirror"),
+        (&format!("filters: [{rewrite}, {rewrite}]"), "filters[1]"),
+        (&format!("filters: [{rewrite}, {redirect}]"), "filters"),
+        (&format!("filters: [{rewrite}], matches: [{{path: {{type: Exact}}}}]"), "filters[0].urlRewrite.path"),
+        (&format!("filters: [{redirect}], backendRefs: [{{name: web, port: 80}}]"), "backendRefs"),
+    ] {
+        let found = problems(&mesh(""), &resource("HTTPRoute", "r", &format!("rules: [{{{rule}}}]")));
+        let fields: Vec<_> = found.into_iter().map(|problem| problem.field).collect();
+        assert_eq!(fields, [format!("spec.rules[0].{field}")], "{rule}");
+    }
+}

@@ -1,0 +1,131 @@
+//! The names by which workloads call the hosts of the mesh. Sidecars that load hosts on demand ask by these.
+
+use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
+
+use resources::{DOMAIN, Stored, covers, full_name, kinds::virtual_service::VirtualService};
+
+use super::{ChangedResource, Changes, Host, OrderedMap, Read, hosts::declared_hosts, note};
+
+/// The hosts of Services, service entries and virtual services, each with the number of times that resources name it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct HostNames {
+    /// See [`Self::domains`].
+    domains: OrderedMap<String, usize>,
+    wildcards: OrderedMap<String, usize>,
+    /// Single IP addresses, each with a host that has it.
+    addresses: OrderedMap<(String, String), usize>,
+}
+
+impl HostNames {
+    /// Follows a change of the configuration.
+    pub(super) fn update(&mut self, changed: &[ChangedResource], history: &mut Changes) {
+        // New names count first, so that a name which stays is never seen as gone.
+        let new = changed.iter().flat_map(|change| &change.after).map(|stored| (stored, 1));
+        let old = changed.iter().flat_map(|change| &change.before).map(|stored| (stored, -1));
+        for (stored, step) in new.chain(old) {
+            for host in declared_hosts(stored) {
+                self.count_addresses(&host, step, history);
+            }
+            for host in hosts_of(stored) {
+                if host.starts_with('*') {
+                    if count(&mut self.wildcards, host, step) {
+                        history.change(Read::Wildcards);
+                    }
+                    continue;
+                }
+                for domain in domains_of(host) {
+                    if count(&mut self.domains, domain, step) {
+                        history.change(Read::Domains);
+                    }
+                }
+            }
+        }
+    }
+
+    fn count_addresses(&mut self, host: &Host, step: isize, history: &mut Changes) {
+        for subnet in host.addresses() {
+            if let Some(address) = subnet.host() {
+                history.change_hosts(&address);
+                count(&mut self.addresses, (address.clone(), host.name.clone()), step);
+                if count(&mut self.domains, domain_of_address(address, host), step) {
+                    history.change(Read::Domains);
+                }
+            } else if count(&mut self.wildcards, host.name.clone(), step) {
+                history.change(Read::Wildcards);
+            }
+        }
+    }
+
+    /// Every name with a dot that may mean a host other than a wildcard. `*.shop` stands for one more label, and `10.96.*` for
+    /// a range of addresses. So the list does not grow with the number of Services.
+    pub(crate) fn domains(&self) -> impl Iterator<Item = &String> {
+        note(|| Read::Domains);
+        self.domains.keys()
+    }
+
+    /// The hosts that stand for many names, or for a range of addresses.
+    pub(crate) fn wildcards(&self) -> impl Iterator<Item = &String> {
+        note(|| Read::Wildcards);
+        self.wildcards.keys()
+    }
+
+    /// The full names of all hosts that `name` may mean for a workload of `namespace`. They need not exist.
+    pub(crate) fn candidates(&self, name: &str, namespace: &str) -> BTreeSet<String> {
+        let service = match name.split('.').count() {
+            1 => Some(full_name(name, namespace)),
+            2 => Some(format!("{name}.svc.{DOMAIN}")),
+            3 => Some(format!("{name}.{DOMAIN}")),
+            _ => None,
+        };
+        let wildcards = self.wildcards().filter(|pattern| covers(pattern, name)).cloned();
+        note(|| Read::Host(name.to_owned()));
+        let addresses = self.addresses.from(&(name.to_owned(), String::new()));
+        let by_address = addresses.take_while(|((address, _), _)| address == name).map(|((_, host), _)| host.clone());
+        wildcards.chain(service).chain(by_address).chain([name.to_owned()]).collect()
+    }
+}
+
+/// The full names of the hosts that a resource gives to sidecars.
+fn hosts_of(stored: &Arc<Stored>) -> Vec<String> {
+    let Some(service) = stored.spec::<VirtualService>() else {
+        return declared_hosts(stored).into_iter().map(|host| host.name).collect();
+    };
+    service
+        .hosts
+        .iter()
+        .filter(|_| service.is_for_sidecars())
+        .map(|host| full_name(host, &stored.id().namespace))
+        .collect()
+}
+
+fn domains_of(host: String) -> Vec<String> {
+    let service = host.strip_suffix(DOMAIN).and_then(|name| name.strip_suffix(".svc.")?.split_once('.'));
+    match service {
+        Some((_, rest)) => vec![format!("*.{rest}"), format!("*.{rest}.svc"), format!("*.{rest}.svc.{DOMAIN}")],
+        // The same for the services of another cluster, `SERVICE.NAMESPACE.PEER.mesh`.
+        None => match host.split('.').collect::<Vec<_>>()[..] {
+            [_, namespace, peer, "mesh"] => vec![format!("*.{namespace}.{peer}.mesh")],
+            _ => vec![host],
+        },
+    }
+}
+
+/// The addresses of Services come from one range, in which there is nothing else.
+fn domain_of_address(address: String, host: &Host) -> String {
+    match address.parse::<Ipv4Addr>().map(|address| address.octets()) {
+        Ok([first, second, ..]) if host.is_service() => format!("{first}.{second}.*"),
+        _ => address,
+    }
+}
+
+/// Adds `step` to the count of `key`. Returns whether the key is new or gone.
+fn count<K: Ord + Clone>(counts: &mut OrderedMap<K, usize>, key: K, step: isize) -> bool {
+    let before = counts.get(&key).copied().unwrap_or_default();
+    let now = before.saturating_add_signed(step);
+    if now == 0 {
+        counts.remove(&key);
+    } else {
+        counts.insert(key, now);
+    }
+    before == 0 || now == 0
+}

@@ -1,0 +1,123 @@
+//! The hosts that resources declare.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use resources::{
+    Protocol, Resolution, Spec, Stored, full_name,
+    kinds::{
+        service::{EXPORT_TO, Service, TargetPort},
+        service_entry::ServiceEntry,
+        service_import::{ImportedPort, ServiceImport},
+    },
+};
+
+use super::{Host, Port, Source, Target};
+
+fn service_host(stored: &Arc<Stored>, service: &Service) -> Host {
+    let id = stored.id();
+    let ports = service.ports.iter().filter(|port| port.is_tcp()).filter_map(|port| {
+        let number = u16::try_from(port.port).ok()?;
+        let target = match &port.target_port {
+            None | Some(TargetPort::Number(0)) => Target::Number(number),
+            Some(TargetPort::Number(target)) => Target::Number(u16::try_from(*target).ok()?),
+            Some(TargetPort::Name(name)) => Target::Name(name.clone()),
+        };
+        let protocol = port.declared_protocol();
+        Some(Port { number, name: port.name.clone(), protocol: protocol.unwrap_or(Protocol::Unknown), target })
+    });
+    let is_alias = service.alias_of().is_some();
+    let web = WEB_PORTS.into_iter().filter(|_| is_alias && service.ports.is_empty());
+    let web =
+        web.map(|(number, protocol)| Port { number, name: String::new(), protocol, target: Target::Number(number) });
+    let export_to = stored.resource.annotations.get(EXPORT_TO);
+    Host {
+        name: full_name(&id.name, &id.namespace),
+        ports: ports.chain(web).collect(),
+        source: if is_alias { Source::Inline } else { Source::Selector(service.selector.clone()) },
+        resolution: if is_alias { Resolution::Dns } else { Resolution::Static },
+        subject_alt_names: Vec::new(),
+        export_to: export_to.into_iter().flat_map(|list| list.split(',')).map(|to| to.trim().to_owned()).collect(),
+        workloads: Vec::new(),
+        stored: stored.clone(),
+    }
+}
+
+/// The ports of an `ExternalName` that lists none, if the mesh does not know the other host either.
+const WEB_PORTS: [(u16, Protocol); 2] = [(80, Protocol::Http), (443, Protocol::Tcp)];
+
+fn entry_host(name: &str, stored: &Arc<Stored>, entry: &ServiceEntry) -> Host {
+    let selector = entry.workload_selector.as_ref().map(|selector| &selector.labels);
+    Host {
+        name: name.to_owned(),
+        ports: entry_ports(entry).collect(),
+        source: selector.map_or(Source::Inline, |labels| Source::Selector(labels.clone())),
+        resolution: entry.resolution_of(name),
+        subject_alt_names: entry.subject_alt_names.clone(),
+        export_to: entry.export_to.clone(),
+        workloads: Vec::new(),
+        stored: stored.clone(),
+    }
+}
+
+fn entry_ports(entry: &ServiceEntry) -> impl Iterator<Item = Port> {
+    entry.ports.iter().filter(|port| port.is_tcp()).filter_map(|port| {
+        let number = u16::try_from(port.number).ok()?;
+        let target = u16::try_from(port.target_port).ok().filter(|target| *target != 0);
+        let protocol = Protocol::parse(&port.protocol).or_else(|| Protocol::parse(&port.name));
+        Some(Port {
+            number,
+            name: port.name.clone(),
+            protocol: protocol.unwrap_or(Protocol::Unknown),
+            target: Target::Number(target.unwrap_or(number)),
+        })
+    })
+}
+
+/// Gives the service entries of a host the ports of their namespace's other entries, as in Istio. The oldest comes first.
+pub(super) fn join_ports(mut declared: Vec<Arc<Host>>) -> Vec<Arc<Host>> {
+    let resources: Vec<_> = declared.iter().map(|host| host.stored.clone()).collect();
+    for host in &mut declared {
+        let Some(own) = host.stored.spec::<ServiceEntry>() else { continue };
+        let near = resources.iter().filter(|stored| stored.id().namespace == host.namespace());
+        let alike =
+            near.filter_map(|stored| stored.spec::<ServiceEntry>()).filter(|other| own.differs_in_ports_only(other));
+        let mut numbers = BTreeSet::new();
+        let all: Vec<_> = alike.flat_map(entry_ports).filter(|port| numbers.insert(port.number)).collect();
+        if all != host.ports {
+            Arc::make_mut(host).ports = all;
+        }
+    }
+    declared
+}
+
+pub(super) fn import_hosts(import: &ServiceImport, stored: &Arc<Stored>) -> Vec<Host> {
+    let port = |port: &ImportedPort| {
+        let number = u16::try_from(port.number).ok()?;
+        let protocol = Protocol::parse(&port.protocol).unwrap_or(Protocol::Unknown);
+        Some(Port { number, name: port.name.clone(), protocol, target: Target::Number(number) })
+    };
+    let host = |name| Host {
+        name,
+        stored: stored.clone(),
+        ports: import.ports.iter().filter_map(port).collect(),
+        source: Source::Inline,
+        resolution: Resolution::Static,
+        subject_alt_names: Vec::new(),
+        export_to: Vec::new(),
+        workloads: Vec::new(),
+    };
+    ServiceImport::host_name(stored.id()).map(host).into_iter().collect()
+}
+
+/// The hosts that a resource declares, each once. Their workloads are added later.
+pub(super) fn declared_hosts(stored: &Arc<Stored>) -> Vec<Host> {
+    match &stored.resource.spec {
+        Spec::Service(service) => vec![service_host(stored, service)],
+        Spec::ServiceEntry(entry) => {
+            let names: BTreeSet<_> = entry.hosts.iter().collect();
+            names.into_iter().map(|name| entry_host(name, stored, entry)).collect()
+        }
+        Spec::ServiceImport(import) => import_hosts(import, stored),
+        _ => Vec::new(),
+    }
+}

@@ -1,0 +1,123 @@
+//! The identities that hosts and proxies may obtain for their programs.
+
+use resources::kinds::{
+    host_grant::{ALL, HostGrant},
+    registration_entry::RegistrationEntry,
+};
+use types::{Namespace, ServiceAccount, SpiffeId};
+
+use super::Snapshot;
+
+/// The grant by which `host` may give `identity` to a program: `NAMESPACE/NAME`.
+pub fn granting(snapshot: &Snapshot, host: &SpiffeId, identity: &SpiffeId) -> Option<String> {
+    let name = host.host().filter(|_| host.trust_domain() == identity.trust_domain())?;
+    let (namespace, account) = identity.account()?;
+    let mut all = snapshot.all::<HostGrant>();
+    let (_, grant) = all.find(|(stored, _)| stored.id().namespace == namespace.as_str() && stored.id().name == name)?;
+    let is_covered = grant.service_accounts.iter().any(|granted| granted == ALL || granted == account.as_str());
+    is_covered.then(|| format!("{namespace}/{name}"))
+}
+
+/// An entry as proxies and the certificate authority need it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Registered {
+    /// `NAMESPACE/NAME` of the entry.
+    pub name: String,
+    /// The SPIFFE ID that it grants.
+    pub identity: SpiffeId,
+    /// A program must have all of them.
+    pub selectors: Vec<String>,
+}
+
+/// The entries whose identities this proxy may hand out, the oldest first.
+pub fn registered(snapshot: &Snapshot, proxy: &SpiffeId) -> Vec<Registered> {
+    let entries = snapshot.oldest_first::<RegistrationEntry>().into_iter().filter(|(_, entry)| entry.is_for(proxy));
+    let read = entries.filter_map(|(stored, entry)| {
+        let id = stored.id();
+        let namespace = Namespace::parse(&id.namespace).ok()?;
+        let account = ServiceAccount::parse(&entry.service_account).ok()?;
+        Some(Registered {
+            name: format!("{}/{}", id.namespace, id.name),
+            identity: SpiffeId::new(proxy.trust_domain().clone(), namespace, account),
+            selectors: entry.selectors.clone(),
+        })
+    });
+    read.collect()
+}
+
+#[cfg(test)]
+mod grant_tests {
+    use types::{HOSTS_NAMESPACE, SpiffeId};
+
+    use super::granting;
+    use crate::testing::{mesh, problems};
+
+    fn grant(namespace: &str, accounts: &str) -> String {
+        format!(
+            "apiVersion: meshstore.io/v1\nkind: HostGrant\nmetadata: {{name: vm, namespace: {namespace}}}\n\
+             spec: {{serviceAccounts: [{accounts}]}}\n"
+        )
+    }
+
+    #[test]
+    fn a_host_gets_only_what_it_was_granted() {
+        let mesh = mesh(&[grant("default", "shop"), grant("batch", "'*'")].join("---\n"));
+        for (host, identity, expected) in [
+            ("a/ns/meshstore-hosts/sa/vm", "a/ns/default/sa/shop", Some("default/vm")),
+            ("a/ns/meshstore-hosts/sa/vm", "a/ns/batch/sa/any", Some("batch/vm")),
+            ("a/ns/meshstore-hosts/sa/vm", "a/ns/default/sa/bank", None),
+            ("a/ns/meshstore-hosts/sa/vm", "a/ns/other/sa/shop", None),
+            ("a/ns/meshstore-hosts/sa/vm", "b/ns/default/sa/shop", None),
+            ("a/ns/meshstore-hosts/sa/other", "a/ns/default/sa/shop", None),
+            ("a/ns/default/sa/vm", "a/ns/default/sa/shop", None),
+        ] {
+            let id = |path| SpiffeId::parse(&format!("spiffe://{path}")).expect("valid");
+            assert_eq!(granting(&mesh, &id(host), &id(identity)).as_deref(), expected, "{host} {identity}");
+        }
+        assert_eq!(problems(&mesh, &grant(HOSTS_NAMESPACE, "'*'"))[0].field, "metadata.namespace");
+    }
+}
+#[cfg(test)]
+mod entry_tests {
+    use types::SpiffeId;
+
+    use super::registered;
+    use crate::testing::{mesh, problems};
+
+    fn entry(spec: &str) -> String {
+        format!("apiVersion: meshstore.io/v1\nkind: RegistrationEntry\nmetadata: {{name: db}}\nspec: {{{spec}}}\n")
+    }
+
+    #[test]
+    fn an_entry_says_who_gets_what_from_whom() {
+        let cases = [
+            ("serviceAccount: db, selectors: ['unix:uid:70'], proxies: [default/host]", vec![]),
+            ("serviceAccount: db, selectors: ['unix:user:db', 'unix:path:/bin/db'], proxies: [a/b.c]", vec![]),
+            ("serviceAccount: db, selectors: ['unix:group:db'], proxies: [default/host]", vec![]),
+            ("serviceAccount: db, selectors: ['unix:path:/bin/db'], proxies: [default/host]", vec!["spec.selectors"]),
+            ("serviceAccount: db, selectors: [], proxies: [default/host]", vec!["spec.selectors"]),
+            ("serviceAccount: db, selectors: ['unix:uid:070'], proxies: [default/host]", vec!["spec.selectors[0]"]),
+            ("serviceAccount: db, selectors: ['unix:uid:7'], proxies: []", vec!["spec.proxies"]),
+            ("serviceAccount: db, selectors: ['unix:uid:7'], proxies: [host]", vec!["spec.proxies[0]"]),
+            ("serviceAccount: D, selectors: ['unix:uid:7'], proxies: [a/b]", vec!["spec.serviceAccount"]),
+        ];
+        for (spec, fields) in cases {
+            let found: Vec<_> = problems(&mesh(""), &entry(spec)).into_iter().map(|problem| problem.field).collect();
+            assert_eq!(found, fields, "{spec}");
+        }
+        let system = entry("serviceAccount: admin, selectors: ['unix:uid:7'], proxies: [a/b]")
+            .replace("name: db", "name: db, namespace: meshstore-system");
+        assert_eq!(problems(&mesh(""), &system)[0].field, "metadata.namespace");
+    }
+
+    #[test]
+    fn only_the_named_proxies_have_the_entry() {
+        let mesh = mesh(&entry("serviceAccount: db, selectors: ['unix:uid:70'], proxies: [default/host]"));
+        let of = |proxy: &str| {
+            let proxy = SpiffeId::parse(&format!("spiffe://cluster.local/ns/default/sa/{proxy}")).expect("valid");
+            registered(&mesh, &proxy).into_iter().map(|one| (one.name, one.identity.to_string())).collect::<Vec<_>>()
+        };
+        assert_eq!(of("host"), [("default/db".to_owned(), "spiffe://cluster.local/ns/default/sa/db".to_owned())]);
+        assert_eq!(of("other"), []);
+    }
+}

@@ -1,0 +1,82 @@
+//! A snapshot with its indexes.
+
+use std::sync::Arc;
+
+use resources::kinds::service_export::merged_host;
+
+use super::{
+    Catalog, Changes, Read, Snapshot, attachments,
+    destination_rules::{Caller, DestinationRules},
+    host_names::HostNames,
+    virtual_services::VirtualServices,
+};
+use crate::proxy::Proxy;
+
+/// The configuration at one revision, with its indexes. Clones share everything.
+#[derive(Clone, Debug)]
+pub struct Mesh {
+    /// The resources.
+    pub snapshot: Snapshot,
+    pub(crate) catalog: Arc<Catalog>,
+    pub(crate) destination_rules: Arc<DestinationRules>,
+    pub(crate) virtual_services: Arc<VirtualServices>,
+    pub(crate) host_names: Arc<HostNames>,
+    /// When each part has changed.
+    pub(crate) changes: Arc<Changes>,
+}
+
+impl Mesh {
+    /// Indexes a snapshot. The cost depends on what differs from `earlier`.
+    pub fn new(snapshot: Snapshot, earlier: Option<&Self>) -> Self {
+        let nothing = Self {
+            snapshot: Snapshot::empty(snapshot.revision),
+            catalog: Arc::default(),
+            destination_rules: Arc::default(),
+            virtual_services: Arc::default(),
+            host_names: Arc::default(),
+            changes: earlier.map(|earlier| earlier.changes.clone()).unwrap_or_default(),
+        };
+        let earlier = earlier.filter(|earlier| !snapshot.has_other_visibility(&earlier.snapshot));
+        let before = earlier.unwrap_or(&nothing);
+        let mut changed = snapshot.differences(&before.snapshot);
+        snapshot.apply_visibility(&mut changed);
+        let mut mesh = Self { snapshot, ..before.clone() };
+        let history = Arc::make_mut(&mut mesh.changes);
+        *history = history.next();
+        if earlier.is_none() || mesh.snapshot.has_other_settings(&before.snapshot) {
+            history.change_all();
+        }
+        if changed.is_empty() {
+            return mesh;
+        }
+        for change in &changed {
+            history.change(Read::Kind(change.key.kind));
+            history.change(Read::KindIn(change.key.kind, change.key.namespace.clone()));
+            history.change(Read::Resource(change.key.clone()));
+            if let Some(host) = merged_host(&change.key) {
+                history.change(Read::Host(host));
+            }
+        }
+        attachments::note_changes(&mesh.snapshot, &changed, history);
+        Arc::make_mut(&mut mesh.catalog).update(&mesh.snapshot, &changed);
+        mesh.catalog.note_changes(&before.catalog, history);
+        Arc::make_mut(&mut mesh.host_names).update(&changed, history);
+        Arc::make_mut(&mut mesh.destination_rules).update(&changed, history);
+        Arc::make_mut(&mut mesh.virtual_services).update(&changed, history);
+        mesh
+    }
+
+    /// A proxy, as far as destination rules tell proxies apart.
+    pub(crate) fn caller(&self, proxy: &Proxy) -> Caller {
+        self.destination_rules.caller(proxy, &self.snapshot.settings)
+    }
+
+    /// The same configuration, with another part changed that is not of the snapshot.
+    pub(crate) fn changed(&self, read: Read) -> Self {
+        let mut mesh = self.clone();
+        let changes = Arc::make_mut(&mut mesh.changes);
+        *changes = changes.next();
+        changes.change(read);
+        mesh
+    }
+}

@@ -1,0 +1,41 @@
+//! The mesh at one revision: its resources, and an index of its hosts.
+//!
+//! - Everything here is a pure function of a [`Snapshot`]. Nothing reads a clock or depends on the order of a hash map.
+//! - Of two resources in conflict the older one wins, then the one with the lesser name, then the lesser namespace.
+
+mod attachments;
+mod catalog;
+pub(crate) mod destination_rules;
+mod endpoints;
+pub(crate) mod gateway_api;
+mod host_names;
+mod hosts;
+mod identities;
+mod indexed;
+pub(crate) mod mutual_tls;
+mod ordered_map;
+mod peer;
+pub(crate) mod policies;
+mod providers;
+mod reads;
+pub(crate) mod sidecars;
+mod snapshot;
+pub(crate) mod telemetry;
+pub(crate) mod virtual_services;
+mod visibility;
+mod workload_groups;
+
+pub use catalog::Catalog;
+pub(crate) use catalog::{Host, Port, Source, Target};
+pub(crate) use endpoints::{service_of, without_selector};
+pub use identities::{Registered, granting, registered};
+pub use indexed::Mesh;
+pub(crate) use ordered_map::OrderedMap;
+pub(crate) use peer::export_of;
+pub use peer::{Learned, Peer};
+pub(crate) use providers::provider_host;
+pub(crate) use reads::{Changes, Read, Reads, note, recording};
+pub(crate) use snapshot::ChangedResource;
+pub use snapshot::Snapshot;
+pub(crate) use workload_groups::complete_proxy;
+pub use workload_groups::{complete_entry, probe_of};

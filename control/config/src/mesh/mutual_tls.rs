@@ -1,0 +1,78 @@
+//! The mutual TLS mode of each workload and port.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use resources::{
+    Kind, ROOT_NAMESPACE, Stored,
+    kinds::peer_authentication::{MutualTlsMode, PeerAuthentication},
+    selects,
+};
+
+use super::{Read, Snapshot, note};
+
+/// The policies of each namespace, the oldest first.
+type Namespaces = BTreeMap<String, Vec<Arc<Stored>>>;
+
+/// The policies of a snapshot.
+#[derive(Debug, Default)]
+pub(crate) struct PeerAuthentications {
+    now: Arc<Namespaces>,
+    /// Those that held until a moment ago. Some proxies may still follow them.
+    before: Option<Arc<Namespaces>>,
+}
+
+impl PeerAuthentications {
+    pub(crate) fn new(snapshot: &Snapshot, before: Option<&Self>) -> Self {
+        let mut namespaces = Namespaces::new();
+        for (stored, _) in snapshot.oldest_first::<PeerAuthentication>() {
+            namespaces.entry(stored.id().namespace.clone()).or_default().push(stored.clone());
+        }
+        Self { now: Arc::new(namespaces), before: before.map(|before| before.now.clone()) }
+    }
+
+    /// The same policies, after all proxies follow them. `None` if they do already.
+    pub(crate) fn settled(&self) -> Option<Self> {
+        self.before.is_some().then(|| Self { now: self.now.clone(), before: None })
+    }
+
+    /// The policies that can hold for workloads of `namespace`: its own, and those of the mesh.
+    pub(crate) fn of(&self, namespace: &str) -> Policies {
+        note(|| Read::Kind(Kind::PeerAuthentication));
+        let mesh = (namespace != ROOT_NAMESPACE).then_some(ROOT_NAMESPACE);
+        [&self.now, self.before.as_ref().unwrap_or(&self.now)].map(|all| {
+            let found = std::iter::once(namespace).chain(mesh).filter_map(|namespace| all.get(namespace));
+            found.flatten().cloned().collect()
+        })
+    }
+}
+
+/// The policies that can hold for workloads of one namespace: the current ones, and those that held until a moment ago.
+pub(crate) type Policies = [Vec<Arc<Stored>>; 2];
+
+/// The mode of one port of a workload, which has these labels. `ports` are the numbers by which a policy may name the port.
+///
+/// Clients and the workload's proxy do not learn a new mode at the same time. Between `DISABLE` and `STRICT` the port is
+/// permissive for a moment, so that no connection fails.
+pub(crate) fn mode(policies: &Policies, labels: &BTreeMap<String, String>, ports: &[u16]) -> MutualTlsMode {
+    use MutualTlsMode::{Disable, Permissive, Strict};
+    match policies.each_ref().map(|policies| mode_of(policies, labels, ports)) {
+        [Disable, Strict] | [Strict, Disable] => Permissive,
+        [now, _] => now,
+    }
+}
+
+/// The first policy that sets a mode counts: that of the port, the workload, the namespace, the mesh. Of several policies
+/// for the same scope, the oldest counts. The default is permissive.
+fn mode_of(policies: &[Arc<Stored>], labels: &BTreeMap<String, String>, ports: &[u16]) -> MutualTlsMode {
+    let oldest = |of_mesh: bool, fits: &dyn Fn(&PeerAuthentication) -> bool| {
+        let policies = policies.iter().filter(|stored| of_mesh == (stored.id().namespace == ROOT_NAMESPACE));
+        policies.filter_map(|stored| stored.spec::<PeerAuthentication>()).find(|policy| fits(policy))
+    };
+    let is_wide = |policy: &PeerAuthentication| policy.labels().is_none();
+    let workload = oldest(false, &|policy| policy.labels().is_some_and(|selected| selects(selected, labels)));
+    let wider = [workload, oldest(false, &is_wide), oldest(true, &is_wide)];
+    let port = workload.and_then(|policy| ports.iter().find_map(|port| policy.port_level_mtls.get(&u32::from(*port))));
+    let wider = wider.into_iter().flatten().filter_map(|policy| policy.mtls.as_ref());
+    let mut modes = port.into_iter().chain(wider).map(|mtls| mtls.mode);
+    modes.find(|mode| *mode != MutualTlsMode::Unset).unwrap_or(MutualTlsMode::Permissive)
+}

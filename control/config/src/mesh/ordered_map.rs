@@ -1,0 +1,198 @@
+//! An ordered map whose clones share what did not change.
+//!
+//! - Entries are in chunks, ordered by key. A change copies one chunk, so its cost hardly grows with the map.
+//! - Two maps with a common ancestor are compared by their chunks: that costs as much as they differ.
+
+use std::{collections::HashSet, fmt, sync::Arc};
+
+/// The most entries of a chunk. A full one is split.
+const CHUNK_MAX: usize = 128;
+
+type Chunk<K, V> = Arc<Vec<(K, V)>>;
+
+/// A map from `K` to `V`, ordered by key. No chunk is empty.
+pub struct OrderedMap<K, V> {
+    chunks: Vec<Chunk<K, V>>,
+}
+
+/// The value of a key in the older and the newer of two maps.
+pub(crate) struct Difference<K, V> {
+    pub(crate) key: K,
+    pub(crate) before: Option<V>,
+    pub(crate) after: Option<V>,
+}
+
+impl<K, V> Default for OrderedMap<K, V> {
+    fn default() -> Self {
+        Self { chunks: Vec::new() }
+    }
+}
+
+impl<K, V> Clone for OrderedMap<K, V> {
+    fn clone(&self) -> Self {
+        Self { chunks: self.chunks.clone() }
+    }
+}
+
+impl<K: fmt::Debug, V: fmt::Debug> fmt::Debug for OrderedMap<K, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_map().entries(self.iter()).finish()
+    }
+}
+
+impl<K, V> OrderedMap<K, V> {
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> {
+        self.chunks.iter().flat_map(|chunk| chunk.iter()).map(|(key, value)| (key, value))
+    }
+
+    pub(crate) fn keys(&self) -> impl DoubleEndedIterator<Item = &K> {
+        self.iter().map(|(key, _)| key)
+    }
+
+    pub(crate) fn values(&self) -> impl DoubleEndedIterator<Item = &V> {
+        self.iter().map(|(_, value)| value)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.chunks.iter().map(|chunk| chunk.len()).sum()
+    }
+}
+
+impl<K: Ord + Clone, V: Clone> OrderedMap<K, V> {
+    /// The chunk that has the key if any does.
+    fn chunk<Q: Ord + ?Sized>(&self, key: &Q) -> usize
+    where
+        K: std::borrow::Borrow<Q>,
+    {
+        self.chunks.partition_point(|chunk| chunk[0].0.borrow() <= key).saturating_sub(1)
+    }
+
+    pub(crate) fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+    where
+        K: std::borrow::Borrow<Q>,
+    {
+        let chunk = self.chunks.get(self.chunk(key))?;
+        let at = chunk.binary_search_by(|(known, _)| known.borrow().cmp(key)).ok()?;
+        Some(&chunk[at].1)
+    }
+
+    pub(crate) fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
+    where
+        K: std::borrow::Borrow<Q>,
+    {
+        self.get(key).is_some()
+    }
+
+    /// All entries from `key` on.
+    pub(crate) fn from(&self, key: &K) -> impl Iterator<Item = (&K, &V)> + use<'_, K, V> {
+        let index = self.chunk(key);
+        let skipped = self.chunks.get(index).map_or(0, |chunk| chunk.partition_point(|(known, _)| known < key));
+        let entries = self.chunks.iter().skip(index).flat_map(|chunk| chunk.iter());
+        entries.skip(skipped).map(|(key, value)| (key, value))
+    }
+
+    pub(crate) fn insert(&mut self, key: K, value: V) {
+        let index = self.chunk(&key);
+        let Some(chunk) = self.chunks.get_mut(index) else {
+            return self.chunks.push(Arc::new(vec![(key, value)]));
+        };
+        let chunk = Arc::make_mut(chunk);
+        match chunk.binary_search_by(|(known, _)| known.cmp(&key)) {
+            Ok(at) => chunk[at].1 = value,
+            Err(at) => {
+                chunk.insert(at, (key, value));
+                if chunk.len() > CHUNK_MAX {
+                    let rest = chunk.split_off(CHUNK_MAX / 2);
+                    self.chunks.insert(index + 1, Arc::new(rest));
+                }
+            }
+        }
+    }
+
+    pub(crate) fn remove<Q: Ord + ?Sized>(&mut self, key: &Q)
+    where
+        K: std::borrow::Borrow<Q>,
+    {
+        let index = self.chunk(key);
+        let Some(chunk) = self.chunks.get_mut(index) else { return };
+        let Ok(at) = chunk.binary_search_by(|(known, _)| known.borrow().cmp(key)) else { return };
+        if chunk.len() == 1 {
+            self.chunks.remove(index);
+        } else {
+            Arc::make_mut(chunk).remove(at);
+        }
+    }
+
+    /// What differs from `before`, ordered by key. `is_same` compares two values.
+    pub(crate) fn differences(&self, before: &Self, is_same: impl Fn(&V, &V) -> bool) -> Vec<Difference<K, V>> {
+        let pointers = |map: &Self| map.chunks.iter().map(Arc::as_ptr).collect::<HashSet<_>>();
+        let entries = |map: &Self, other: &Self| {
+            let shared = pointers(other);
+            let changed = map.chunks.iter().filter(|chunk| !shared.contains(&Arc::as_ptr(chunk)));
+            changed.flat_map(|chunk| chunk.iter().cloned()).collect::<Vec<_>>()
+        };
+        let mut old = entries(before, self).into_iter().peekable();
+        let mut found = Vec::new();
+        for (key, value) in entries(self, before) {
+            while let Some((key, gone)) = old.next_if(|(known, _)| *known < key) {
+                found.push(Difference { key, before: Some(gone), after: None });
+            }
+            let before = old.next_if(|(known, _)| *known == key).map(|(_, value)| value);
+            if !before.as_ref().is_some_and(|before| is_same(before, &value)) {
+                found.push(Difference { key, before, after: Some(value) });
+            }
+        }
+        found.extend(old.map(|(key, gone)| Difference { key, before: Some(gone), after: None }));
+        found
+    }
+}
+
+impl<K: Ord + Clone, V: Clone> Extend<(K, V)> for OrderedMap<K, V> {
+    fn extend<T: IntoIterator<Item = (K, V)>>(&mut self, entries: T) {
+        for (key, value) in entries {
+            self.insert(key, value);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn it_agrees_with_a_map_of_the_standard_library(
+            first in prop::collection::vec((0_u16..600, any::<Option<u8>>()), 0..900),
+            then in prop::collection::vec((0_u16..600, any::<Option<u8>>()), 0..20),
+        ) {
+            let (mut map, mut model) = (OrderedMap::default(), BTreeMap::new());
+            let apply = |map: &mut OrderedMap<u16, u8>, model: &mut BTreeMap<u16, u8>, changes: &[(u16, Option<u8>)]| {
+                for (key, value) in changes {
+                    if let Some(value) = value {
+                        map.insert(*key, *value);
+                        model.insert(*key, *value);
+                    } else {
+                        map.remove(key);
+                        model.remove(key);
+                    }
+                }
+            };
+            apply(&mut map, &mut model, &first);
+            let (before, known) = (map.clone(), model.clone());
+            apply(&mut map, &mut model, &then);
+            prop_assert!(map.iter().eq(model.iter()) && before.iter().eq(known.iter()));
+            prop_assert!(map.from(&300).eq(model.range(300..)));
+            for key in 0..600 {
+                prop_assert_eq!(map.get(&key), model.get(&key));
+            }
+            let differences = map.differences(&before, |old, new| old == new);
+            let found: Vec<_> = differences.into_iter().map(|found| (found.key, found.before, found.after)).collect();
+            let expected = (0..600).map(|key| (key, known.get(&key).copied(), model.get(&key).copied()));
+            prop_assert_eq!(found, expected.filter(|(_, before, after)| before != after).collect::<Vec<_>>());
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! A `ClusterPeer` together with its `PeerState`.
+
+use std::sync::Arc;
+
+use proto::federation::{Addresses, Gateway, Trust};
+use resources::{
+    Id, Kind, Resource, Spec, Stored,
+    kinds::{
+        cluster_peer::{ClusterPeer, PEERS_NAMESPACE},
+        peer_state::{PeerGateway, PeerState},
+        service_export::ServiceExport,
+    },
+};
+use tls::{CredentialsError, TrustBundle};
+use types::{Revision, TrustDomain};
+
+use super::{Host, Snapshot};
+
+/// Another cluster of the federation. Clones share its resources.
+#[derive(Clone, Debug)]
+pub struct Peer {
+    declared: Arc<Stored>,
+    state: Option<Arc<Stored>>,
+    trust_domain: TrustDomain,
+}
+
+/// What this cluster has learned from a peer, beside its services.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Learned {
+    /// Before the first contact: the roots of the `ClusterPeer`, without a digest.
+    pub trust: Trust,
+    /// Its mesh ports.
+    pub servers: Vec<String>,
+    /// Its gateways, by IP address.
+    pub gateways: Vec<Gateway>,
+}
+
+fn peer_id(kind: Kind, peer: &str) -> Id {
+    Id { kind, namespace: PEERS_NAMESPACE.to_owned(), name: peer.to_owned() }
+}
+
+impl Peer {
+    /// All peers, ordered by name.
+    pub fn all(snapshot: &Snapshot) -> Vec<Self> {
+        snapshot.all::<ClusterPeer>().filter_map(|(stored, _)| Self::named(snapshot, &stored.id().name)).collect()
+    }
+
+    /// The peer with this name.
+    pub fn named(snapshot: &Snapshot, name: &str) -> Option<Self> {
+        let declared = snapshot.get(&peer_id(Kind::ClusterPeer, name))?.clone();
+        let trust_domain = TrustDomain::parse(&declared.spec::<ClusterPeer>()?.trust_domain).ok()?;
+        Some(Self { declared, state: snapshot.get(&peer_id(Kind::PeerState, name)).cloned(), trust_domain })
+    }
+
+    /// What this cluster calls it.
+    pub fn name(&self) -> &str {
+        &self.declared.id().name
+    }
+
+    /// The only trust domain that its roots vouch for.
+    pub fn trust_domain(&self) -> &TrustDomain {
+        &self.trust_domain
+    }
+
+    /// The addresses in its `ClusterPeer`.
+    pub fn addresses(&self) -> Addresses {
+        Addresses { servers: self.spec().servers.clone(), gateways: self.spec().gateways.clone() }
+    }
+
+    /// The revision of its `ClusterPeer`.
+    pub fn declared_at(&self) -> Revision {
+        self.declared.modified
+    }
+
+    /// The revision since when its roots, revocations and addresses are unchanged.
+    pub fn changed_at(&self) -> Revision {
+        self.state.iter().map(|state| state.modified).fold(self.declared_at(), Revision::max)
+    }
+
+    /// Its present roots and revocations.
+    pub fn bundle(&self) -> Result<TrustBundle, CredentialsError> {
+        let (roots, revocations) = self.trust();
+        TrustBundle::federated(&self.trust_domain, roots.as_bytes(), revocations.as_bytes())
+    }
+
+    /// The name of its `ClusterPeer`.
+    pub fn id(&self) -> &Id {
+        self.declared.id()
+    }
+
+    /// The name of its `PeerState`.
+    pub fn state_id(&self) -> Id {
+        peer_id(Kind::PeerState, self.name())
+    }
+
+    /// The same peer with another `PeerState`.
+    #[must_use]
+    pub fn with_state(&self, state: Option<Arc<Stored>>) -> Self {
+        Self { state, ..self.clone() }
+    }
+
+    /// The `PeerState` that holds `learned`.
+    pub fn state_with(&self, learned: Learned) -> Resource {
+        let Learned { trust: Trust { digest, roots, revocations }, servers, gateways } = learned;
+        let gateway = |Gateway { address, locality, unreachable }| PeerGateway { address, locality, unreachable };
+        let gateways = gateways.into_iter().map(gateway).collect();
+        let state = PeerState { first_roots: self.spec().roots.clone(), digest, roots, revocations, servers, gateways };
+        Resource::new(self.state_id(), Spec::PeerState(state))
+    }
+
+    /// What was learned from it.
+    pub fn learned(&self) -> Learned {
+        let first = || PeerState { roots: self.spec().roots.clone(), ..PeerState::default() };
+        let PeerState { digest, roots, revocations, servers, gateways, .. } =
+            self.state().cloned().unwrap_or_else(first);
+        let gateway = |PeerGateway { address, locality, unreachable }| Gateway { address, locality, unreachable };
+        Learned {
+            trust: Trust { digest, roots, revocations },
+            servers,
+            gateways: gateways.into_iter().map(gateway).collect(),
+        }
+    }
+
+    /// Its roots and its revocation lists, PEM.
+    pub(crate) fn trust(&self) -> (&str, &str) {
+        self.state().map_or((&self.spec().roots, ""), |state| (&state.roots, &state.revocations))
+    }
+
+    pub(crate) fn gateways(&self) -> &[PeerGateway] {
+        self.state().map_or(&[], |state| &state.gateways)
+    }
+
+    fn spec(&self) -> &ClusterPeer {
+        self.declared.spec().expect("it was found as a ClusterPeer")
+    }
+
+    fn state(&self) -> Option<&PeerState> {
+        self.state.as_ref()?.spec::<PeerState>().filter(|state| state.first_roots == self.spec().roots)
+    }
+}
+
+/// The export of a host. Only Services have one.
+pub(crate) fn export_of<'a>(snapshot: &'a Snapshot, host: &Host) -> Option<&'a ServiceExport> {
+    let id = host.is_service().then(|| Id { kind: Kind::ServiceExport, ..host.stored.id().clone() })?;
+    snapshot.get(&id)?.spec()
+}

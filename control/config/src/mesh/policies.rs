@@ -1,0 +1,180 @@
+//! Which security policies apply to a workload.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use resources::{
+    Id, Kind, ROOT_NAMESPACE, Stored,
+    kinds::{
+        authorization_policy::{AuthorizationPolicy, is_dry_run},
+        gateway_api::GATEWAY_LABEL,
+        peer_authentication::MatchLabels,
+        policy_scope::Scope,
+        request_authentication::{JwtRule, RequestAuthentication},
+        service::Service,
+    },
+    selects,
+};
+
+use super::{Snapshot, gateway_api::gateway_of};
+
+/// Whether `policy` holds for a workload of `namespace` with these labels.
+pub(crate) fn applies_to(
+    scope: Scope<'_>,
+    policy: &Stored,
+    snapshot: &Snapshot,
+    namespace: &str,
+    labels: &BTreeMap<String, String>,
+) -> bool {
+    if !scope.has_targets() {
+        return selector_applies_to(policy, scope.selector, namespace, labels);
+    }
+    scope.targets().filter_map(|target| target.id(policy.id())).any(|target| match target.kind {
+        Kind::GatewayClass => gateway_of(snapshot, namespace, labels)
+            .is_some_and(|(_, gateway)| gateway.gateway_class_name == target.name),
+        _ if target.namespace != namespace => false,
+        Kind::KubernetesGateway => labels.get(GATEWAY_LABEL) == Some(&target.name),
+        _ => service_selector(snapshot, &target).is_some_and(|selector| selects(selector, labels)),
+    })
+}
+
+/// `None` if the Service is missing or selects no workloads.
+pub(crate) fn service_selector<'a>(snapshot: &'a Snapshot, service: &Id) -> Option<&'a BTreeMap<String, String>> {
+    Some(&snapshot.get(service)?.spec::<Service>()?.selector).filter(|selector| !selector.is_empty())
+}
+
+/// Whether a policy with this selector holds for a workload of `namespace` with these labels.
+///
+/// Policies of the root namespace hold for all namespaces.
+pub(crate) fn selector_applies_to(
+    policy: &Stored,
+    selector: Option<&MatchLabels>,
+    namespace: &str,
+    labels: &BTreeMap<String, String>,
+) -> bool {
+    let scope = &policy.id().namespace;
+    (scope == namespace || scope == ROOT_NAMESPACE)
+        && selector.is_none_or(|selector| selects(&selector.match_labels, labels))
+}
+
+/// A policy that holds for a proxy.
+pub(crate) struct AppliedPolicy {
+    stored: Arc<Stored>,
+    pub(crate) is_dry_run: bool,
+}
+
+impl AppliedPolicy {
+    pub(crate) fn policy(&self) -> &AuthorizationPolicy {
+        self.stored.spec().expect("only policies are collected")
+    }
+
+    pub(crate) fn namespace(&self) -> &str {
+        &self.stored.id().namespace
+    }
+
+    /// `NAMESPACE/NAME`.
+    pub(crate) fn name(&self) -> String {
+        format!("{}/{}", self.namespace(), self.stored.id().name)
+    }
+
+    /// The name of a rule, as Istio writes it. Access logs have it.
+    pub(crate) fn rule_name(&self, index: usize) -> String {
+        format!("ns[{}]-policy[{}]-rule[{index}]", self.namespace(), self.stored.id().name)
+    }
+}
+
+/// The policies for a workload of `namespace` with these labels, ordered by namespace and name.
+pub(crate) fn authorization_policies(
+    snapshot: &Snapshot,
+    namespace: &str,
+    labels: &BTreeMap<String, String>,
+) -> Vec<AppliedPolicy> {
+    let holds = |(stored, policy): &(&Arc<Stored>, &AuthorizationPolicy)| {
+        applies_to(policy.scope(), stored, snapshot, namespace, labels)
+    };
+    let found = snapshot.policies::<AuthorizationPolicy>(namespace).filter(holds);
+    found.map(|(stored, _)| AppliedPolicy { stored: stored.clone(), is_dry_run: is_dry_run(stored) }).collect()
+}
+
+/// The URLs of all keys that have to be fetched.
+pub fn key_urls(snapshot: &Snapshot) -> BTreeSet<String> {
+    let rules = snapshot.all::<RequestAuthentication>().flat_map(|(_, policy)| &policy.jwt_rules);
+    rules.filter_map(JwtRule::key_url).collect()
+}
+
+/// The rules for a workload of `namespace` with these labels.
+pub(crate) fn jwt_rules<'a>(
+    snapshot: &'a Snapshot,
+    namespace: &'a str,
+    labels: &'a BTreeMap<String, String>,
+) -> impl Iterator<Item = &'a JwtRule> {
+    let policies = snapshot
+        .policies::<RequestAuthentication>(namespace)
+        .filter(move |(stored, policy)| applies_to(policy.scope(), stored, snapshot, namespace, labels));
+    policies.flat_map(|(_, policy)| &policy.jwt_rules)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{labels, mesh, problems, warnings, with};
+
+    const TARGETS: &str = "
+{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 80}]}}
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: Gateway
+metadata: {name: edge}
+spec: {gatewayClassName: istio, listeners: [{name: http, port: 80, protocol: HTTP}]}
+";
+    const GATEWAY: &str = "targetRefs: [{group: gateway.networking.k8s.io, kind: Gateway, name: edge}]";
+    const CLASS: &str = "targetRefs: [{group: gateway.networking.k8s.io, kind: GatewayClass, name: istio}]";
+    const SERVICE: &str = "targetRef: {kind: Service, name: web}";
+
+    fn policy(namespace: &str, scope: &str) -> String {
+        format!(
+            "apiVersion: security.istio.io/v1\nkind: AuthorizationPolicy\nmetadata: {{name: x, namespace: {namespace}}}\nspec: {{{scope}}}\n"
+        )
+    }
+
+    #[test]
+    fn a_policy_with_targets_holds_only_for_their_workloads() {
+        let workloads = [
+            ("default", GATEWAY_LABEL, "edge"),
+            ("other", GATEWAY_LABEL, "edge"),
+            ("default", "app", "web"),
+            ("default", "app", "db"),
+        ];
+        for (namespace, scope, expected) in [
+            ("default", GATEWAY, [1, 0, 0, 0]),
+            (ROOT_NAMESPACE, GATEWAY, [0, 0, 0, 0]),
+            (ROOT_NAMESPACE, CLASS, [1, 0, 0, 0]),
+            ("default", SERVICE, [0, 0, 1, 0]),
+        ] {
+            let snapshot = with(&mesh(TARGETS), &policy(namespace, scope));
+            let found = workloads.map(|(namespace, label, value)| {
+                authorization_policies(&snapshot, namespace, &labels(&[(label, value)])).len()
+            });
+            assert_eq!(found, expected, "{namespace} {scope}");
+        }
+    }
+
+    #[test]
+    fn a_target_without_effect_is_never_silent() {
+        for scope in [
+            CLASS,
+            "targetRef: {kind: Gateway, name: edge}",
+            "targetRef: {group: networking.istio.io, kind: ServiceEntry, name: web}",
+            "targetRef: {kind: Service, name: web, namespace: other}",
+            "targetRef: {kind: Service, name: web}, selector: {matchLabels: {app: web}}",
+        ] {
+            assert_eq!(problems(&mesh(TARGETS), &policy("default", scope)).len(), 1, "{scope}");
+        }
+        for scope in [GATEWAY, SERVICE] {
+            let found = warnings(&mesh(TARGETS), &policy("other", scope));
+            assert!(found.iter().any(|warning| warning.message.starts_with("there is no")), "{scope}");
+        }
+    }
+}

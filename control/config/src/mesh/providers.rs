@@ -1,0 +1,30 @@
+//! The hosts of the extension providers in the `MeshConfig`.
+
+use std::sync::Arc;
+
+use resources::{
+    Resolution,
+    kinds::config_map::{Collector, parts},
+};
+
+use super::{Catalog, Host};
+
+/// The host that `HOST` or `NAMESPACE/HOST` means. The namespace may be left out, if only one declares the host.
+pub(crate) fn provider_host(service: &str, catalog: &Catalog) -> Option<Arc<Host>> {
+    let (namespace, name) = parts(service);
+    let fits = |host: &&Arc<Host>| namespace.is_none_or(|wanted| host.namespace() == wanted);
+    catalog.named(name).iter().find(fits).cloned()
+}
+
+/// The URL by which members reach it. They are outside the mesh: they need an address of the service's endpoints.
+pub(crate) fn collector_url(collector: &Collector, catalog: &Catalog) -> String {
+    let (_, name) = parts(&collector.service);
+    let endpoint = provider_host(&collector.service, catalog).and_then(|host| {
+        let port = host.ports.iter().find(|port| u32::from(port.number) == collector.port)?;
+        let mut endpoints = host.endpoints().into_iter();
+        let found = endpoints.find_map(|(_, workload)| Some((workload.address.clone(), port.at(workload)?)));
+        found.filter(|_| host.resolution == Resolution::Static)
+    });
+    let (host, port) = endpoint.map_or((name.to_owned(), collector.port), |(host, port)| (host, port.into()));
+    if host.contains(':') { format!("http://[{host}]:{port}") } else { format!("http://{host}:{port}") }
+}

@@ -1,0 +1,212 @@
+//! What a computation reads of the configuration, and whether that has changed since.
+//!
+//! Owns: the record of the running computation, one for each thread.
+//! In:   [`note`], which all lookups of [`Snapshot`](super::Snapshot), [`Catalog`](super::Catalog) and the other indexes call.
+//! Out:  [`recording`], which returns a result together with its [`Reads`]; [`Changes`], which tells whether it still holds.
+//!
+//! - By that, nothing has to declare what it depends on, and no dependency can be forgotten.
+//! - A name that does not exist counts as read, too. So the result ends when somebody creates it.
+
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use resources::{Id, Kind, covers};
+
+use super::OrderedMap;
+
+/// Names that are remembered after their last change. More are forgotten, and everything is computed again.
+const NAMES_MAX: usize = 200_000;
+
+/// A part of the configuration that a computation can read.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Read {
+    /// All resources of a kind.
+    Kind(Kind),
+    /// Those of one namespace.
+    KindIn(Kind, String),
+    /// One resource.
+    Resource(Id),
+    /// The destination rules that name a secret with a client certificate.
+    ClientCertificates,
+    /// The routes, listener sets and policies that name a resource as their parent.
+    Attached(Id),
+    /// All hosts.
+    Hosts,
+    /// A host by its full name, with its destination rules and virtual services.
+    Host(String),
+    /// The workloads of a host. They change far more often than the rest, and no route depends on them.
+    Workloads(String),
+    /// Which domains have hosts.
+    Domains,
+    /// Which wildcards are hosts.
+    Wildcards,
+    /// The services that select workloads of a namespace by a label.
+    Selector { namespace: String, label: String, value: String },
+}
+
+thread_local! {
+    static RECORD: RefCell<Option<BTreeSet<Read>>> = const { RefCell::new(None) };
+}
+
+/// Everything that a computation has read.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Reads(Arc<BTreeSet<Read>>);
+
+/// Notes that the running computation reads something.
+pub(crate) fn note(read: impl FnOnce() -> Read) {
+    RECORD.with_borrow_mut(|record| {
+        if let Some(record) = record {
+            record.insert(read());
+        }
+    });
+}
+
+/// Computes something, and records what that reads. An outer computation has read it, too.
+pub(crate) fn recording<T>(compute: impl FnOnce() -> T) -> (T, Reads) {
+    /// Continues the outer record, also after a panic.
+    struct Outer(Option<BTreeSet<Read>>);
+    impl Drop for Outer {
+        fn drop(&mut self) {
+            RECORD.set(self.0.take());
+        }
+    }
+    let outer = Outer(RECORD.replace(Some(BTreeSet::new())));
+    let result = compute();
+    let reads = Reads(Arc::new(RECORD.take().unwrap_or_default()));
+    drop(outer);
+    reads.note();
+    (result, reads)
+}
+
+impl Reads {
+    /// Notes that the running computation uses a result that was made of this.
+    pub(crate) fn note(&self) {
+        RECORD.with_borrow_mut(|record| {
+            if let Some(record) = record {
+                record.extend(self.0.iter().cloned());
+            }
+        });
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Read> {
+        self.0.iter()
+    }
+
+    /// The full names of the hosts that were looked up.
+    pub(crate) fn hosts(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().filter_map(|read| if let Read::Host(name) = read { Some(&**name) } else { None })
+    }
+}
+
+/// When each part of the configuration has changed last. Times are counted in states of the configuration.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Changes {
+    now: u64,
+    /// When everything has changed.
+    all: u64,
+    parts: OrderedMap<Read, u64>,
+    /// The same for all hosts that a pattern covers.
+    patterns: BTreeMap<String, u64>,
+}
+
+impl Changes {
+    /// The time of this state.
+    pub(crate) fn now(&self) -> u64 {
+        self.now
+    }
+
+    /// The next state, in which nothing has changed yet.
+    pub(super) fn next(&self) -> Self {
+        let mut next = Self { now: self.now + 1, ..self.clone() };
+        if next.parts.len() + next.patterns.len() > NAMES_MAX {
+            next.change_all();
+        }
+        next
+    }
+
+    pub(crate) fn change(&mut self, read: Read) {
+        self.parts.insert(read, self.now);
+    }
+
+    /// Notes a change of a host, or of all hosts that a pattern covers.
+    pub(crate) fn change_hosts(&mut self, pattern: &str) {
+        if pattern.starts_with('*') {
+            self.patterns.insert(pattern.to_owned(), self.now);
+        } else {
+            self.change(Read::Host(pattern.to_owned()));
+        }
+    }
+
+    pub(super) fn change_all(&mut self) {
+        *self = Self { now: self.now, all: self.now, ..Self::default() };
+    }
+
+    /// Whether nothing of `reads` has changed after `since`.
+    pub(crate) fn are_current(&self, reads: &Reads, since: u64) -> bool {
+        since >= self.all && reads.0.iter().all(|read| self.last(read) <= since)
+    }
+
+    fn last(&self, read: &Read) -> u64 {
+        let own = self.parts.get(read).copied().unwrap_or_default();
+        let Read::Host(host) = read else { return own };
+        let covering = self.patterns.iter().filter(|(pattern, _)| covers(pattern, host));
+        covering.map(|(_, at)| *at).fold(own, u64::max)
+    }
+
+    /// What has changed after the state `earlier`. `None` if that is everything.
+    pub(crate) fn since(&self, earlier: &Self) -> Option<Changed> {
+        if self.all > earlier.now {
+            return None;
+        }
+        let parts = self.parts.differences(&earlier.parts, PartialEq::eq).into_iter().map(|changed| changed.key);
+        let patterns = self.patterns.iter().filter(|(_, at)| **at > earlier.now).map(|(pattern, _)| pattern.clone());
+        Some(Changed { parts: parts.collect(), patterns: patterns.collect() })
+    }
+}
+
+/// What has changed between two states.
+#[derive(Debug)]
+pub(crate) struct Changed {
+    pub(crate) parts: Vec<Read>,
+    /// Of the hosts that they cover.
+    pub(crate) patterns: Vec<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn host(name: &str) -> Read {
+        Read::Host(name.to_owned())
+    }
+
+    #[test]
+    fn a_result_holds_until_something_that_it_read_changes() {
+        let ((), reads) = recording(|| {
+            note(|| host("a"));
+            let ((), inner) = recording(|| note(|| host("b.com")));
+            assert_eq!(inner.iter().count(), 1);
+        });
+        assert_eq!(reads.iter().count(), 2, "the outer computation has read it, too");
+        note(|| host("c"));
+        let first = Changes::default().next();
+        let change = |pattern: &str| {
+            let mut next = first.next();
+            next.change_hosts(pattern);
+            next
+        };
+        for (pattern, expected) in [("a", false), ("c", true), ("*.com", false), ("*.org", true), ("b.com", false)] {
+            let next = change(pattern);
+            assert_eq!(next.are_current(&reads, first.now()), expected, "{pattern}");
+            assert!(next.are_current(&reads, next.now()) && next.next().are_current(&reads, next.now()));
+        }
+        let mut all = first.next();
+        all.change_all();
+        assert!(!all.are_current(&reads, first.now()) && all.since(&first).is_none());
+        let changed = change("c").since(&first).expect("not everything");
+        assert_eq!((changed.parts, changed.patterns), (vec![host("c")], vec![]));
+    }
+}

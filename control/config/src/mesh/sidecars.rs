@@ -1,0 +1,119 @@
+//! Which hosts a sidecar imports, and what it does with the others.
+
+use std::collections::BTreeMap;
+
+use resources::{
+    Id, ROOT_NAMESPACE,
+    kinds::{
+        sidecar::{EgressListener, OutboundTrafficMode, Sidecar},
+        virtual_service::Destination,
+    },
+    selects,
+};
+
+use super::Snapshot;
+
+/// The part of the mesh that one sidecar sees.
+#[derive(Clone, Copy)]
+pub(crate) struct Scope<'a> {
+    /// That of the proxy. `.` means it, also in a resource of the root namespace.
+    namespace: &'a str,
+    egress: &'a [EgressListener],
+    pub(crate) mode: OutboundTrafficMode,
+    /// Where traffic for unknown hosts goes, and the resource that says so.
+    pub(crate) egress_proxy: Option<(&'a Id, &'a Destination)>,
+}
+
+impl<'a> Scope<'a> {
+    /// The scope of a sidecar with these labels. Without an `outboundTrafficPolicy`, that of the mesh counts.
+    pub(crate) fn of(snapshot: &'a Snapshot, namespace: &'a str, labels: &BTreeMap<String, String>) -> Self {
+        let found = sidecar_of(snapshot, namespace, labels);
+        let own = found.and_then(|(_, sidecar)| sidecar.outbound_traffic_policy.as_ref());
+        let of_mesh = snapshot.settings.outbound_traffic_policy.as_ref().map(|policy| policy.mode);
+        Self {
+            namespace,
+            egress: found.map(|(_, sidecar)| &sidecar.egress[..]).unwrap_or_default(),
+            mode: own.map(|policy| policy.mode).or(of_mesh).unwrap_or(OutboundTrafficMode::AllowAny),
+            egress_proxy: found.and_then(|(id, _)| Some((id, own?.egress_proxy.as_ref()?))),
+        }
+    }
+
+    /// Whether the sidecar imports a port of `host` from a resource of the namespace `owner`. A listener for the port has
+    /// precedence over those for all ports.
+    pub(crate) fn imports(self, owner: &str, host: &str, port: u16) -> bool {
+        let wanted = Some(port).filter(|port| self.egress.iter().any(|listener| listener.only_port() == Some(*port)));
+        let mut listeners = self.egress.iter().filter(|listener| listener.only_port() == wanted);
+        self.egress.is_empty() || listeners.any(|listener| listener.imports(owner, host, self.namespace))
+    }
+}
+
+/// The resource that a workload follows: the oldest that selects its labels, else that of its namespace, else that of the mesh.
+pub(crate) fn sidecar_of<'a>(
+    snapshot: &'a Snapshot,
+    namespace: &str,
+    labels: &BTreeMap<String, String>,
+) -> Option<(&'a Id, &'a Sidecar)> {
+    let ranked = snapshot.policies::<Sidecar>(namespace).filter_map(|(stored, sidecar)| {
+        let owner = &stored.id().namespace;
+        let rank = match sidecar.labels() {
+            Some(selector) if owner == namespace && selects(selector, labels) => 0,
+            None if owner == namespace => 1,
+            None if owner == ROOT_NAMESPACE => 2,
+            _ => return None,
+        };
+        Some(((rank, stored.age()), (stored.id(), sidecar)))
+    });
+    ranked.min_by_key(|(rank, _)| *rank).map(|(_, found)| found)
+}
+
+/// All labels that some `Sidecar` selects by.
+pub(crate) fn selector_labels(snapshot: &Snapshot) -> impl Iterator<Item = String> {
+    snapshot.all::<Sidecar>().filter_map(|(_, sidecar)| sidecar.labels()).flat_map(BTreeMap::keys).cloned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{istio, labels, mesh};
+
+    #[test]
+    fn the_most_specific_sidecar_sets_the_mode() {
+        let text = [
+            istio("Sidecar", "istio-system/mesh", "outboundTrafficPolicy: {mode: REGISTRY_ONLY}"),
+            istio("Sidecar", "b/own", "egress: [{hosts: [\"*/*\"]}]"),
+            istio("Sidecar", "b/one", "workloadSelector: {labels: {app: x}}, outboundTrafficPolicy: {}"),
+        ];
+        let (snapshot, empty) = (mesh(&text.concat()), mesh(""));
+        for (snapshot, namespace, app, expected) in [
+            (&empty, "a", "x", OutboundTrafficMode::AllowAny),
+            (&snapshot, "a", "x", OutboundTrafficMode::RegistryOnly),
+            (&snapshot, "b", "y", OutboundTrafficMode::AllowAny),
+            (&snapshot, "b", "x", OutboundTrafficMode::RegistryOnly),
+        ] {
+            assert_eq!(Scope::of(snapshot, namespace, &labels(&[("app", app)])).mode, expected, "{namespace} {app}");
+        }
+    }
+
+    #[test]
+    fn hosts_are_imported_by_namespace_name_and_port() {
+        let by_port = "{port: {number: 81, protocol: HTTP}, hosts: ['b/*']}, {hosts: ['./*']}";
+        for (egress, owner, port, expected) in [
+            ("", "b", 80, true),
+            ("{hosts: ['./*']}", "a", 80, true),
+            ("{hosts: ['./*']}", ROOT_NAMESPACE, 80, false),
+            ("{hosts: ['*/*.com']}", "b", 80, true),
+            ("{hosts: ['b/y.com']}", "b", 80, false),
+            ("{hosts: ['~/*']}", "a", 80, false),
+            ("{hosts: ['*/*', '~b/*']}", "b", 80, false),
+            ("{hosts: ['*/*', '~b/*']}", "c", 80, true),
+            (by_port, "b", 81, true),
+            (by_port, "b", 80, false),
+            (by_port, "a", 81, false),
+            ("{port: {number: 3128, protocol: HTTP_PROXY}, hosts: ['b/*']}", "b", 80, true),
+        ] {
+            let snapshot = mesh(&istio("Sidecar", "istio-system/all", &format!("egress: [{egress}]")));
+            let scope = Scope::of(&snapshot, "a", &labels(&[]));
+            assert_eq!(scope.imports(owner, "x.com", port), expected, "{egress} {owner} {port}");
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! The stored configuration at one revision.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use resources::{
+    Id, Kind, ROOT_NAMESPACE, Stored, Typed,
+    kinds::{
+        config_map::{self, MeshConfig},
+        service_export::merged_host,
+    },
+};
+use types::Revision;
+
+use super::{Host, OrderedMap, Read, attachments::Attachments, note, ordered_map::Difference};
+
+type OfKind = OrderedMap<Id, Arc<Stored>>;
+
+/// A resource that was created, updated or deleted.
+pub(crate) type ChangedResource = Difference<Id, Arc<Stored>>;
+
+/// All resources at `revision`. Clones share what did not change.
+#[derive(Clone, Debug)]
+pub struct Snapshot {
+    /// The revision of the store.
+    pub revision: Revision,
+    kinds: BTreeMap<Kind, Arc<OfKind>>,
+    attachments: Attachments,
+    /// The keys of issuers of tokens, by the URLs that policies name.
+    pub issuer_keys: Arc<BTreeMap<String, String>>,
+    /// The settings of the mesh, from one of its resources.
+    pub settings: Arc<MeshConfig>,
+}
+
+impl Snapshot {
+    /// A mesh without configuration.
+    pub fn empty(revision: Revision) -> Self {
+        let kinds = Kind::ALL.iter().map(|kind| (*kind, Arc::default())).collect();
+        Self {
+            revision,
+            kinds,
+            attachments: Attachments::default(),
+            issuer_keys: Arc::default(),
+            settings: Arc::default(),
+        }
+    }
+
+    /// Adds or replaces a resource.
+    pub fn put(&mut self, stored: Arc<Stored>) {
+        if let Some(settings) = config_map::settings(&stored) {
+            self.settings = Arc::new(settings);
+        }
+        let of_kind = self.kinds.entry(stored.id().kind).or_default();
+        self.attachments.replace(of_kind.get(stored.id()), Some(&stored));
+        Arc::make_mut(of_kind).insert(stored.id().clone(), stored);
+    }
+
+    /// Removes a resource, if it exists.
+    pub fn remove(&mut self, id: &Id) {
+        if config_map::has_settings(id) {
+            self.settings = Arc::default();
+        }
+        let Some(of_kind) = self.kinds.get_mut(&id.kind) else { return };
+        if of_kind.contains_key(id) {
+            self.attachments.replace(of_kind.get(id), None);
+            Arc::make_mut(of_kind).remove(id);
+        }
+    }
+
+    /// The resource with this name.
+    pub fn get(&self, id: &Id) -> Option<&Arc<Stored>> {
+        note(|| Read::Resource(id.clone()));
+        self.kinds.get(&id.kind)?.get(id)
+    }
+
+    /// An export or an import. It counts as a part of the Service that it may be merged with, so that one changes one host.
+    pub(crate) fn get_for_merge(&self, id: &Id) -> Option<&Arc<Stored>> {
+        let host = merged_host(id)?;
+        note(|| Read::Host(host));
+        self.kinds.get(&id.kind)?.get(id)
+    }
+
+    /// The resources that attach themselves to `parent`, the oldest first.
+    pub(crate) fn attached(&self, parent: &Id) -> Vec<&Stored> {
+        note(|| Read::Attached(parent.clone()));
+        self.attachments.of(parent)
+    }
+
+    /// The same for the resource that declares a host. They count as a part of the host.
+    pub(crate) fn attached_to_host(&self, host: &Host) -> Vec<&Stored> {
+        note(|| Read::Host(host.name.clone()));
+        self.attachments.of(host.stored.id())
+    }
+
+    /// All resources, ordered by kind, namespace and name.
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<Stored>> {
+        for kind in Kind::ALL {
+            note(|| Read::Kind(*kind));
+        }
+        self.kinds.values().flat_map(|of_kind| of_kind.values())
+    }
+
+    /// All resources of one kind, ordered by namespace and name.
+    pub fn all<T: Typed + 'static>(&self) -> impl Iterator<Item = (&Arc<Stored>, &T)> {
+        note(|| Read::Kind(T::KIND));
+        let of_kind = self.kinds.get(&T::KIND).into_iter().flat_map(|of_kind| of_kind.values());
+        of_kind.filter_map(|stored| Some((stored, stored.spec()?)))
+    }
+
+    /// All resources of one kind, the oldest first.
+    pub(crate) fn oldest_first<T: Typed + 'static>(&self) -> Vec<(&Arc<Stored>, &T)> {
+        let mut all: Vec<_> = self.all::<T>().collect();
+        all.sort_by(|(left, _), (right, _)| left.age().cmp(&right.age()));
+        all
+    }
+
+    /// All resources of one kind in one namespace, ordered by name.
+    pub(crate) fn all_in<'a, T: Typed + 'static>(&'a self, namespace: &str) -> impl Iterator<Item = &'a Arc<Stored>> {
+        note(|| Read::KindIn(T::KIND, namespace.to_owned()));
+        let first = Id { kind: T::KIND, namespace: namespace.to_owned(), name: String::new() };
+        let of_kind = self.kinds.get(&T::KIND);
+        let from_first = of_kind.into_iter().flat_map(move |of_kind| of_kind.from(&first));
+        from_first.map(|(_, stored)| stored).take_while(move |stored| stored.id().namespace == namespace)
+    }
+
+    /// The resources of one kind that can hold for workloads of `namespace`: its own, and those of the root namespace. Ordered by
+    /// namespace and name.
+    pub(crate) fn policies<'a, T: Typed + 'static>(
+        &'a self,
+        namespace: &str,
+    ) -> impl Iterator<Item = (&'a Arc<Stored>, &'a T)> {
+        let namespaces = BTreeSet::from([namespace, ROOT_NAMESPACE]).into_iter();
+        namespaces.flat_map(|namespace| self.all_in::<T>(namespace)).filter_map(|stored| Some((stored, stored.spec()?)))
+    }
+
+    /// The resources that differ from `before`.
+    pub(super) fn differences(&self, before: &Self) -> Vec<ChangedResource> {
+        let none = OfKind::default();
+        let changed = self.kinds.iter().flat_map(|(kind, of_kind)| {
+            let earlier = before.kinds.get(kind);
+            let is_same = earlier.is_some_and(|earlier| Arc::ptr_eq(earlier, of_kind));
+            let earlier = earlier.map_or(&none, |earlier| &**earlier);
+            if is_same { Vec::new() } else { of_kind.differences(earlier, Arc::ptr_eq) }
+        });
+        changed.collect()
+    }
+
+    /// Whether the settings of the mesh or the keys of issuers differ. Everything may depend on them.
+    pub(super) fn has_other_settings(&self, before: &Self) -> bool {
+        !Arc::ptr_eq(&self.settings, &before.settings) || !Arc::ptr_eq(&self.issuer_keys, &before.issuer_keys)
+    }
+
+    /// Whether no resource of these kinds can differ from `other`. This is cheap: it compares pointers only.
+    pub(crate) fn shares(&self, other: &Self, kinds: impl IntoIterator<Item = Kind>) -> bool {
+        kinds.into_iter().all(|kind| match (self.kinds.get(&kind), other.kinds.get(&kind)) {
+            (Some(left), Some(right)) => Arc::ptr_eq(left, right),
+            _ => false,
+        })
+    }
+}

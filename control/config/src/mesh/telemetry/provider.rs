@@ -1,0 +1,68 @@
+//! The providers that `Telemetry` resources and the settings of the mesh name.
+
+use resources::kinds::{
+    config_map::FileLog,
+    telemetry_backend::{Signal as BackendSignal, TelemetryBackend},
+};
+
+use crate::mesh::Snapshot;
+
+/// The provider for proxies' own logs that every mesh has in Istio.
+pub(crate) const ENVOY: &str = "envoy";
+/// The provider for metrics that every mesh has in Istio.
+pub(crate) const PROMETHEUS: &str = "prometheus";
+
+/// What a provider is used for.
+pub(crate) type Signal = BackendSignal;
+
+/// Where a signal goes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Provider<'a> {
+    /// Members send it to a back end, by this name.
+    Backend,
+    /// The proxy writes it to a file of its host. `None`: the settings of the mesh say which.
+    File(Option<&'a FileLog>),
+    /// Prometheus asks for it.
+    Scraped,
+    /// The mesh cannot use it. The settings of the mesh got a warning.
+    Unusable,
+}
+
+/// The provider with this name. Back ends come first.
+pub(crate) fn find_provider<'a>(snapshot: &'a Snapshot, name: &str) -> Option<(Provider<'a>, Vec<Signal>)> {
+    let mut backends = snapshot.all::<TelemetryBackend>();
+    if let Some((_, backend)) = backends.find(|(stored, _)| stored.id().name == name) {
+        return Some((Provider::Backend, backend.signals()));
+    }
+    if let Some(provider) = snapshot.settings.extension_providers.iter().find(|provider| provider.name == name) {
+        let found = if let Some(file) = &provider.envoy_file_access_log {
+            (Provider::File(Some(file)), vec![Signal::Logs])
+        } else if let Some((_, signal)) = provider.collector() {
+            (Provider::Backend, vec![signal])
+        } else if provider.prometheus.is_some() {
+            (Provider::Scraped, vec![Signal::Metrics])
+        } else if provider.authorizer().is_some() {
+            (Provider::Unusable, Vec::new())
+        } else {
+            (Provider::Unusable, vec![Signal::Traces, Signal::Metrics, Signal::Logs])
+        };
+        return Some(found);
+    }
+    match name {
+        ENVOY => Some((Provider::File(None), vec![Signal::Logs])),
+        PROMETHEUS => Some((Provider::Scraped, vec![Signal::Metrics])),
+        _ => None,
+    }
+}
+
+/// The names of all back ends that take a signal.
+pub(crate) fn taking(snapshot: &Snapshot, signal: Signal) -> Vec<String> {
+    let backends = snapshot.all::<TelemetryBackend>().filter(|(_, backend)| backend.signals().contains(&signal));
+    let own = backends.map(|(stored, _)| stored.id().name.clone());
+    let providers = snapshot.settings.extension_providers.iter();
+    let others = providers.filter(|provider| provider.collector().is_some_and(|(_, takes)| takes == signal));
+    let mut names: Vec<_> = own.chain(others.map(|provider| provider.name.clone())).collect();
+    names.sort();
+    names.dedup();
+    names
+}

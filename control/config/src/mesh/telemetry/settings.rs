@@ -1,0 +1,39 @@
+//! The telemetry back ends and the SLOs that the configuration declares.
+
+use std::collections::BTreeMap;
+
+use resources::kinds::{
+    objective::{Objective, ObjectiveSettings},
+    telemetry_backend::{BackendSettings, BackendTarget, TelemetryBackend, settings_for},
+};
+
+use crate::mesh::{Mesh, providers::collector_url};
+
+/// What members do with telemetry.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct TelemetrySettings {
+    /// The back ends, by the name that `Telemetry` resources use for them.
+    pub backends: BTreeMap<String, BackendSettings>,
+    /// The objectives, by namespace and name.
+    pub objectives: BTreeMap<(String, String), ObjectiveSettings>,
+}
+
+impl TelemetrySettings {
+    /// Providers in the settings of the mesh count where no `TelemetryBackend` has their name.
+    pub fn new(mesh: &Mesh) -> Self {
+        let snapshot = &mesh.snapshot;
+        let providers = snapshot.settings.extension_providers.iter().filter_map(|provider| {
+            let (collector, signal) = provider.collector()?;
+            let target =
+                BackendTarget::Otlp { endpoint: collector_url(collector, &mesh.catalog), headers: BTreeMap::new() };
+            Some((provider.name.clone(), settings_for(target, &[signal])))
+        });
+        let backends = snapshot.all::<TelemetryBackend>();
+        let backends = backends.filter_map(|(stored, backend)| Some((stored.id().name.clone(), backend.settings()?)));
+        let objectives = snapshot.all::<Objective>().filter_map(|(stored, objective)| {
+            let id = stored.id();
+            Some(((id.namespace.clone(), id.name.clone()), objective.settings(id)?))
+        });
+        Self { backends: providers.chain(backends).collect(), objectives: objectives.collect() }
+    }
+}

@@ -1,0 +1,99 @@
+//! Finds virtual services by their hosts.
+
+mod bound;
+mod delegates;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use resources::{MESH, Stored, covers, full_name, kinds::virtual_service::VirtualService, more_specific};
+
+use super::{ChangedResource, Changes, OrderedMap, Read, note};
+use bound::bind;
+
+pub(crate) use bound::{Bound, bound_to, gateway_name};
+pub(crate) use delegates::{delegated_entries, merged_entries};
+
+/// The virtual services of a snapshot.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct VirtualServices {
+    /// By full host, which may be a pattern. The oldest first.
+    services: OrderedMap<String, Vec<Arc<Stored>>>,
+    /// The labels of clients that rules ask for, with the number of times.
+    source_labels: BTreeMap<String, usize>,
+}
+
+impl VirtualServices {
+    /// Follows a change of the configuration.
+    pub(crate) fn update(&mut self, changed: &[ChangedResource], history: &mut Changes) {
+        for change in changed {
+            for (stored, is_now) in
+                change.before.iter().map(|old| (old, false)).chain(change.after.iter().map(|new| (new, true)))
+            {
+                let Some(service) = stored.spec::<VirtualService>() else { continue };
+                self.count_labels(service, is_now);
+                for host in &service.hosts {
+                    let host = full_name(host, &stored.id().namespace);
+                    history.change_hosts(&host);
+                    let mut services = self.services.get(&host).cloned().unwrap_or_default();
+                    services.retain(|known| known.id() != stored.id());
+                    services.extend(is_now.then(|| stored.clone()));
+                    services.sort_by(|left, right| left.age().cmp(&right.age()));
+                    if services.is_empty() { self.services.remove(&host) } else { self.services.insert(host, services) }
+                }
+            }
+        }
+    }
+
+    fn count_labels(&mut self, service: &VirtualService, is_now: bool) {
+        for label in service.source_labels() {
+            let count = self.source_labels.entry(label.clone()).or_default();
+            *count = if is_now { *count + 1 } else { count.saturating_sub(1) };
+        }
+        self.source_labels.retain(|_, count| *count > 0);
+    }
+
+    /// All labels of clients that some rule asks for.
+    pub(crate) fn source_labels(&self) -> impl Iterator<Item = &String> {
+        self.source_labels.keys()
+    }
+
+    /// The virtual service that sidecars in the namespace `viewer` follow for `host`: the one with the most specific host, and
+    /// of several the oldest. `is_imported` says whether those of a namespace count.
+    pub(crate) fn best_match<'a>(
+        &'a self,
+        host: &str,
+        viewer: &str,
+        is_imported: impl Fn(&str) -> bool,
+    ) -> Option<Bound<'a>> {
+        note(|| Read::Host(host.to_owned()));
+        let oldest = |services: &'a Vec<Arc<Stored>>| {
+            services
+                .iter()
+                .filter(|stored| is_imported(&stored.id().namespace))
+                .find_map(|stored| bind(stored, MESH, viewer))
+        };
+        let exact = self.services.get(host).and_then(oldest);
+        exact.or_else(|| {
+            let covering = self.patterns().filter(|(pattern, _)| covers(pattern, host));
+            let covering = covering.filter_map(|(pattern, services)| Some((pattern, oldest(services)?)));
+            covering.min_by(|(left, _), (right, _)| more_specific(left, right)).map(|(_, service)| service)
+        })
+    }
+
+    /// The virtual services at `gateway` that the namespace `viewer` sees, and that have exactly `host` among their hosts.
+    /// The oldest first.
+    pub(crate) fn naming(&self, host: &str, gateway: &str, viewer: &str) -> Vec<Bound<'_>> {
+        self.of_host(host).iter().filter_map(|stored| bind(stored, gateway, viewer)).collect()
+    }
+
+    /// All virtual services that have exactly `host` among their hosts. The oldest first.
+    pub(crate) fn of_host(&self, host: &str) -> &[Arc<Stored>] {
+        note(|| Read::Host(host.to_owned()));
+        self.services.get(host).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// A star comes before all letters.
+    fn patterns(&self) -> impl Iterator<Item = (&String, &Vec<Arc<Stored>>)> {
+        self.services.from(&"*".to_owned()).take_while(|(host, _)| host.starts_with('*'))
+    }
+}

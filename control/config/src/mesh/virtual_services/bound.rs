@@ -1,0 +1,56 @@
+//! Finds the virtual services that a proxy follows.
+
+use resources::{
+    MESH, Stored, full_name,
+    kinds::{gateway::gateway_id, virtual_service::VirtualService},
+    visible,
+};
+
+use crate::mesh::Snapshot;
+
+/// A virtual service that is bound to a gateway, or to the sidecars.
+pub(crate) struct Bound<'a> {
+    pub(crate) stored: &'a Stored,
+    pub(crate) spec: &'a VirtualService,
+    /// Its hosts as full names.
+    pub(crate) hosts: Vec<String>,
+}
+
+/// The virtual services that are bound to `gateway` (`NAMESPACE/NAME` or `mesh`) and visible in the namespace `viewer`.
+/// The oldest first.
+pub(crate) fn bound_to<'a>(snapshot: &'a Snapshot, gateway: &str, viewer: &str) -> Vec<Bound<'a>> {
+    let candidates: Vec<&Stored> = if gateway == MESH {
+        snapshot.all::<VirtualService>().map(|(stored, _)| &**stored).collect()
+    } else {
+        snapshot.attached(&gateway_id(gateway, viewer))
+    };
+    let mut bound: Vec<_> = candidates.into_iter().filter_map(|stored| bind(stored, gateway, viewer)).collect();
+    bound.retain(|Bound { stored, spec, .. }| {
+        snapshot
+            .export_by_settings(stored, &spec.export_to)
+            .is_none_or(|to| visible(&to, &stored.id().namespace, viewer))
+    });
+    bound.sort_by(|left, right| left.stored.age().cmp(&right.stored.age()));
+    bound
+}
+
+/// The virtual service, if it is bound to `gateway` and visible in the namespace `viewer`.
+pub(super) fn bind<'a>(stored: &'a Stored, gateway: &str, viewer: &str) -> Option<Bound<'a>> {
+    let (spec, owner) = (stored.spec::<VirtualService>()?, &stored.id().namespace);
+    let is_bound = if spec.gateways.is_empty() {
+        gateway == MESH
+    } else {
+        spec.gateways.iter().any(|name| gateway_name(name, owner) == gateway)
+    };
+    let hosts = || spec.hosts.iter().map(|host| full_name(host, owner)).collect();
+    (is_bound && visible(&spec.export_to, owner, viewer)).then(|| Bound { stored, spec, hosts: hosts() })
+}
+
+/// A gateway as `NAMESPACE/NAME`, or `mesh`.
+pub(crate) fn gateway_name(name: &str, owner: &str) -> String {
+    if name == MESH {
+        return name.to_owned();
+    }
+    let id = gateway_id(name, owner);
+    format!("{}/{}", id.namespace, id.name)
+}

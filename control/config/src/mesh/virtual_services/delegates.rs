@@ -1,0 +1,186 @@
+//! Merges the entries of a delegate into the entry of its root.
+
+use std::collections::BTreeMap;
+
+use resources::{
+    Id, StringMatch, full_name,
+    kinds::virtual_service::{Delegate, HttpMatch, HttpRoute, VirtualService},
+    visible,
+};
+
+use super::bound::gateway_name;
+use crate::mesh::Snapshot;
+
+/// The entries that take the place of the root's `entry`.
+pub(crate) fn delegated_entries(
+    delegate: &Delegate,
+    snapshot: &Snapshot,
+    root: &Id,
+    entry: &HttpRoute,
+) -> Vec<HttpRoute> {
+    merged_entries(delegate, snapshot, root, entry).unwrap_or_default().into_iter().flatten().collect()
+}
+
+/// Each entry of the delegate, merged with the root's. `None` stands for one that is left out.
+pub(crate) fn merged_entries(
+    delegate: &Delegate,
+    snapshot: &Snapshot,
+    root: &Id,
+    entry: &HttpRoute,
+) -> Result<Vec<Option<HttpRoute>>, Unusable> {
+    let id = delegate.id(root);
+    let stored = snapshot.get(&id).ok_or(Unusable::Missing)?;
+    let service = stored.spec::<VirtualService>().ok_or(Unusable::Missing)?;
+    if !service.is_delegate() {
+        return Err(Unusable::HasHosts);
+    }
+    let by_settings = snapshot.export_by_settings(stored, &service.export_to);
+    if !visible(by_settings.as_deref().unwrap_or(&service.export_to), &id.namespace, &root.namespace) {
+        return Err(Unusable::Hidden);
+    }
+    let outer = with_full_names(entry, &root.namespace);
+    Ok(service.http.iter().map(|inner| merge(outer.clone(), with_full_names(inner, &id.namespace))).collect())
+}
+
+/// Why a root cannot use the virtual service that it names.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Unusable {
+    #[error("does not exist")]
+    Missing,
+    #[error("has hosts, which a delegate must not have")]
+    HasHosts,
+    #[error("is not exported to this namespace")]
+    Hidden,
+}
+
+/// The entry, with names of gateways and mirrors that mean the same in another namespace.
+fn with_full_names(entry: &HttpRoute, namespace: &str) -> HttpRoute {
+    let mut entry = entry.clone();
+    for gateway in entry.r#match.iter_mut().flat_map(|matched| &mut matched.gateways) {
+        *gateway = gateway_name(gateway, namespace);
+    }
+    for mirror in entry.mirrors.iter_mut().flat_map(|mirror| &mut mirror.destination).chain(&mut entry.mirror) {
+        mirror.host = full_name(&mirror.host, namespace);
+    }
+    entry
+}
+
+fn merge(outer: HttpRoute, inner: HttpRoute) -> Option<HttpRoute> {
+    let has_mirrors = inner.mirror.is_some() || !inner.mirrors.is_empty();
+    let (mirror, mirrors) = if has_mirrors { (inner.mirror, inner.mirrors) } else { (outer.mirror, outer.mirrors) };
+    Some(HttpRoute {
+        name: joined(&outer.name, &inner.name),
+        r#match: merge_matches(&outer.r#match, &inner.r#match)?,
+        rewrite: inner.rewrite.or(outer.rewrite),
+        timeout: inner.timeout.or(outer.timeout),
+        retries: inner.retries.or(outer.retries),
+        fault: inner.fault.or(outer.fault),
+        mirror,
+        mirrors,
+        mirror_percent: inner.mirror_percent.or(outer.mirror_percent),
+        mirror_percentage: inner.mirror_percentage.or(outer.mirror_percentage),
+        cors_policy: inner.cors_policy.or(outer.cors_policy),
+        headers: inner.headers.or(outer.headers),
+        delegate: None,
+        ..inner
+    })
+}
+
+/// `None` unless each inner match lies within an outer one.
+fn merge_matches(outer: &[HttpMatch], inner: &[HttpMatch]) -> Option<Vec<HttpMatch>> {
+    if outer.is_empty() || inner.is_empty() {
+        return Some([outer, inner].concat());
+    }
+    let within = |inner| {
+        let merged: Vec<_> = outer.iter().filter_map(|outer| merge_match(outer, inner)).collect();
+        (!merged.is_empty()).then_some(merged)
+    };
+    Some(inner.iter().map(within).collect::<Option<Vec<_>>>()?.concat())
+}
+
+fn merge_match(outer: &HttpMatch, inner: &HttpMatch) -> Option<HttpMatch> {
+    if outer.uri.is_some() && inner.uri.is_some() && inner.ignore_uri_case && !outer.ignore_uri_case {
+        return None;
+    }
+    let text = |outer: &Option<StringMatch>, inner: &Option<StringMatch>| {
+        narrowed(outer, inner, |outer, inner| outer.iter().zip(inner).all(|(outer, inner)| includes(outer, inner)))
+    };
+    Some(HttpMatch {
+        name: joined(&outer.name, &inner.name),
+        stat_prefix: narrowed(&outer.stat_prefix, &inner.stat_prefix, |_, _| true)?,
+        uri: text(&outer.uri, &inner.uri)?,
+        ignore_uri_case: if inner.uri.is_some() { inner.ignore_uri_case } else { outer.ignore_uri_case },
+        scheme: text(&outer.scheme, &inner.scheme)?,
+        method: text(&outer.method, &inner.method)?,
+        authority: text(&outer.authority, &inner.authority)?,
+        headers: united(&outer.headers, &inner.headers, includes)?,
+        // A match is narrower if it excludes more.
+        without_headers: united(&outer.without_headers, &inner.without_headers, |outer, inner| includes(inner, outer))?,
+        query_params: united(&outer.query_params, &inner.query_params, includes)?,
+        port: narrowed(&outer.port, &inner.port, PartialEq::eq)?,
+        source_labels: united(&outer.source_labels, &inner.source_labels, PartialEq::eq)?,
+        source_namespace: narrowed(&outer.source_namespace, &inner.source_namespace, PartialEq::eq)?,
+        gateways: narrowed(&outer.gateways, &inner.gateways, |outer, inner| {
+            inner.iter().all(|one| outer.contains(one))
+        })?,
+    })
+}
+
+/// The inner condition if it is set, else the outer one. `None` if the inner one asks for more.
+fn narrowed<T: Clone + Default + PartialEq>(outer: &T, inner: &T, includes: fn(&T, &T) -> bool) -> Option<T> {
+    if *inner == T::default() {
+        return Some(outer.clone());
+    }
+    (*outer == T::default() || includes(outer, inner)).then(|| inner.clone())
+}
+
+/// The conditions of both. `None` if an inner one asks for more than the outer one of the same name.
+fn united<T: Clone>(
+    outer: &BTreeMap<String, T>,
+    inner: &BTreeMap<String, T>,
+    includes: fn(&T, &T) -> bool,
+) -> Option<BTreeMap<String, T>> {
+    let is_narrower = inner.iter().all(|(name, inner)| outer.get(name).is_none_or(|outer| includes(outer, inner)));
+    is_narrower.then(|| outer.clone().into_iter().chain(inner.clone()).collect())
+}
+
+/// Whether `outer` is known to match every text that `inner` matches.
+fn includes(outer: &StringMatch, inner: &StringMatch) -> bool {
+    match (&outer.prefix, inner.exact.as_ref().or(inner.prefix.as_ref())) {
+        (Some(prefix), Some(text)) => text.starts_with(prefix),
+        _ => *outer == StringMatch::default() || outer == inner,
+    }
+}
+
+fn joined(outer: &str, inner: &str) -> String {
+    let dash = if outer.is_empty() || inner.is_empty() { "" } else { "-" };
+    format!("{outer}{dash}{inner}")
+}
+
+#[cfg(test)]
+mod tests {
+    use resources::kinds::virtual_service::HttpMatch;
+
+    use super::merge_match;
+
+    #[test]
+    fn a_delegate_can_only_narrow_the_match_of_its_root() {
+        let read = |text: &str| serde_saphyr::from_str::<HttpMatch>(&format!("{{{text}}}")).expect("a match");
+        for (outer, inner, expected) in [
+            ("uri: {prefix: /a}", "uri: {exact: /a/b}", Some("uri: {exact: /a/b}")),
+            ("uri: {prefix: /a}", "port: 80", Some("uri: {prefix: /a}, port: 80")),
+            ("uri: {prefix: /a}", "uri: {prefix: /}", None),
+            ("uri: {prefix: /a}", "uri: {regex: '/a|/b'}", None),
+            ("uri: {prefix: /a}", "uri: {prefix: /a}, ignoreUriCase: true", None),
+            ("uri: {exact: /a}", "uri: {prefix: /a}", None),
+            ("headers: {a: {}}", "headers: {a: {exact: x}, b: {}}", Some("headers: {a: {exact: x}, b: {}}")),
+            ("headers: {a: {exact: x}}", "headers: {a: {}}", None),
+            ("withoutHeaders: {a: {}}", "withoutHeaders: {a: {exact: x}}", None),
+            ("gateways: [a, b]", "gateways: [b]", Some("gateways: [b]")),
+            ("gateways: [a]", "gateways: [a, b]", None),
+            ("port: 80", "port: 81", None),
+        ] {
+            assert_eq!(merge_match(&read(outer), &read(inner)), expected.map(read), "{outer} | {inner}");
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! The settings of the mesh that decide who sees hosts, virtual services and destination rules.
+//!
+//! - The indexes hold resources as these settings make them, so no lookup has to know the settings.
+//! - Security policies hold in every namespace. A mistake in `discoverySelectors` never opens a workload.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use resources::{Id, Kind, ROOT_NAMESPACE, Spec, Stored, kinds::service::EXPORT_TO};
+
+use super::{ChangedResource, Snapshot};
+
+impl Snapshot {
+    /// The `exportTo` that the settings give to a resource with the list `own`. `None` if its own counts.
+    pub(crate) fn export_by_settings(&self, stored: &Stored, own: &[String]) -> Option<Vec<String>> {
+        if !self.is_discovered(&stored.id().namespace) {
+            return Some(vec!["~".to_owned()]);
+        }
+        let default = match stored.id().kind {
+            Kind::VirtualService => &self.settings.default_virtual_service_export_to,
+            Kind::DestinationRule => &self.settings.default_destination_rule_export_to,
+            _ => &self.settings.default_service_export_to,
+        };
+        (own.is_empty() && !default.is_empty()).then(|| default.clone())
+    }
+
+    fn is_discovered(&self, name: &str) -> bool {
+        let selectors = &self.settings.discovery_selectors;
+        selectors.is_empty()
+            || name == ROOT_NAMESPACE
+            || selectors.iter().any(|selector| selector.selects(&namespace_labels(self, name)))
+    }
+
+    /// Whether resources that did not change since `before` may be seen by others now.
+    pub(super) fn has_other_visibility(&self, before: &Self) -> bool {
+        !Arc::ptr_eq(&self.settings, &before.settings) && self.settings != before.settings
+            || !self.settings.discovery_selectors.is_empty() && !self.shares(before, [Kind::Namespace])
+    }
+
+    /// Gives the changed resources the `exportTo` of the settings.
+    pub(super) fn apply_visibility(&self, changed: &mut [ChangedResource]) {
+        for stored in changed.iter_mut().filter_map(|change| change.after.as_mut()) {
+            let own = match &stored.resource.spec {
+                Spec::Service(_) => {
+                    stored.resource.annotations.get(EXPORT_TO).map(std::slice::from_ref).unwrap_or_default()
+                }
+                Spec::ServiceEntry(entry) => &entry.export_to,
+                Spec::VirtualService(service) => &service.export_to,
+                Spec::DestinationRule(rule) => &rule.export_to,
+                _ => continue,
+            };
+            let Some(export_to) = self.export_by_settings(stored, own) else { continue };
+            let resource = &mut Arc::make_mut(stored).resource;
+            match &mut resource.spec {
+                Spec::ServiceEntry(entry) => entry.export_to = export_to,
+                Spec::VirtualService(service) => service.export_to = export_to,
+                Spec::DestinationRule(rule) => rule.export_to = export_to,
+                _ => drop(resource.annotations.insert(EXPORT_TO.to_owned(), export_to.join(","))),
+            }
+        }
+    }
+}
+
+/// The labels of the namespace `name`.
+pub(super) fn namespace_labels(snapshot: &Snapshot, name: &str) -> BTreeMap<String, String> {
+    let stored = snapshot.get(&Id::new(Kind::Namespace, "", name));
+    let mut labels = stored.map(|stored| stored.resource.labels.clone()).unwrap_or_default();
+    labels.insert(NAME_LABEL.to_owned(), name.to_owned());
+    labels
+}
+
+/// Kubernetes gives every namespace this label, with its name.
+const NAME_LABEL: &str = "kubernetes.io/metadata.name";
+
+#[cfg(test)]
+mod tests {
+    use crate::{
+        mesh::Mesh,
+        testing::{istio, mesh, with},
+    };
+
+    #[test]
+    fn hosts_that_did_not_change_follow_the_settings_and_their_namespace() {
+        let settings = |text| {
+            format!(
+                "{{apiVersion: v1, kind: ConfigMap, metadata: {{name: istio, namespace: istio-system}}, data: {{mesh: '{text}'}}}}"
+            )
+        };
+        let labelled = "{apiVersion: v1, kind: Namespace, metadata: {name: a, labels: {mesh: inside}}}";
+        let mut now = Mesh::new(mesh(&istio("ServiceEntry", "a/x", "hosts: [x.com]")), None);
+        for (change, expected) in [
+            (settings("defaultServiceExportTo: [.]"), [true, false]),
+            (settings("discoverySelectors: [{matchLabels: {mesh: inside}}]"), [false, false]),
+            (labelled.to_owned(), [true, true]),
+        ] {
+            now = Mesh::new(with(&now.snapshot, &change), Some(&now));
+            assert_eq!(["a", "b"].map(|viewer| now.catalog.find("x.com", viewer).is_some()), expected, "{change}");
+        }
+    }
+}

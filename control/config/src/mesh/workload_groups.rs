@@ -1,0 +1,106 @@
+//! Completes workloads and their proxies from their `WorkloadGroup`.
+
+use std::{borrow::Cow, cmp::Reverse, net::SocketAddr};
+
+use proto::mesh::{Probe, probe::Request};
+use resources::{
+    Resource, Spec, Stored,
+    kinds::{
+        workload_entry::app_ports,
+        workload_group::{Labels, WorkloadGroup, add_missing, ip},
+    },
+    selects,
+};
+
+use super::{Mesh, Snapshot, Target};
+use crate::proxy::Proxy;
+
+/// The group of a workload.
+pub(crate) fn group_of<'a>(
+    snapshot: &'a Snapshot,
+    namespace: &'a str,
+    account: &str,
+    labels: &Labels,
+) -> Option<&'a WorkloadGroup> {
+    let is_member = |stored: &Stored, group: &WorkloadGroup| match (labels.get(GROUP_LABEL), group.labels()) {
+        (Some(name), _) => stored.id().name == *name && group.account() == account,
+        (None, wanted) if wanted.is_empty() => group.account() == account,
+        (None, wanted) => selects(&wanted, labels),
+    };
+    let groups = snapshot
+        .all_in::<WorkloadGroup>(namespace)
+        .filter_map(|stored| Some((stored, stored.spec::<WorkloadGroup>()?)));
+    let groups = groups.filter(|(stored, group)| is_member(stored, group));
+    let best =
+        groups.min_by_key(|&(stored, group)| (Reverse(group.labels().len()), group.account() != account, stored.age()));
+    best.map(|(_, group)| group)
+}
+
+/// The label by which a workload names its group.
+const GROUP_LABEL: &str = "meshstore.io/workload-group";
+
+/// The entry of a workload that registers itself, with what its group adds.
+pub fn complete_entry(snapshot: &Snapshot, mut resource: Resource) -> Resource {
+    if let Spec::WorkloadEntry(entry) = &mut resource.spec
+        && let Some(group) = group_of(snapshot, &resource.id.namespace, &entry.service_account, &entry.labels)
+    {
+        // The template has the ports of the application. Callers must go to the proxy's port in front of each.
+        let ports =
+            group.template.ports.iter().filter_map(|(name, port)| Some((name.clone(), entry.proxy_port(*port)?)));
+        let ports: Vec<_> = ports.collect();
+        add_missing(&mut entry.ports, ports);
+        group.complete(&mut entry.labels);
+        entry.weight = group.template.weight;
+        add_missing(&mut resource.annotations, group.metadata.annotations.clone());
+    }
+    resource
+}
+
+/// A proxy with the labels that its group adds.
+pub(crate) fn complete_proxy<'a>(snapshot: &Snapshot, proxy: &'a Proxy) -> Cow<'a, Proxy> {
+    let mut complete = Cow::Borrowed(proxy);
+    if let Some(group) = group_of(snapshot, &proxy.namespace, &proxy.service_account, &proxy.labels) {
+        group.complete(&mut complete.to_mut().labels);
+    }
+    complete
+}
+
+/// The probe of a workload, with Istio's defaults.
+pub fn probe_of(mesh: &Mesh, namespace: &str, account: &str, labels: &Labels) -> Option<Probe> {
+    let group = group_of(&mesh.snapshot, namespace, account, labels)?;
+    let probe = group.probe.as_ref()?;
+    let (_, host, port) = probe.target()?;
+    let mut labels = labels.clone();
+    group.complete(&mut labels);
+    let port = app_port(mesh, namespace, &labels, port.try_into().ok()?);
+    let or = |value, default| if value == 0 { default } else { value };
+    let grpc = probe.grpc.as_ref().map(|grpc| Request::GrpcService(grpc.service.clone()));
+    Some(Probe {
+        initial_delay_seconds: probe.initial_delay_seconds,
+        timeout_seconds: or(probe.timeout_seconds, 1),
+        period_seconds: or(probe.period_seconds, 10),
+        success_threshold: or(probe.success_threshold, 1),
+        failure_threshold: or(probe.failure_threshold, 3),
+        address: SocketAddr::new(ip(host)?, port).to_string(),
+        request: probe.http_get.as_ref().map(|get| Request::Http(get.compile())).or(grpc),
+    })
+}
+
+/// The port that `number` means. Members on one host have different ports, so the port of one of the workload's Services means
+/// the application's port behind it.
+fn app_port(mesh: &Mesh, namespace: &str, labels: &Labels, number: u16) -> u16 {
+    if app_ports(labels).any(|(_, port)| port == number) {
+        return number;
+    }
+    let hosts = mesh.catalog.serving(namespace, labels);
+    let ports = hosts.iter().flat_map(|host| &host.ports);
+    let mut ports = ports.filter(|port| port.number == number || port.target == Target::Number(number));
+    let behind = ports.find_map(|port| {
+        let wanted = if let Target::Name(name) = &port.target { name } else { &port.name };
+        app_ports(labels).find(|(name, _)| name == wanted)
+    });
+    behind.map_or(number, |(_, port)| port)
+}
+
+#[cfg(test)]
+mod tests;

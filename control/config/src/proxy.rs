@@ -1,0 +1,229 @@
+//! A proxy, as it describes itself in its xDS node.
+//!
+//! - This is input from the peer. `ads` compares namespace and service account with the certificate. The other fields
+//!   influence only the proxy's own configuration.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    sync::Arc,
+};
+
+use proto::{
+    envoy::config::core::v3::Node,
+    google::protobuf::{Struct, Value, value::Kind},
+};
+
+use types::names::HTTP_PROXY_ROUTES;
+
+/// The most inbound or outbound listeners that a proxy may ask for.
+const LISTENERS_MAX: usize = 256;
+
+/// The role of a proxy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Role {
+    /// Runs beside a workload.
+    Sidecar,
+    /// Connects the mesh with the outside.
+    Gateway,
+}
+
+/// The properties of a proxy that its configuration depends on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Proxy {
+    /// The ID of its xDS node.
+    pub id: String,
+    /// Sidecar or gateway.
+    pub role: Role,
+    /// The namespace of its workload.
+    pub namespace: String,
+    /// The service account of its workload.
+    pub service_account: String,
+    pub(crate) labels: BTreeMap<String, String>,
+    /// The port of the HTTP proxy for outbound requests, on loopback.
+    pub(crate) http_proxy_port: Option<u16>,
+    pub(crate) inbound: Vec<Inbound>,
+    pub(crate) tcp_outbound: Vec<TcpOutbound>,
+    /// `None` if it needs all hosts of the mesh, as Envoy and release 0.2.0 of our proxy do.
+    pub demand: Option<Demand>,
+    /// Whether it is an Envoy, which does not report its traffic by itself.
+    pub(crate) is_envoy: bool,
+    /// Whether it reads routes for CONNECT. Release 0.2.0 of our proxy would refuse them.
+    pub(crate) tunnels: bool,
+    /// The number of proxies in front of a gateway that tell it the client's address. `None`: that of the mesh.
+    pub(crate) trusted_proxies: Option<u32>,
+    /// The folder from which an Envoy reads its certificate. Without it, the certificate is in Envoy's bootstrap file.
+    pub secrets_dir: Option<String>,
+}
+
+/// A listener in front of a port of the workload.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Inbound {
+    pub(crate) name: String,
+    pub(crate) protocol: String,
+    pub(crate) bind: IpAddr,
+    pub(crate) port: u16,
+    pub(crate) app_port: u16,
+}
+
+/// A listener whose connections go to one service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TcpOutbound {
+    pub(crate) bind: IpAddr,
+    pub(crate) port: u16,
+    pub(crate) host: String,
+    pub(crate) service_port: u16,
+}
+
+/// Why an xDS node is invalid.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid xDS node: {0}")]
+pub struct NodeError(String);
+
+impl Proxy {
+    /// Whether its command line names this port, for a listener or for the workload.
+    pub(super) fn uses_port(&self, port: u16) -> bool {
+        self.http_proxy_port == Some(port)
+            || self.tcp_outbound.iter().any(|outbound| outbound.port == port)
+            || self.inbound.iter().any(|inbound| [inbound.port, inbound.app_port].contains(&port))
+    }
+
+    /// Reads Istio's node: `TYPE~IP~NAME.NAMESPACE~DOMAIN` and its metadata.
+    pub fn of_node(node: &Node) -> Result<Self, NodeError> {
+        let error = |text: &str| NodeError(text.to_owned());
+        let empty = Struct::default();
+        let metadata = node.metadata.as_ref().unwrap_or(&empty);
+        let mut parts = node.id.split('~');
+        let role = match parts.next() {
+            Some("sidecar") => Role::Sidecar,
+            Some("router") => Role::Gateway,
+            _ => return Err(error("the id must start with sidecar~ or router~")),
+        };
+        let text = |name| metadata.fields.get(name).and_then(as_text);
+        let http_proxy_port = metadata.fields.get("HTTP_PROXY_PORT").map(as_port);
+        Ok(Self {
+            id: node.id.clone(),
+            role,
+            namespace: text("NAMESPACE").ok_or_else(|| error("metadata NAMESPACE is missing"))?.to_owned(),
+            service_account: text("SERVICE_ACCOUNT")
+                .ok_or_else(|| error("metadata SERVICE_ACCOUNT is missing"))?
+                .to_owned(),
+            labels: labels(metadata),
+            http_proxy_port: http_proxy_port
+                .map(|port| port.ok_or_else(|| error("metadata HTTP_PROXY_PORT is not a port")))
+                .transpose()?,
+            inbound: listeners(metadata, "MESHSTORE_INBOUND", inbound)?,
+            tcp_outbound: listeners(metadata, "MESHSTORE_TCP_OUTBOUND", tcp_outbound)?,
+            demand: text("MESHSTORE_PRELOADED_HOSTS").and_then(|count| count.parse().ok()).map(Demand::new),
+            is_envoy: node.user_agent_name == "envoy",
+            tunnels: node.user_agent_name != "meshstore-proxy" || metadata.fields.contains_key("MESHSTORE_TUNNELS"),
+            trusted_proxies: trusted_proxies(metadata),
+            secrets_dir: text("MESHSTORE_SECRETS_DIR").map(str::to_owned),
+        })
+    }
+}
+
+/// Istio's `gatewayTopology.numTrustedProxies` of the proxy's own configuration.
+fn trusted_proxies(metadata: &Struct) -> Option<u32> {
+    let inner = |fields: &Struct, name: &str| match &fields.fields.get(name)?.kind {
+        Some(Kind::StructValue(fields)) => Some(fields.clone()),
+        _ => None,
+    };
+    let topology = inner(&inner(metadata, "PROXY_CONFIG")?, "gatewayTopology")?;
+    topology.fields.get("numTrustedProxies").map(|count| as_port(count).map_or(0, u32::from))
+}
+
+fn labels(metadata: &Struct) -> BTreeMap<String, String> {
+    let Some(Kind::StructValue(labels)) = metadata.fields.get("LABELS").and_then(|value| value.kind.as_ref()) else {
+        return BTreeMap::new();
+    };
+    let pairs = labels.fields.iter().filter_map(|(key, value)| Some((key.clone(), as_text(value)?.to_owned())));
+    pairs.collect()
+}
+
+fn listeners<T>(metadata: &Struct, name: &str, read: fn(&Struct) -> Option<T>) -> Result<Vec<T>, NodeError> {
+    let items = match metadata.fields.get(name).and_then(|value| value.kind.as_ref()) {
+        None | Some(Kind::NullValue(_)) => return Ok(Vec::new()),
+        Some(Kind::ListValue(list)) if list.values.len() <= LISTENERS_MAX => &list.values,
+        Some(_) => {
+            return Err(NodeError(format!("metadata {name} is not a list with at most {LISTENERS_MAX} entries")));
+        }
+    };
+    let one = |value: &Value| match &value.kind {
+        Some(Kind::StructValue(fields)) => read(fields),
+        _ => None,
+    };
+    let malformed = |index| NodeError(format!("metadata {name}[{index}] is malformed"));
+    items.iter().enumerate().map(|(index, item)| one(item).ok_or_else(|| malformed(index))).collect()
+}
+
+fn inbound(fields: &Struct) -> Option<Inbound> {
+    let text = |name: &str| fields.fields.get(name).and_then(as_text).unwrap_or_default().to_owned();
+    let port = |name: &str| fields.fields.get(name).and_then(as_port);
+    Some(Inbound {
+        name: text("name"),
+        protocol: text("protocol"),
+        bind: text("bind").parse().ok()?,
+        port: port("port")?,
+        app_port: port("app_port")?,
+    })
+}
+
+fn tcp_outbound(fields: &Struct) -> Option<TcpOutbound> {
+    let text = |name: &str| fields.fields.get(name).and_then(as_text).map(str::to_owned);
+    let port = |name: &str| fields.fields.get(name).and_then(as_port);
+    let (bind, host) = (text("bind")?.parse().ok()?, text("host")?);
+    Some(TcpOutbound { bind, port: port("port")?, host, service_port: port("service_port")? })
+}
+
+fn as_text(value: &Value) -> Option<&str> {
+    match &value.kind {
+        Some(Kind::StringValue(text)) => Some(text),
+        _ => None,
+    }
+}
+
+/// Reads a port from a number or from text, as Istio writes it.
+fn as_port(value: &Value) -> Option<u16> {
+    let port = match &value.kind {
+        Some(Kind::StringValue(text)) => text.parse().ok()?,
+        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the range is checked before")]
+        Some(Kind::NumberValue(number)) if (1.0..=65535.0).contains(number) && number.fract() == 0.0 => *number as u16,
+        _ => return None,
+    };
+    Some(port).filter(|port| *port != 0)
+}
+
+/// What a proxy that can load hosts on demand has asked for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Demand {
+    /// While the mesh has at most this many hosts, the proxy gets all of them.
+    pub(crate) preloaded_max: usize,
+    /// The hosts that its workload calls, by the names that it uses.
+    pub hosts: BTreeSet<Arc<str>>,
+}
+
+impl Demand {
+    pub(crate) fn new(preloaded_max: usize) -> Self {
+        Self { preloaded_max, hosts: BTreeSet::new() }
+    }
+
+    /// Follows a change of the subscribed route tables. Returns whether the hosts have changed.
+    pub fn change(&mut self, subscribe: &[String], unsubscribe: &[String]) -> bool {
+        let mut has_changed = false;
+        for host in subscribe.iter().filter_map(|table| host_of(table)) {
+            has_changed |= self.hosts.insert(host.into());
+        }
+        for host in unsubscribe.iter().filter_map(|table| host_of(table)) {
+            has_changed |= self.hosts.remove(host);
+        }
+        has_changed
+    }
+}
+
+/// The longest name of a host. Source: RFC 1035.
+const NAME_BYTES_MAX: usize = 253;
+
+fn host_of(table: &str) -> Option<&str> {
+    table.strip_prefix(HTTP_PROXY_ROUTES)?.strip_prefix('/').filter(|host| host.len() <= NAME_BYTES_MAX)
+}

@@ -1,0 +1,122 @@
+//! Configurations and proxies for tests.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use resources::{Id, Parsed, Problem, SourceText, Stored, kinds::gateway_api::GATEWAY_LABEL, parse};
+use types::{Revision, TrustDomain};
+
+use crate::{
+    mesh::Snapshot,
+    proxy::{Proxy, Role},
+    validate::{Verdict, validate},
+};
+
+/// A configuration with most of the supported fields.
+pub const BOOKINFO: &str = include_str!("../testdata/bookinfo.yaml");
+
+/// `cluster.local`.
+pub fn trust_domain() -> TrustDomain {
+    TrustDomain::parse("cluster.local").expect("valid")
+}
+
+/// The revision with this number.
+pub fn revision(value: i64) -> Revision {
+    Revision::new(value).expect("positive")
+}
+
+/// The resources of `text`, which must be readable.
+pub fn read(text: &str) -> Vec<Parsed> {
+    let source = SourceText { name: "mesh.yaml".to_owned(), text: text.to_owned() };
+    let (parsed, problems) = parse(&[source], "default");
+    assert_eq!(problems, []);
+    parsed
+}
+
+/// The configuration after `text` is applied to `before`. Each resource gets a revision of its own.
+pub fn with(before: &Snapshot, text: &str) -> Snapshot {
+    let mut after = before.clone();
+    for parsed in read(text) {
+        after.revision = after.revision.next();
+        let created = before.get(&parsed.resource.id).map_or(after.revision, |stored| stored.created);
+        after.put(Arc::new(Stored { resource: parsed.resource, created, modified: after.revision }));
+    }
+    after
+}
+
+/// A mesh with the resources of `text`.
+pub fn mesh(text: &str) -> Snapshot {
+    with(&Snapshot::empty(Revision::FIRST), text)
+}
+
+/// The problems of applying `text` to `before`.
+pub fn problems(before: &Snapshot, text: &str) -> Vec<Problem> {
+    let mut problems = validate(&read(text), before, &with(before, text), &trust_domain()).problems;
+    problems.sort();
+    problems
+}
+
+/// The warnings about `text`, which is valid.
+pub fn warnings(before: &Snapshot, text: &str) -> Vec<Problem> {
+    let Verdict { problems, mut warnings, .. } = validate(&read(text), before, &with(before, text), &trust_domain());
+    assert_eq!(problems, []);
+    warnings.sort();
+    warnings
+}
+
+/// The problems of deleting `ids` from `before`.
+pub fn problems_without(before: &Snapshot, ids: &[Id]) -> Vec<Problem> {
+    let mut after = before.clone();
+    for id in ids {
+        after.remove(id);
+    }
+    validate(&[], before, &after, &trust_domain()).problems
+}
+
+/// A certificate for a host name, and its key, both PEM.
+pub(crate) fn certificate(host: &str) -> (String, String) {
+    let made = rcgen::generate_simple_self_signed([host.to_owned()]).expect("a certificate");
+    (made.cert.pem(), made.signing_key.serialize_pem())
+}
+
+/// A `Secret` with a certificate for a host name.
+pub fn secret(name: &str, host: &str) -> String {
+    let (chain, key) = certificate(host);
+    let data = serde_json::json!({ "tls.crt": chain, "tls.key": key, "ca.crt": chain });
+    format!("{{apiVersion: v1, kind: Secret, metadata: {{name: {name}}}, stringData: {data}}}\n")
+}
+
+/// A document of Istio's traffic API. `name` may start with `NAMESPACE/`.
+pub fn istio(kind: &str, name: &str, spec: &str) -> String {
+    let (namespace, name) = name.split_once('/').unwrap_or(("default", name));
+    let metadata = format!("{{name: {name}, namespace: {namespace}}}");
+    format!("---\n{{apiVersion: networking.istio.io/v1, kind: {kind}, metadata: {metadata}, spec: {{{spec}}}}}\n")
+}
+
+pub(crate) fn labels(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
+    pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+}
+
+/// A sidecar in `default` with this label `app`.
+pub fn sidecar(app: &str) -> Proxy {
+    Proxy {
+        id: format!("sidecar~127.0.0.1~{app}.default~default.svc.cluster.local"),
+        role: Role::Sidecar,
+        namespace: "default".to_owned(),
+        service_account: "default".to_owned(),
+        labels: labels(&[("app", app)]),
+        http_proxy_port: Some(15001),
+        inbound: Vec::new(),
+        tcp_outbound: Vec::new(),
+        demand: None,
+        is_envoy: false,
+        tunnels: true,
+        trusted_proxies: None,
+        secrets_dir: None,
+    }
+}
+
+/// An ingress gateway for Istio's API and for the Gateway `edge`.
+pub fn gateway() -> Proxy {
+    let labels = labels(&[("istio", "ingressgateway"), (GATEWAY_LABEL, "edge")]);
+    Proxy { role: Role::Gateway, labels, http_proxy_port: None, ..sidecar("gateway") }
+}

@@ -1,0 +1,87 @@
+//! Finds the checks of references that a change can affect.
+//!
+//! - What each check reads is [recorded](recording). A check whose reads did not change has the same result, and is not run.
+
+use std::collections::{BTreeSet, HashMap};
+
+use resources::covers;
+use types::TrustDomain;
+
+use super::{References, references::Subject};
+use crate::mesh::{Mesh, Read, Reads, recording};
+
+/// A configuration, and which checks depend on each of its parts.
+#[derive(Debug)]
+pub struct Dependents {
+    /// The configuration.
+    pub mesh: Mesh,
+    pub(super) trust_domain: TrustDomain,
+    reads: HashMap<Subject, Reads>,
+    readers: HashMap<Read, BTreeSet<Subject>>,
+}
+
+impl Dependents {
+    /// Runs all checks.
+    pub fn new(mesh: Mesh, trust_domain: &TrustDomain) -> Self {
+        let all = Subject::all(&mesh).collect();
+        let mut this =
+            Self { mesh, trust_domain: trust_domain.clone(), reads: HashMap::new(), readers: HashMap::new() };
+        this.record(all);
+        this
+    }
+
+    /// Moves on to `later`, which was [made](Mesh::new) from this configuration in any number of steps.
+    pub fn follow(&mut self, later: Mesh) {
+        let affected = self.affected(&later);
+        self.mesh = later;
+        self.record(affected);
+    }
+
+    /// The checks that may have another result in `later`.
+    pub(super) fn affected(&self, later: &Mesh) -> BTreeSet<Subject> {
+        let Some(changed) = later.changes.since(&self.mesh.changes) else {
+            return Subject::all(&self.mesh).chain(Subject::all(later)).collect();
+        };
+        let mut affected = BTreeSet::new();
+        for pattern in &changed.patterns {
+            let covered =
+                self.readers.iter().filter(|(read, _)| matches!(read, Read::Host(host) if covers(pattern, host)));
+            affected.extend(covered.flat_map(|(_, readers)| readers).cloned());
+        }
+        for part in changed.parts {
+            affected.extend(self.readers.get(&part).into_iter().flatten().cloned());
+            if let Read::Resource(id) = part {
+                affected.insert(Subject::Resource(id));
+            }
+        }
+        affected
+    }
+
+    fn record(&mut self, subjects: BTreeSet<Subject>) {
+        for subject in subjects {
+            self.forget(&subject);
+            let (_, reads) = recording(|| References::default().check(&self.mesh, &self.trust_domain, [&subject]));
+            // A changed resource is always checked. So most resources need no entry.
+            let is_own =
+                |read: &Read| matches!((read, &subject), (Read::Resource(id), Subject::Resource(own)) if id == own);
+            if reads.iter().all(is_own) {
+                continue;
+            }
+            for read in reads.iter().filter(|read| !is_own(read)) {
+                self.readers.entry(read.clone()).or_default().insert(subject.clone());
+            }
+            self.reads.insert(subject, reads);
+        }
+    }
+
+    fn forget(&mut self, subject: &Subject) {
+        let Some(reads) = self.reads.remove(subject) else { return };
+        for read in reads.iter() {
+            let Some(readers) = self.readers.get_mut(read) else { continue };
+            readers.remove(subject);
+            if readers.is_empty() {
+                self.readers.remove(read);
+            }
+        }
+    }
+}

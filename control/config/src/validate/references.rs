@@ -1,0 +1,180 @@
+//! Checks the references between resources.
+
+mod destination_rule;
+mod federation;
+mod gateway;
+mod gateway_api;
+mod mesh_config;
+mod policies;
+mod services;
+mod telemetry;
+mod virtual_service;
+
+use std::{collections::BTreeMap, fmt::Display, sync::Arc};
+
+use resources::{Code, Id, Issue, Kind, Spec, Stored, kinds::gateway_api::GROUP};
+use types::TrustDomain;
+
+use crate::mesh::{Catalog, Mesh, Snapshot, destination_rules::DestinationRules, virtual_services::VirtualServices};
+
+/// The most mistakes of one change for which the whole mesh is searched for a similar name.
+const SUGGESTIONS_MAX: usize = 100;
+
+/// What one check of references is about.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) enum Subject {
+    Resource(Id),
+    /// All resources of a kind together.
+    Kind(Kind),
+}
+
+impl Subject {
+    pub(super) fn all(mesh: &Mesh) -> impl Iterator<Item = Self> {
+        let resources = mesh.snapshot.iter().map(|stored| Self::Resource(stored.id().clone()));
+        resources.chain(Kind::ALL.iter().copied().map(Self::Kind))
+    }
+}
+
+/// A configuration with its indexes.
+pub(crate) struct MeshIndex<'a> {
+    pub(crate) snapshot: &'a Snapshot,
+    pub(crate) catalog: &'a Catalog,
+    pub(crate) destination_rules: &'a DestinationRules,
+    pub(crate) virtual_services: &'a VirtualServices,
+    pub(crate) trust_domain: &'a TrustDomain,
+}
+
+/// Checks the references of one resource to others. It runs again only when something that it read has changed.
+fn check_resource(stored: &Arc<Stored>, mesh: &MeshIndex<'_>, references: &mut References) {
+    match &stored.resource.spec {
+        Spec::ServiceEntry(entry) => services::check_service_entry(entry, stored, mesh, references),
+        Spec::EndpointSlice(_) | Spec::Endpoints(_) => services::check_endpoints(stored, mesh.snapshot, references),
+        Spec::VirtualService(service) => virtual_service::check(stored.id(), service, mesh, references),
+        Spec::DestinationRule(rule) => destination_rule::check(rule, stored, mesh, references),
+        Spec::HealthCheck(check) => destination_rule::check_health_check(check, stored, mesh, references),
+        Spec::RequestAuthentication(policy) => {
+            policies::check_targets(policy.scope(), stored.id(), mesh.snapshot, references);
+        }
+        Spec::AuthorizationPolicy(policy) => {
+            policies::check_targets(policy.scope(), stored.id(), mesh.snapshot, references);
+            policies::check_deny_rules(stored, policy, mesh, references);
+        }
+        Spec::Objective(objective) => telemetry::check_objective(objective, stored, mesh, references),
+        Spec::ServiceExport(export) => federation::check_export(export, stored, mesh, references),
+        _ if stored.id().kind.group() == GROUP => gateway_api::check(stored, mesh, references),
+        _ => {}
+    }
+}
+
+/// Checks all resources of a kind together. For kinds of which a mesh has few resources.
+fn check_kind(kind: Kind, mesh: &MeshIndex<'_>, references: &mut References) {
+    match kind {
+        Kind::Gateway => gateway::check(mesh, references),
+        Kind::AuthorizationPolicy => policies::check_providers(mesh, references),
+        Kind::ConfigMap => mesh_config::check(mesh, references),
+        Kind::Telemetry => telemetry::check(mesh, references),
+        Kind::TelemetryBackend => telemetry::check_backends(mesh, references),
+        Kind::ClusterPeer => federation::check_peers(mesh, references),
+        _ => {}
+    }
+}
+
+/// The references between resources, and the mistakes in them.
+#[derive(Default)]
+pub(crate) struct References {
+    pub(super) issues: Vec<Issue>,
+    pub(super) warnings: Vec<Issue>,
+    /// The resources that each resource uses.
+    pub(super) used: BTreeMap<Id, Vec<Id>>,
+    suggestions_left: usize,
+}
+
+impl References {
+    /// For mistakes that a person will read.
+    pub(super) fn with_suggestions() -> Self {
+        Self { suggestions_left: SUGGESTIONS_MAX, ..Self::default() }
+    }
+
+    /// Checks those of `subjects` that `mesh` has.
+    pub(super) fn check<'a>(
+        mut self,
+        mesh: &Mesh,
+        trust_domain: &TrustDomain,
+        subjects: impl IntoIterator<Item = &'a Subject>,
+    ) -> Self {
+        let Mesh { snapshot, catalog, destination_rules, virtual_services, .. } = mesh;
+        let mesh = MeshIndex { snapshot, catalog, destination_rules, virtual_services, trust_domain };
+        for subject in subjects {
+            match subject {
+                Subject::Kind(kind) => check_kind(*kind, &mesh, &mut self),
+                Subject::Resource(id) => {
+                    if let Some(stored) = snapshot.get(id) {
+                        check_resource(stored, &mesh, &mut self);
+                    }
+                }
+            }
+        }
+        self
+    }
+
+    /// A suggestion that takes a search of the whole mesh. Empty if nobody will read it, or after too many.
+    pub(crate) fn suggest(&mut self, search: impl FnOnce() -> String) -> String {
+        let Some(left) = self.suggestions_left.checked_sub(1) else { return String::new() };
+        self.suggestions_left = left;
+        search()
+    }
+
+    /// Notes that resource `id` refers to the existing resource `used`.
+    pub(crate) fn uses(&mut self, id: &Id, used: &Id) {
+        self.used.entry(id.clone()).or_default().push(used.clone());
+    }
+
+    /// Notes a mistake in `field` of resource `id`.
+    pub(crate) fn issue(
+        &mut self,
+        id: &Id,
+        field: impl Display,
+        message: impl Into<String>,
+        suggestion: impl Into<String>,
+    ) {
+        self.issues.push(Issue::new(id, field, message, suggestion));
+    }
+
+    /// Notes a mistake for which Istio has a code.
+    pub(crate) fn coded(
+        &mut self,
+        code: Code,
+        id: &Id,
+        field: impl Display,
+        message: String,
+        suggestion: impl Into<String>,
+    ) {
+        self.issues.push(Issue { code: Some(code), ..Issue::new(id, field, message, suggestion) });
+    }
+
+    /// Notes that `field` names a resource that does not exist. Writing such a field gets a warning, since the other resource
+    /// may follow. Deleting the other resource is refused.
+    pub(crate) fn missing(&mut self, id: &Id, field: impl Display, message: String, suggestion: impl Into<String>) {
+        self.issues.push(Issue {
+            code: Some(Code::NotFound),
+            is_pending: true,
+            ..Issue::new(id, field, message, suggestion)
+        });
+    }
+
+    /// Notes that `field` of resource `id` names something that is not there, where its standard allows that.
+    pub(crate) fn warn_of_missing(&mut self, id: &Id, field: impl Display, message: String) {
+        self.warnings.push(Issue { code: Some(Code::NotFound), ..Issue::new(id, field, message, "") });
+    }
+
+    /// Notes that `field` of resource `id` is accepted, but has no effect, or another one than it seems.
+    pub(crate) fn warn(
+        &mut self,
+        id: &Id,
+        field: impl Display,
+        message: impl Into<String>,
+        suggestion: impl Into<String>,
+    ) {
+        self.warnings.push(Issue::new(id, field, message, suggestion));
+    }
+}

@@ -1,0 +1,78 @@
+//! Warns of settings that have no effect because of what other resources say, or lack.
+
+use std::sync::Arc;
+
+use resources::{
+    Id, Stored, full_name,
+    kinds::{
+        destination_rule::{DestinationRule, LocalityLbSetting, TrafficPolicy},
+        health_check::HealthCheck,
+        secret::Secret,
+    },
+};
+
+use super::{MeshIndex, References};
+use crate::mesh::destination_rules::is_checked;
+
+pub(super) fn check(rule: &DestinationRule, stored: &Arc<Stored>, mesh: &MeshIndex<'_>, references: &mut References) {
+    // Most rules have subsets only. They read nothing here, so no other change checks them again.
+    if rule.policies().next().is_none() {
+        return;
+    }
+    let id = stored.id();
+    check_secrets(rule, id, mesh, references);
+    let host = full_name(&rule.host, &id.namespace);
+    let owner = mesh.catalog.find(&host, &id.namespace).map_or(&*id.namespace, |host| host.namespace());
+    let merged = mesh.destination_rules.merged_with(stored);
+    let first = merged.iter().find(|(_, other)| other.traffic_policy.is_some());
+    if let Some((first, _)) = first.filter(|(first, _)| *first != id && rule.traffic_policy.is_some()) {
+        let message = format!("this has no effect: the older {first} has a trafficPolicy for the same host");
+        references.warn(id, "spec.trafficPolicy", message, "put all settings into one rule");
+    }
+    if rule.localities().any(LocalityLbSetting::has_failover)
+        && !merged.iter().flat_map(|(_, rule)| rule.policies()).any(detects_outliers)
+        && mesh.destination_rules.health_checks(&host, owner, &id.namespace).is_empty()
+    {
+        let message = "failover and failoverPriority have no effect while nothing notices that endpoints fail";
+        references.warn(id, "spec", message, "add outlierDetection, or a HealthCheck");
+    }
+}
+
+fn detects_outliers(policy: &TrafficPolicy) -> bool {
+    policy.outlier_detection.is_some() || policy.port_level_settings.iter().any(|port| port.outlier_detection.is_some())
+}
+
+/// A secret is in the namespace of the caller. That is known only for a rule with a selector.
+fn check_secrets(rule: &DestinationRule, id: &Id, mesh: &MeshIndex<'_>, references: &mut References) {
+    for name in rule.credentials().map(|tls| &tls.credential_name) {
+        let fits = |secret: &Id| {
+            matches!(secret.name.strip_prefix(name), Some("" | "-cacert"))
+                && (rule.selector().is_none() || secret.namespace == id.namespace)
+        };
+        if !mesh.snapshot.all::<Secret>().any(|(secret, _)| fits(secret.id())) {
+            let message = format!("there is no Secret {name:?}, so callers do not connect to this host");
+            references.warn(id, "spec", message, "create it in the namespace of the callers");
+        }
+    }
+}
+
+/// Checks that a health check has a host and a port to check.
+pub(super) fn check_health_check(
+    spec: &HealthCheck,
+    stored: &Arc<Stored>,
+    mesh: &MeshIndex<'_>,
+    references: &mut References,
+) {
+    let id = stored.id();
+    let name = full_name(&spec.host, &id.namespace);
+    match mesh.catalog.find(&name, &id.namespace) {
+        None if !name.starts_with('*') => {
+            references.warn(id, "spec.host", format!("there is no Service or ServiceEntry with host {name:?}"), "");
+        }
+        Some(host) if !host.ports.iter().any(|port| is_checked(spec, port)) => {
+            let suggestion = "check spec.ports; http needs a port for HTTP, and grpc one for gRPC or HTTP/2";
+            references.warn(id, "spec", format!("no port of {name} is checked"), suggestion);
+        }
+        _ => {}
+    }
+}

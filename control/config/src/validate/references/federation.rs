@@ -1,0 +1,40 @@
+//! Checks the references of `ClusterPeer`s and `ServiceExport`s.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use resources::{
+    Id, Kind, Stored,
+    kinds::{cluster_peer::ClusterPeer, service_export::ServiceExport},
+};
+
+use super::{MeshIndex, References};
+use crate::mesh::Peer;
+
+/// Checks that each cluster has a trust domain of its own.
+pub(super) fn check_peers(mesh: &MeshIndex<'_>, references: &mut References) {
+    let mut owners = BTreeMap::from([(mesh.trust_domain.as_str(), "this cluster".to_owned())]);
+    for (stored, peer) in mesh.snapshot.oldest_first::<ClusterPeer>() {
+        if let Some(owner) = owners.insert(&peer.trust_domain, stored.id().to_string()) {
+            let message = format!("{owner} has the trust domain {} already", peer.trust_domain);
+            references.issue(stored.id(), "spec.trustDomain", message, "each cluster needs one of its own");
+        }
+    }
+}
+
+/// Checks that the Service and the peers of an export exist.
+pub(super) fn check_export(
+    spec: &ServiceExport,
+    stored: &Arc<Stored>,
+    mesh: &MeshIndex<'_>,
+    references: &mut References,
+) {
+    let service = Id { kind: Kind::Service, ..stored.id().clone() };
+    if mesh.snapshot.get(&service).is_none() {
+        let message = format!("there is no {service}");
+        references.warn(stored.id(), "metadata.name", message, "it is exported as soon as it exists");
+    }
+    for peer in spec.to.iter().filter(|peer| Peer::named(mesh.snapshot, peer).is_none()) {
+        let message = format!("there is no peer {peer}");
+        references.warn(stored.id(), "spec.to", message, "'meshstore federation list' shows the peers");
+    }
+}

@@ -1,0 +1,60 @@
+//! Checks the servers of all `Gateway`s together.
+
+use resources::{
+    Code,
+    kinds::gateway::{Gateway, Port, Server},
+};
+
+use super::{MeshIndex, References};
+
+/// Checks that no two servers of one proxy conflict.
+/// Finds ports that another server already uses for another protocol.
+pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
+    let gateways = mesh.snapshot.oldest_first::<Gateway>();
+    for (at, (stored, gateway)) in gateways.iter().enumerate() {
+        let older = gateways[..at].iter().filter(|(_, other)| may_share_proxy(gateway, other));
+        let older: Vec<_> =
+            older.flat_map(|(other, spec)| spec.servers.iter().map(move |server| (*other, server))).collect();
+        for (index, server) in gateway.servers.iter().enumerate() {
+            let own = gateway.servers[..index].iter().map(|server| (*stored, server));
+            for (other, earlier) in older.iter().copied().chain(own) {
+                let Some((field, message)) = conflict(server, earlier) else { continue };
+                let message = format!("{} already {message}", other.id());
+                references.coded(
+                    Code::ConflictingGateways,
+                    stored.id(),
+                    format!("spec.servers[{index}].{field}"),
+                    message,
+                    "use another one",
+                );
+            }
+        }
+    }
+}
+
+/// Why two servers of one proxy cannot listen at the same time: the field, and what the earlier one does. HTTP servers
+/// can share a port, since the host of a request tells them apart. So can TLS servers, by the server name that clients
+/// ask for.
+fn conflict(server: &Server, earlier: &Server) -> Option<(&'static str, String)> {
+    let (one, other) = (server.port.as_ref()?, earlier.port.as_ref()?);
+    let listens_at = |port: &Port| if port.target_port == 0 { port.number } else { port.target_port };
+    let port = listens_at(one);
+    if port != listens_at(other) || server.bind != earlier.bind {
+        return None;
+    }
+    match (server.tls(), earlier.tls()) {
+        (Some(tls), Some(others)) => {
+            let is_same = tls == others && one.protocol == other.protocol;
+            let host = server.host_names().find(|host| earlier.host_names().any(|other| other == *host));
+            let host = host.filter(|_| !is_same)?;
+            Some(("hosts", format!("has other TLS settings for host {host:?} of port {port}")))
+        }
+        (None, None) if !one.protocol.is_tcp() && !other.protocol.is_tcp() => None,
+        _ => Some(("port", format!("listens on port {port}"))),
+    }
+}
+
+/// Whether one proxy could have the labels of both selectors.
+fn may_share_proxy(left: &Gateway, right: &Gateway) -> bool {
+    left.selector.iter().all(|(key, value)| right.selector.get(key).is_none_or(|other| other == value))
+}

@@ -1,0 +1,75 @@
+//! Checks what the `MeshConfig` refers to.
+
+use resources::{
+    Id, did_you_mean,
+    kinds::{
+        config_map::{ConfigMap, DEFAULT_TRUST_DOMAIN, MESH, has_settings, kind, parts},
+        telemetry_backend::Signal,
+    },
+};
+
+use super::{MeshIndex, References, telemetry::check_provider};
+use crate::mesh::provider_host;
+
+/// Checks the providers and the trust domain.
+pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
+    let settings = mesh.snapshot.all::<ConfigMap>().find(|(stored, _)| has_settings(stored.id()));
+    let Some((stored, _)) = settings else { return };
+    check_authorizers(stored.id(), mesh, references);
+    check_telemetry_providers(stored.id(), mesh, references);
+    let (given, own) = (&mesh.snapshot.settings.trust_domain, mesh.trust_domain);
+    if !matches!(given.as_str(), "" | DEFAULT_TRUST_DOMAIN) && *given != own.to_string() {
+        let message = format!("the trust domain of this mesh is {own}, and cannot change");
+        let suggestion = "trustDomainAliases may have others";
+        references.issue(stored.id(), format_args!("data.{MESH}.trustDomain"), message, suggestion);
+    }
+}
+
+/// Warns of services that the mesh does not have. They may come later.
+pub(super) fn check_authorizers(id: &Id, mesh: &MeshIndex<'_>, references: &mut References) {
+    for (index, provider) in mesh.snapshot.settings.extension_providers.iter().enumerate() {
+        let Some(authorizer) = provider.authorizer() else { continue };
+        let (service, field) = (authorizer.service(), format!("data.{MESH}.extensionProviders[{index}]"));
+        let field = format!("{field}.{}", kind(authorizer));
+        let Some(host) = provider_host(service.name, mesh.catalog) else {
+            let message = format!("there is no Service or ServiceEntry {:?} yet: it cannot be asked", service.name);
+            let suggestion = did_you_mean(parts(service.name).1, mesh.catalog.names());
+            references.warn(id, format_args!("{field}.service"), message, suggestion);
+            continue;
+        };
+        if host.ports.iter().all(|port| u32::from(port.number) != service.port) {
+            let message = format!("{} has no port {}: it cannot be asked", host.name, service.port);
+            references.warn(id, format_args!("{field}.port"), message, "");
+        }
+    }
+}
+
+/// Warns of collectors that the mesh does not have. They may be outside of it.
+pub(super) fn check_telemetry_providers(id: &Id, mesh: &MeshIndex<'_>, references: &mut References) {
+    let settings = &mesh.snapshot.settings;
+    for (index, provider) in settings.extension_providers.iter().enumerate() {
+        let Some((collector, _)) = provider.collector() else { continue };
+        if provider_host(&collector.service, mesh.catalog).is_none() {
+            let field = format!("data.{MESH}.extensionProviders[{index}]");
+            let message =
+                format!("there is no Service or ServiceEntry {:?}: members look it up by DNS", collector.service);
+            let meant = did_you_mean(parts(&collector.service).1, mesh.catalog.names());
+            references.warn(id, field, message, meant);
+        }
+    }
+    let Some(defaults) = &settings.default_providers else { return };
+    let lists = [
+        ("tracing", &defaults.tracing, Signal::Traces),
+        ("metrics", &defaults.metrics, Signal::Metrics),
+        ("accessLogging", &defaults.access_logging, Signal::Logs),
+    ];
+    for (name, providers, signal) in lists {
+        for (index, provider) in providers.iter().enumerate() {
+            let field = format!("data.{MESH}.defaultProviders.{name}[{index}]");
+            check_provider(mesh.snapshot, (id, &field), provider, signal, references);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,114 @@
+//! Checks what security policies refer to: their targets, and the providers of external authorization.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use resources::{
+    Id, Kind, ROOT_NAMESPACE, Stored, did_you_mean,
+    kinds::{
+        authorization_policy::{Action, AuthorizationPolicy, Rule, is_dry_run},
+        policy_scope::Scope,
+    },
+};
+
+use super::{MeshIndex, References};
+use crate::{
+    compile::authorization::{Port, rule_conditions},
+    mesh::{
+        Host, Snapshot, Source,
+        policies::{applies_to, service_selector},
+    },
+};
+
+/// Warns of policies that refuse everything that their rules match: the mesh has no such provider, or another policy names a
+/// different one for the same workloads.
+pub(super) fn check_providers(mesh: &MeshIndex<'_>, references: &mut References) {
+    let providers = &mesh.snapshot.settings.extension_providers;
+    let policies = mesh.snapshot.all::<AuthorizationPolicy>();
+    let asking = policies.filter_map(|(stored, policy)| Some((stored, policy, &policy.provider.as_ref()?.name)));
+    let enforced: Vec<_> = asking.filter(|(stored, ..)| !is_dry_run(stored)).collect();
+    for (stored, policy, name) in &enforced {
+        let field = "spec.provider.name";
+        if !providers.iter().any(|provider| provider.name == **name && provider.authorizer().is_some()) {
+            let message = format!("the mesh has no provider {name:?}: what the rules match gets status 403");
+            let known = providers.iter().map(|provider| provider.name.as_str());
+            references.warn(stored.id(), field, message, did_you_mean(name, known));
+        }
+        let mut others = enforced.iter().filter(|(_, _, provider)| provider != name);
+        let same = others
+            .find(|(other, theirs, _)| covers(other, theirs, stored, policy) || covers(stored, policy, other, theirs));
+        if let Some((other, _, provider)) = same {
+            let message = format!(
+                "{} names the provider {provider:?} for the same workloads: they refuse what the rules of both match",
+                other.id()
+            );
+            references.warn(stored.id(), field, message, "use one provider for a workload");
+        }
+    }
+}
+
+/// Whether a policy holds for all workloads of another one.
+fn covers(wide: &Arc<Stored>, policy: &AuthorizationPolicy, narrow: &Arc<Stored>, other: &AuthorizationPolicy) -> bool {
+    if policy.scope().has_targets() {
+        return wide.id().namespace == narrow.id().namespace && policy.scope().targets().eq(other.scope().targets());
+    }
+    let labels = |policy: &AuthorizationPolicy| {
+        policy.selector.as_ref().map_or_else(BTreeMap::new, |selector| selector.match_labels.clone())
+    };
+    let (labels, others) = (labels(policy), labels(other));
+    let namespace = &wide.id().namespace;
+    (namespace == ROOT_NAMESPACE || *namespace == narrow.id().namespace)
+        && labels.iter().all(|(name, value)| others.get(name) == Some(value))
+}
+
+/// Finds `DENY` rules that refuse every connection to a port without HTTP, since they ask only for properties of requests.
+pub(super) fn check_deny_rules(
+    stored: &Stored,
+    policy: &AuthorizationPolicy,
+    mesh: &MeshIndex<'_>,
+    references: &mut References,
+) {
+    let rules = policy.rules.iter().enumerate().filter(|_| policy.action == Action::Deny);
+    for (index, rule) in rules {
+        let hosts = mesh.catalog.all().filter(|host| reaches(stored, policy, host, mesh.snapshot));
+        let mut ports = hosts.flat_map(|host| host.ports.iter().map(move |port| (host, port)));
+        let closed = ports.find(|(_, port)| !port.protocol.is_http() && refuses_all(rule, stored.id(), port.number));
+        if let Some((host, port)) = closed {
+            let message =
+                format!("this refuses every connection to port {} of {}: it is not HTTP", port.number, host.name);
+            let suggestion = "name the HTTP ports in operation.ports";
+            references.warn(stored.id(), format_args!("spec.rules[{index}]"), message, suggestion);
+        }
+    }
+}
+
+/// Whether a policy certainly holds for the workloads of a Service.
+fn reaches(policy: &Stored, spec: &AuthorizationPolicy, host: &Host, snapshot: &Snapshot) -> bool {
+    let Source::Selector(labels) = &host.source else { return false };
+    applies_to(spec.scope(), policy, snapshot, host.namespace(), labels)
+}
+
+fn refuses_all(rule: &Rule, policy: &Id, port: u16) -> bool {
+    let refuses_all = |is_http| {
+        let port = Port { numbers: &[port], is_http, trust_domains: &[], federated: &[] };
+        let conditions = rule_conditions(rule, &policy.namespace, port, false);
+        conditions.is_some_and(|both| both.caller.is_always() && both.request.is_always())
+    };
+    refuses_all(false) && !refuses_all(true)
+}
+
+/// Warns of targets that stand for no workload.
+pub(super) fn check_targets(scope: Scope<'_>, policy: &Id, snapshot: &Snapshot, references: &mut References) {
+    for (field, target) in scope.fields().filter_map(|(field, target)| Some((field, target.id(policy)?))) {
+        let message = match target.kind {
+            Kind::KubernetesGateway if snapshot.get(&target).is_none() => format!("there is no {target}"),
+            Kind::Service if service_selector(snapshot, &target).is_none() => {
+                format!("there is no {target} with a selector")
+            }
+            _ => continue,
+        };
+        references.warn(policy, field, message, "");
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,150 @@
+//! Which policies are refused, and how the others name their rules. `tests/end_to_end/envoy/authorization.rs` has the
+//! verdicts.
+
+use std::collections::BTreeMap;
+
+use resources::Problem;
+
+use crate::{
+    mesh::policies::authorization_policies,
+    testing::{mesh, problems, warnings},
+};
+
+fn policy(spec: &str) -> String {
+    format!(
+        "apiVersion: security.istio.io/v1\nkind: AuthorizationPolicy\nmetadata: {{name: tried, namespace: default}}\n\
+         spec: {spec}\n"
+    )
+}
+
+#[test]
+fn mistakes_are_refused_with_their_field() {
+    let source = |source: &str| format!("{{rules: [{{from: [{{source: {source}}}]}}]}}");
+    let operation = |operation: &str| format!("{{rules: [{{to: [{{operation: {operation}}}]}}]}}");
+    let when = |when: &str| format!("{{rules: [{{when: [{when}]}}]}}");
+    let custom = |rule: &str| format!("{{action: CUSTOM, provider: {{name: opa}}, rules: [{rule}]}}");
+    let cases = [
+        ("{action: CUSTOM, provider: {name: opa}}".to_owned(), "spec.rules", "never asks"),
+        ("{action: CUSTOM, rules: [{}]}".to_owned(), "spec.provider.name", "needs a provider"),
+        ("{action: DENY, provider: {name: opa}, rules: [{}]}".to_owned(), "spec.provider", "only the action CUSTOM"),
+        (custom("{from: [{source: {principals: [a]}}]}"), "spec.rules[0].from[0].source.principals", "not supported"),
+        (custom("{when: [{key: request.auth.principal, values: [a]}]}"), "spec.rules[0].when[0].key", "not supported"),
+        ("{action: DENY}".to_owned(), "spec.rules", "refuses nothing"),
+        ("{rules: [{from: []}]}".to_owned(), "spec.rules[0].from", "matches nothing"),
+        (source("{}"), "spec.rules[0].from[0].source", "at least one field"),
+        (source("{principals: ['']}"), "spec.rules[0].from[0].source.principals[0]", "an empty text"),
+        (source("{ipBlocks: [10.0.0.0/33]}"), "spec.rules[0].from[0].source.ipBlocks[0]", "is not an IP address"),
+        (source("{serviceAccounts: [a*]}"), "spec.rules[0].from[0].source.serviceAccounts[0]", "write NAME"),
+        (source("{serviceAccounts: [a], namespaces: [b]}"), "spec.rules[0].from[0].source.serviceAccounts", "beside"),
+        (source("{trustDomains: [a/b]}"), "spec.rules[0].from[0].source.trustDomains[0]", "not a trust domain"),
+        (source("{notTrustDomains: [a*b]}"), "spec.rules[0].from[0].source.notTrustDomains[0]", "not a trust domain"),
+        (operation("{ports: ['65536']}"), "spec.rules[0].to[0].operation.ports[0]", "is not a port"),
+        (operation("{paths: ['/a/{*}.txt']}"), "spec.rules[0].to[0].operation.paths[0]", "{*}.txt"),
+        (operation("{paths: ['/{**}/{*}']}"), "spec.rules[0].to[0].operation.paths[0]", "last operator"),
+        (when("{key: source.ip}"), "spec.rules[0].when[0].values", "needs values"),
+        (when("{key: source.prinzipal, values: [a]}"), "spec.rules[0].when[0].key", "there is no key"),
+        (when("{key: 'request.auth.claims[]', values: [a]}"), "spec.rules[0].when[0].key", "names no claim"),
+        (when("{key: 'request.headers[a b]', values: [a]}"), "spec.rules[0].when[0].key", "not the name of a header"),
+    ];
+    for (spec, field, message) in cases {
+        let found = problems(&mesh(""), &policy(&spec));
+        let fits = |problem: &Problem| problem.field == field && problem.message.contains(message);
+        assert!(matches!(&found[..], [problem] if fits(problem)), "{spec}: {found:?}");
+    }
+}
+
+#[test]
+fn rules_that_decide_something_else_get_a_warning() {
+    let service = "---\napiVersion: v1\nkind: Service\nmetadata: {name: db}\n\
+                   spec: {selector: {app: db}, ports: [{name: http, port: 80}, {name: tcp-sql, port: 5432}]}\n";
+    for (spec, expected) in [
+        ("{rules: [{from: [{source: {namespaces: [a]}}], to: [{operation: {methods: [GET]}}]}]}", ""),
+        (
+            "{rules: [{from: [{source: {namespaces: [a]}}]}, {to: [{operation: {methods: [GET]}}]}]}",
+            "spec.rules[1].to: this rule holds for every caller",
+        ),
+        (
+            "{action: DENY, rules: [{to: [{operation: {hosts: [a.example], ports: ['80']}}]}]}",
+            "spec.rules[0].to[0].operation.hosts[0]: \"a.example\" does not match requests that name a port",
+        ),
+        ("{action: DENY, rules: [{to: [{operation: {hosts: [a.example, 'a.example:*'], ports: ['80']}}]}]}", ""),
+        ("{rules: [{to: [{operation: {hosts: [a.example]}}]}]}", ""),
+        (
+            "{action: DENY, rules: [{to: [{operation: {paths: [/admin]}}]}]}",
+            "spec.rules[0]: this refuses every connection to port 5432 of db.default.svc.cluster.local",
+        ),
+        ("{action: DENY, rules: [{to: [{operation: {paths: [/admin], ports: ['80']}}]}]}", ""),
+        ("{selector: {matchLabels: {app: web}}, action: DENY, rules: [{to: [{operation: {paths: [/a]}}]}]}", ""),
+        ("{action: DENY, rules: [{}]}", ""),
+    ] {
+        let found = warnings(&mesh(""), &(policy(spec) + service));
+        let found: Vec<_> = found.into_iter().map(|one| format!("{}: {}", one.field, one.message)).collect();
+        assert!(found.len() == usize::from(!expected.is_empty()), "{spec}: {found:?}");
+        assert!(found.iter().all(|text| text.starts_with(expected)), "{spec}: {found:?}");
+    }
+}
+
+#[test]
+fn a_policy_holds_for_the_workloads_that_it_selects() {
+    let one = |namespace: &str, name: &str, more: &str| {
+        format!(
+            "apiVersion: security.istio.io/v1\nkind: AuthorizationPolicy\nmetadata: {{name: {name}, namespace: \
+             {namespace}{more}}}\nspec: {{selector: {{matchLabels: {{app: web}}}}}}\n---\n"
+        )
+    };
+    let text = [
+        one("default", "own", ""),
+        one("istio-system", "mesh", ""),
+        one("other", "foreign", ""),
+        one("default", "trial", ", annotations: {istio.io/dry-run: 'true'}"),
+        one("default", "spelt", ", annotations: {istio.io/dry-run: 'yes'}"),
+    ];
+    let mesh = mesh(&text.concat());
+    let names = |app: &str| {
+        let labels = BTreeMap::from([("app".to_owned(), app.to_owned())]);
+        let found = authorization_policies(&mesh, "default", &labels);
+        found.iter().map(|one| (one.rule_name(0), one.is_dry_run)).collect::<Vec<_>>()
+    };
+    let expected = [
+        ("ns[default]-policy[own]-rule[0]", false),
+        ("ns[default]-policy[spelt]-rule[0]", false),
+        ("ns[default]-policy[trial]-rule[0]", true),
+        ("ns[istio-system]-policy[mesh]-rule[0]", false),
+    ];
+    assert_eq!(names("web"), expected.map(|(name, is_dry_run)| (name.to_owned(), is_dry_run)));
+    assert_eq!(names("db"), []);
+}
+
+#[test]
+fn policies_whose_provider_cannot_be_asked_get_a_warning() {
+    let settings = "
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: istio, namespace: istio-system}
+data:
+  mesh: |
+    extensionProviders:
+    - {name: opa, envoyExtAuthzGrpc: {service: opa.example.com, port: 80}}
+    - {name: login, envoyExtAuthzGrpc: {service: opa.example.com, port: 80}}
+";
+    let custom = |name: &str, provider: &str, app: &str| {
+        policy(&format!(
+            "{{selector: {{matchLabels: {{{app}}}}}, action: CUSTOM, provider: {{name: {provider}}}, rules: [{{}}]}}"
+        ))
+        .replace("tried", name)
+    };
+    let mesh = mesh(&[settings, "---\n", &custom("first", "opa", "app: web")].concat());
+    let cases = [
+        ("opa", "app: web", None),
+        ("oba", "app: other", Some("no provider \"oba\"")),
+        ("login", "app: other", None),
+        ("login", "app: web, version: v1", Some("default/first names the provider \"opa\"")),
+        ("login", "", Some("default/first names the provider \"opa\"")),
+    ];
+    for (provider, app, expected) in cases {
+        let found = warnings(&mesh, &custom("second", provider, app));
+        let fits =
+            |part: &str| matches!(&found[..], [one] if one.field == "spec.provider.name" && one.message.contains(part));
+        assert!(expected.map_or(found.is_empty(), fits), "{provider} {app}: {found:?}");
+    }
+}

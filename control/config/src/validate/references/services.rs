@@ -1,0 +1,41 @@
+//! Checks that each host is declared once, and that listed endpoints have a Service.
+
+use std::sync::Arc;
+
+use resources::{Stored, kinds::service_entry::ServiceEntry};
+
+use super::{MeshIndex, References};
+use crate::mesh::{Snapshot, service_of, without_selector};
+
+pub(super) fn check_endpoints(stored: &Stored, snapshot: &Snapshot, references: &mut References) {
+    if service_of(stored).and_then(|id| without_selector(snapshot, &id)).is_none() {
+        let message = "these addresses have no effect: they belong to no Service without a selector";
+        references.warn(stored.id(), "metadata", message, "");
+    }
+}
+
+/// Checks that no older resource of the namespace declares the same host differently.
+/// Finds hosts that another resource of the same namespace already declares.
+pub(super) fn check_service_entry(
+    spec: &ServiceEntry,
+    stored: &Arc<Stored>,
+    mesh: &MeshIndex<'_>,
+    references: &mut References,
+) {
+    let id = stored.id();
+    for (index, host) in spec.hosts.iter().enumerate() {
+        // The catalog has the entries with the mesh's default for `exportTo`.
+        let near = || mesh.catalog.named(host).iter().filter(|declared| declared.namespace() == id.namespace);
+        let (Some(winner), Some(own)) = (near().next(), near().find(|own| own.stored.id() == id)) else { continue };
+        let entries = winner.stored.spec::<ServiceEntry>().zip(own.stored.spec::<ServiceEntry>());
+        if winner.is_visible(&id.namespace) && !entries.is_some_and(|(other, own)| other.differs_in_ports_only(own)) {
+            let message = format!("{} already declares {host:?}", winner.stored.id());
+            references.issue(
+                id,
+                format!("spec.hosts[{index}]"),
+                message,
+                "entries for one host may differ in their ports only",
+            );
+        }
+    }
+}

@@ -1,0 +1,250 @@
+//! Checks what `Telemetry` resources and SLOs refer to.
+
+use std::{fmt::Display, sync::Arc};
+
+use resources::{
+    Id, Stored, did_you_mean, full_name,
+    kinds::{
+        objective::Objective,
+        telemetry::{ProviderRef, Telemetry},
+        telemetry_backend::TelemetryBackend,
+        virtual_service::VirtualService,
+    },
+};
+
+use super::{MeshIndex, References, policies::check_targets};
+use crate::mesh::{
+    Catalog, Snapshot,
+    telemetry::{ENVOY, PROMETHEUS, Provider, Signal, find_provider, taking},
+};
+
+pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
+    let all = mesh.snapshot.oldest_first::<Telemetry>();
+    for (at, (stored, telemetry)) in all.iter().enumerate() {
+        let id = stored.id();
+        let mut providers = |field: &str, providers: &[ProviderRef], signal| {
+            for (index, provider) in providers.iter().enumerate() {
+                let field = format!("{field}.providers[{index}].name");
+                check_provider(mesh.snapshot, (id, &field), &provider.name, signal, references);
+            }
+        };
+        for (index, entry) in telemetry.tracing.iter().enumerate() {
+            providers(&format!("spec.tracing[{index}]"), &entry.providers, Signal::Traces);
+        }
+        for (index, entry) in telemetry.metrics.iter().enumerate() {
+            providers(&format!("spec.metrics[{index}]"), &entry.providers, Signal::Metrics);
+        }
+        for (index, entry) in telemetry.access_logging.iter().enumerate() {
+            providers(&format!("spec.accessLogging[{index}]"), &entry.providers, Signal::Logs);
+        }
+        let others = taking(mesh.snapshot, Signal::Metrics);
+        for (index, entry) in telemetry.metrics.iter().enumerate() {
+            let is_named = |other: &String| entry.providers.iter().any(|provider| provider.name == *other);
+            if !entry.providers.is_empty() && !entry.overrides.is_empty() && !others.iter().all(is_named) {
+                let message = "these overrides also hold for the metrics of all other back ends";
+                references.warn(id, format_args!("spec.metrics[{index}].providers"), message, "");
+            }
+        }
+        let traces = telemetry.tracing.iter().any(|entry| entry.disable_span_reporting != Some(true));
+        if traces && taking(mesh.snapshot, Signal::Traces).is_empty() {
+            let message = "no back end takes traces yet, so there are none";
+            references.warn(id, "spec.tracing", message, "add a TelemetryBackend");
+        }
+        check_targets(telemetry.scope(), id, mesh.snapshot, references);
+        let has_scope = |other: &Telemetry| {
+            other.labels() == telemetry.labels() && other.scope().targets().eq(telemetry.scope().targets())
+        };
+        let mut older = all[..at].iter().filter(|(other, _)| other.id().namespace == id.namespace);
+        if let Some((other, _)) = older.find(|(_, other)| has_scope(other)) {
+            let message = format!("{} already holds for the same workloads, so this has no effect", other.id());
+            references.warn(id, "spec.selector", message, "join the two");
+        }
+    }
+}
+
+/// Notes a mistake if there is no provider `name` for the signal.
+pub(super) fn check_provider(
+    snapshot: &Snapshot,
+    (id, field): (&Id, &dyn Display),
+    name: &str,
+    signal: Signal,
+    references: &mut References,
+) {
+    let Some((provider, signals)) = find_provider(snapshot, name) else {
+        let backends = snapshot.all::<TelemetryBackend>().map(|(stored, _)| &*stored.id().name);
+        let others = snapshot.settings.extension_providers.iter().map(|provider| &*provider.name);
+        let meant = did_you_mean(name, backends.chain(others).chain([ENVOY, PROMETHEUS]));
+        let suggestion = if meant.is_empty() { "add a TelemetryBackend with this name".to_owned() } else { meant };
+        return references.issue(id, field, format!("there is no TelemetryBackend {name:?}"), suggestion);
+    };
+    let declaring = snapshot.all::<TelemetryBackend>().map(|(stored, _)| stored.id()).find(|id| id.name == name);
+    if let Some(declared) = declaring {
+        references.uses(id, declared);
+    }
+    if !signals.contains(&signal) {
+        let message = format!("{name:?} takes no {}", signal.name());
+        let takes: Vec<_> = signals.iter().map(|signal| signal.name()).collect();
+        let suggestion = if takes.is_empty() { String::new() } else { format!("it takes {}", takes.join(", ")) };
+        references.issue(id, field, message, suggestion);
+    } else if matches!(provider, Provider::Unusable) {
+        let message = format!("the mesh cannot use the provider {name:?}, so this has no effect");
+        references.warn(id, field, message, "add a TelemetryBackend");
+    }
+}
+
+/// Checks that back ends have different names, in all namespaces.
+pub(super) fn check_backends(mesh: &MeshIndex<'_>, references: &mut References) {
+    let all = mesh.snapshot.oldest_first::<TelemetryBackend>();
+    for (at, (stored, _)) in all.iter().enumerate() {
+        let id = stored.id();
+        if let Some((other, _)) = all[..at].iter().find(|(other, _)| other.id().name == id.name) {
+            let message = format!("{} has the same name, by which Telemetry resources refer to it", other.id());
+            references.issue(id, "metadata.name", message, "use another name");
+        }
+    }
+}
+
+/// Checks that the service of an SLO, and the route that it rolls back, exist.
+pub(super) fn check_objective(
+    spec: &Objective,
+    stored: &Arc<Stored>,
+    mesh: &MeshIndex<'_>,
+    references: &mut References,
+) {
+    let id = stored.id();
+    match objective_host(spec, id, mesh.catalog) {
+        Ok(declared) => references.uses(id, &declared),
+        Err(name) => {
+            let message = format!("there is no Service or ServiceEntry with host {name:?}");
+            references.issue(id, "spec.service", message, did_you_mean(&name, mesh.catalog.names()));
+        }
+    }
+    let Some(service) = spec.rollback_id(id) else { return };
+    if mesh.snapshot.get(&service).is_some() {
+        references.uses(id, &service);
+        return;
+    }
+    let known = mesh.snapshot.all::<VirtualService>().map(|(stored, _)| &*stored.id().name);
+    let message = format!("there is no VirtualService {}/{}", service.namespace, service.name);
+    references.issue(id, "spec.rollback.virtualService", message, did_you_mean(&service.name, known));
+}
+
+/// The resource that declares the service, or the name that nothing declares.
+pub(super) fn objective_host(spec: &Objective, id: &Id, catalog: &Catalog) -> Result<Id, String> {
+    let name = full_name(&spec.service, &id.namespace);
+    catalog.find(&name, &id.namespace).map(|host| host.stored.id().clone()).ok_or(name)
+}
+
+#[cfg(test)]
+mod objective_tests {
+    use resources::kinds::objective::Objective;
+
+    use crate::testing::{BOOKINFO, mesh, problems};
+
+    fn objective(spec: &str) -> String {
+        format!("apiVersion: meshstore.io/v1\nkind: Objective\nmetadata: {{name: reviews}}\nspec: {{{spec}}}\n")
+    }
+
+    #[test]
+    fn an_objective_can_be_missed_and_measured() {
+        for (spec, fields) in [
+            ("service: reviews, availability: {target: 99.9}, window: 30d", vec![]),
+            ("service: reviews, latency: {threshold: 250ms, target: 99}, rollback: {virtualService: reviews}", vec![]),
+            ("service: books.example.com, availability: {target: 99}, window: 36h", vec![]),
+            ("service: reviws, availability: {target: 99.9}", vec!["spec.service"]),
+            ("service: reviews", vec!["spec"]),
+            ("service: reviews, availability: {target: 100}", vec!["spec.availability.target"]),
+            ("service: reviews, latency: {threshold: 200ms, target: 99}", vec!["spec.latency.threshold"]),
+            ("service: reviews, latency: {target: 99}", vec!["spec.latency.threshold"]),
+            ("service: reviews, availability: {target: 99}, window: 1m", vec!["spec.window"]),
+            (
+                "service: reviews, availability: {target: 99}, rollback: {virtualService: other/reviews}",
+                vec!["spec.rollback.virtualService"],
+            ),
+        ] {
+            let found = problems(&mesh(BOOKINFO), &objective(spec));
+            let found: Vec<_> = found.into_iter().map(|problem| problem.field).collect();
+            assert_eq!(found, fields, "{spec}");
+        }
+    }
+
+    #[test]
+    fn days_are_kept_as_they_were_written() {
+        let mesh = mesh(&format!(
+            "{BOOKINFO}---\n{}",
+            objective("service: reviews, availability: {target: 99.9}, window: 7d")
+        ));
+        let (stored, objective) = mesh.all::<Objective>().next().expect("stored");
+        assert!(stored.resource.to_json().contains(r#""window":"7d""#));
+        assert_eq!(objective.goal(), "99.9 % of requests succeed in 7 days");
+        let settings = objective.settings(stored.id()).expect("settings");
+        assert_eq!(
+            (settings.window, settings.host.as_str()),
+            (std::time::Duration::from_hours(7 * 24), "reviews.default.svc.cluster.local")
+        );
+        assert!((settings.target - 0.999).abs() < 1e-9);
+    }
+}
+#[cfg(test)]
+mod backend_tests {
+    use std::sync::Arc;
+
+    use resources::{
+        Stored,
+        kinds::telemetry_backend::{BackendTarget, DASHBOARD, TelemetryBackend},
+    };
+
+    use crate::{
+        mesh::Snapshot,
+        testing::{mesh, problems},
+    };
+
+    fn backend(spec: &str) -> String {
+        format!("apiVersion: meshstore.io/v1\nkind: TelemetryBackend\nmetadata: {{name: one}}\nspec: {{{spec}}}\n")
+    }
+
+    fn resource(mesh: &Snapshot) -> Arc<Stored> {
+        mesh.iter().next().expect("a back end").clone()
+    }
+
+    #[test]
+    fn a_back_end_has_one_target_in_a_safe_place() {
+        for (spec, fields) in [
+            ("otlp: {endpoint: 'http://otel:4317', headers: {authorization: Bearer x}}", vec![]),
+            ("file: {path: day/traces.json}, signals: [traces], queue: {maxBytes: 1000000}", vec![]),
+            ("prometheusRemoteWrite: {url: 'https://prom/api/v1/write'}, metricsInterval: 30s", vec![]),
+            ("", vec!["spec"]),
+            ("otlp: {endpoint: 'http://a:1'}, file: {path: a}", vec!["spec"]),
+            ("otlp: {endpoint: 'a:4317'}", vec!["spec.otlp.endpoint"]),
+            ("otlp: {endpoint: 'http://user:password@a:4317'}", vec!["spec.otlp.endpoint"]),
+            ("otlp: {endpoint: 'http://a:1', headers: {x: (not shown)}}", vec!["spec.otlp.headers.x"]),
+            ("prometheusRemoteWrite: {url: 'http://a'}, signals: [metrics, logs]", vec!["spec.signals[1]"]),
+            ("file: {path: /etc/passwd}", vec!["spec.file.path"]),
+            ("file: {path: ../wal}", vec!["spec.file.path"]),
+            ("file: {path: a}, queue: {}", vec!["spec.queue.maxBytes"]),
+        ] {
+            let found: Vec<_> = problems(&mesh(""), &backend(spec)).into_iter().map(|problem| problem.field).collect();
+            assert_eq!(found, fields, "{spec}");
+        }
+        let other = backend("file: {path: a}").replace("name: one", "name: one, namespace: other");
+        assert_eq!(problems(&mesh(&backend("file: {path: b}")), &other)[0].field, "metadata.name");
+        assert_eq!(
+            problems(&mesh(""), &backend("file: {path: a}").replace("one", DASHBOARD))[0].field,
+            "metadata.name"
+        );
+    }
+
+    #[test]
+    fn its_headers_are_for_the_back_end_alone() {
+        let mesh = mesh(&backend("otlp: {endpoint: 'http://otel:4317', headers: {authorization: Bearer x}}"));
+        let stored = resource(&mesh);
+        let settings = stored.spec::<TelemetryBackend>().and_then(TelemetryBackend::settings).expect("settings");
+        let BackendTarget::Otlp { headers, .. } = settings.target else { panic!("{:?}", settings.target) };
+        assert_eq!(headers["authorization"], "Bearer x");
+        assert!(stored.id().kind.is_confidential());
+        let mut shown = stored.resource.clone();
+        shown.hide_secrets();
+        let json = shown.to_json();
+        assert!(!json.contains("Bearer") && json.contains("(not shown)"), "{json}");
+    }
+}

@@ -1,0 +1,296 @@
+//! Tables of mistakes with their lines and fields.
+
+use resources::{Id, Kind};
+use types::Revision;
+
+use crate::{
+    mesh::Snapshot,
+    testing::{BOOKINFO, mesh, problems, problems_without, read, warnings},
+};
+
+fn nothing() -> Snapshot {
+    Snapshot::empty(Revision::FIRST)
+}
+
+#[test]
+fn the_whole_of_bookinfo_is_valid() {
+    assert_eq!(problems(&nothing(), BOOKINFO), []);
+    assert_eq!(read(BOOKINFO).len(), 15);
+}
+
+const VS: &str = "apiVersion: networking.istio.io/v1\nkind: VirtualService\nmetadata: {name: a}\nspec:\n  hosts: [a]\n";
+const SERVICE: &str = "---\napiVersion: v1\nkind: Service\nmetadata: {name: a}\nspec:\n  ports: [{port: 80}]\n";
+
+#[test]
+fn each_resource_is_checked_by_itself() {
+    // (rest of a VirtualService with a Service "a", line, field, part of the message)
+    let cases: &[(&str, u32, &str, &str)] = &[
+        ("", 4, "spec", "an http, tls or tcp entry"),
+        ("  http:\n  - name: x\n", 7, "spec.http[0]", "exactly one of route, redirect"),
+        (
+            "  http:\n  - route: [{destination: {host: a}}]\n    timeout: 90h\n",
+            8,
+            "spec.http[0].timeout",
+            "at most 24h",
+        ),
+        (
+            "  http:\n  - route: [{destination: {host: A}}]\n",
+            7,
+            "spec.http[0].route[0].destination.host",
+            "not a valid host",
+        ),
+        ("  http:\n  - route: [{weight: 1}]\n", 7, "spec.http[0].route[0].destination", "needs a destination"),
+        (
+            "  http:\n  - route:\n    - destination: {host: a}\n    - destination: {host: a}\n",
+            7,
+            "spec.http[0].route",
+            "needs a weight",
+        ),
+        (
+            "  http:\n  - match:\n    - uri: {regex: \"(?=x)\"}\n    route: [{destination: {host: a}}]\n",
+            8,
+            "spec.http[0].match[0].uri.regex",
+            "RE2",
+        ),
+        (
+            "  http:\n  - match:\n    - uri: {exact: /, prefix: /a}\n    route: [{destination: {host: a}}]\n",
+            8,
+            "spec.http[0].match[0].uri",
+            "exactly one",
+        ),
+        (
+            "  http:\n  - match:\n    - headers:\n        \"a b\": {exact: x}\n    route: [{destination: {host: a}}]\n",
+            9,
+            "spec.http[0].match[0].headers.a b",
+            "not a valid header name",
+        ),
+        (
+            "  http:\n  - route: [{destination: {host: a}}]\n    retries: {attempts: 1, retryOn: 5xz}\n",
+            8,
+            "spec.http[0].retries.retryOn",
+            "unknown condition",
+        ),
+        (
+            "  http:\n  - route: [{destination: {host: a}}]\n    fault:\n      abort: {httpStatus: 99}\n",
+            9,
+            "spec.http[0].fault.abort.httpStatus",
+            "200 to 599",
+        ),
+        (
+            "  http:\n  - route: [{destination: {host: a}}]\n    fault:\n      delay: {fixedDelay: 1s, percentage: {value: 101}}\n",
+            9,
+            "spec.http[0].fault.delay.percentage.value",
+            "not a percentage",
+        ),
+        (
+            "  http:\n  - route: [{destination: {host: a}}]\n    headers: {request: {set: {x: \"%y\"}}}\n",
+            8,
+            "spec.http[0].headers.request.set.x",
+            "do not know %y%",
+        ),
+        ("  http:\n  - redirect: {redirectCode: 200}\n", 7, "spec.http[0].redirect.redirectCode", "must be 301"),
+        (
+            "  http:\n  - redirect: {uri: /x}\n    rewrite: {uri: /}\n",
+            8,
+            "spec.http[0].rewrite",
+            "only together with route",
+        ),
+    ];
+    for (rest, line, field, message) in cases {
+        let found = problems(&nothing(), &format!("{VS}{rest}{SERVICE}"));
+        let found: Vec<_> = found.iter().filter(|problem| !problem.message.contains("no Service")).collect();
+        let [problem] = &found[..] else { panic!("{rest}: {found:?}") };
+        assert_eq!((problem.line, &*problem.field), (*line, *field), "{problem:?}");
+        assert!(problem.message.contains(message), "{problem:?}");
+        assert_eq!(problem.source, "mesh.yaml");
+    }
+}
+
+#[test]
+fn a_direct_response_has_at_most_a_megabyte() {
+    let found = |bytes: usize| {
+        let page = "x".repeat(bytes);
+        let http = format!("  http:\n  - directResponse:\n      status: 503\n      body: {{string: {page}}}\n");
+        problems(&nothing(), &format!("{VS}{http}"))
+    };
+    assert_eq!(found(1 << 20), []);
+    let problems = found((1 << 20) + 1);
+    let [problem] = &problems[..] else { panic!("{} problems", problems.len()) };
+    assert_eq!((problem.line, &*problem.field), (9, "spec.http[0].directResponse.body.string"), "{problem:?}");
+    assert!(problem.message.contains("1048577 bytes, but the limit is 1048576"), "{problem:?}");
+}
+
+#[test]
+fn other_kinds_are_checked_too() {
+    let cases: &[(&str, &str, &str)] = &[
+        (
+            "apiVersion: v1\nkind: Service\nmetadata: {name: A}\nspec: {ports: [{port: 80}]}\n",
+            "metadata.name",
+            "not a valid name",
+        ),
+        (
+            "apiVersion: v1\nkind: Service\nmetadata: {name: a}\nspec: {ports: [{port: 0}]}\n",
+            "spec.ports[0].port",
+            "not a valid port",
+        ),
+        (
+            "apiVersion: v1\nkind: Service\nmetadata: {name: a}\nspec: {ports: [{port: 1}, {port: 2, name: b}]}\n",
+            "spec.ports[0].name",
+            "needs a name",
+        ),
+        (
+            "apiVersion: networking.istio.io/v1\nkind: WorkloadEntry\nmetadata: {name: a}\nspec: {address: a_b}\n",
+            "spec.address",
+            "neither an IP address",
+        ),
+        (
+            "apiVersion: networking.istio.io/v1\nkind: ServiceEntry\nmetadata: {name: a}\nspec: {hosts: [a.com], endpoints: [{address: 10.0.0.1}]}\n",
+            "spec.resolution",
+            "NONE",
+        ),
+        (
+            "apiVersion: networking.istio.io/v1\nkind: Gateway\nmetadata: {name: a}\nspec: {servers: [{port: {number: 1}, hosts: [\"*\"]}]}\n",
+            "spec.servers[0].port.protocol",
+            "needs a protocol",
+        ),
+        (
+            "apiVersion: security.istio.io/v1\nkind: PeerAuthentication\nmetadata: {name: a}\nspec: {portLevelMtls: {1: {mode: STRICT}}}\n",
+            "spec.portLevelMtls",
+            "needs a selector",
+        ),
+        (
+            "apiVersion: networking.istio.io/v1\nkind: DestinationRule\nmetadata: {name: a}\nspec: {host: a, subsets: [{name: v1}, {name: v1}]}\n",
+            "spec.subsets[1].name",
+            "twice",
+        ),
+    ];
+    for (text, field, message) in cases {
+        let found = problems(&nothing(), text);
+        let [problem] = &found[..] else { panic!("{text}: {found:?}") };
+        assert_eq!(&*problem.field, *field, "{problem:?}");
+        assert!(problem.message.contains(message), "{problem:?}");
+    }
+}
+
+#[test]
+fn a_missing_resource_gets_a_warning_and_a_missing_part_of_one_is_refused() {
+    let bookinfo = mesh(BOOKINFO);
+    let cases: &[(&str, u32, &str, &str, &str)] = &[
+        (
+            "  - route:\n    - destination:\n        host: reviws\n",
+            9,
+            "spec.http[0].route[0].destination.host",
+            "no Service",
+            "reviews.default",
+        ),
+        (
+            "  - route:\n    - destination:\n        host: reviews.default\n",
+            9,
+            "spec.http[0].route[0].destination.host",
+            "no Service",
+            "reviews.default.svc.cluster.local",
+        ),
+        (
+            "  - route:\n    - destination:\n        host: reviews\n        subset: v4\n",
+            10,
+            "spec.http[0].route[0].destination.subset",
+            "DestinationRule default/reviews has no subset",
+            "v",
+        ),
+        (
+            "  - route:\n    - destination:\n        host: details\n        subset: v1\n",
+            10,
+            "spec.http[0].route[0].destination.subset",
+            "no DestinationRule",
+            "add a DestinationRule",
+        ),
+        (
+            "  - route:\n    - destination:\n        host: reviews\n        port:\n          number: 80\n",
+            11,
+            "spec.http[0].route[0].destination.port.number",
+            "no port 80",
+            "9080",
+        ),
+        (
+            "  - match: [{gateways: [bookinfo]}]\n    route: [{destination: {host: details}}]\n",
+            7,
+            "spec.http[0].match[0].gateways[0]",
+            "not among spec.gateways",
+            "add",
+        ),
+    ];
+    for (rest, line, field, message, suggestion) in cases {
+        let check = if *message == "no Service" { warnings } else { problems };
+        let found = check(&bookinfo, &format!("{VS}  http:\n{rest}"));
+        let [problem] = &found[..] else { panic!("{rest}: {found:?}") };
+        assert_eq!((problem.line, &*problem.field), (*line, *field), "{problem:?}");
+        assert!(problem.message.contains(message) && problem.suggestion.contains(suggestion), "{problem:?}");
+    }
+    let text = format!("{VS}  gateways: [bokinfo]\n  http: [{{route: [{{destination: {{host: details}}}}]}}]\n");
+    let found = warnings(&bookinfo, &text);
+    assert_eq!((found.len(), found[0].line, &*found[0].field), (1, 6, "spec.gateways[0]"), "{found:?}");
+    assert!(found[0].suggestion.contains("default/bookinfo"));
+}
+
+#[test]
+fn a_gateway_may_be_named_in_several_ways() {
+    for (own, matched) in
+        [("bookinfo", "bookinfo.default.svc.cluster.local"), ("bookinfo.default.svc.cluster.local", "default/bookinfo")]
+    {
+        let http = format!("[{{match: [{{gateways: [{matched}]}}], route: [{{destination: {{host: details}}}}]}}]");
+        assert_eq!(problems(&mesh(BOOKINFO), &format!("{VS}  gateways: [{own}]\n  http: {http}\n")), []);
+    }
+}
+
+#[test]
+fn one_call_may_contain_resources_in_any_order() {
+    let text = format!("{VS}  http: [{{route: [{{destination: {{host: a}}}}]}}]\n{SERVICE}");
+    assert_eq!(problems(&nothing(), &text), []);
+}
+
+#[test]
+fn a_resource_that_others_refer_to_cannot_be_deleted() {
+    let bookinfo = mesh(BOOKINFO);
+    let id = |kind, name: &str| Id { kind, namespace: "default".to_owned(), name: name.to_owned() };
+    for gone in [
+        id(Kind::Service, "reviews"),
+        id(Kind::DestinationRule, "reviews"),
+        id(Kind::Gateway, "bookinfo"),
+        id(Kind::Service, "productpage"),
+    ] {
+        let found = problems_without(&bookinfo, std::slice::from_ref(&gone));
+        assert!(!found.is_empty(), "{gone}");
+        assert!(found.iter().all(|problem| problem.resource == gone.to_string()), "{found:?}");
+        assert!(found.iter().all(|problem| problem.message.starts_with("VirtualService default/")), "{found:?}");
+    }
+    assert_eq!(problems_without(&bookinfo, &[id(Kind::Service, "details")]), []);
+    let both = [id(Kind::Gateway, "bookinfo"), id(Kind::VirtualService, "bookinfo")];
+    assert_eq!(problems_without(&bookinfo, &both), []);
+
+    // A rule that loses the subset that a stored resource uses is refused for that resource's sake.
+    let rule = "apiVersion: networking.istio.io/v1\nkind: DestinationRule\nmetadata: {name: reviews}\nspec: {host: reviews, subsets: [{name: v1}, {name: v2}]}\n";
+    let found = problems(&bookinfo, rule);
+    assert_eq!((found.len(), &*found[0].resource), (1, "VirtualService default/reviews"), "{found:?}");
+}
+
+#[test]
+fn one_host_is_routed_by_one_resource() {
+    let text = format!("{}  http: [{{route: [{{destination: {{host: details}}}}]}}]\n", VS.replace("[a]", "[reviews]"));
+    let found = problems(&mesh(BOOKINFO), &text);
+    assert_eq!((found.len(), &*found[0].field, found[0].line), (1, "spec.hosts[0]", 5), "{found:?}");
+    assert!(found[0].message.contains("VirtualService default/reviews already routes"));
+}
+
+#[test]
+fn references_that_were_broken_before_do_not_block_a_change() {
+    let broken = mesh(&format!("{VS}  http: [{{route: [{{destination: {{host: gone}}}}]}}]\n"));
+    let service = SERVICE.trim_start_matches("---\n");
+    assert_eq!(problems(&broken, service), []);
+}
+
+#[test]
+fn a_route_that_came_first_does_not_block_its_service() {
+    let waiting = mesh(&format!("{VS}  http: [{{route: [{{destination: {{host: a, subset: v1}}}}]}}]\n"));
+    let found = warnings(&waiting, SERVICE);
+    assert!(matches!(&found[..], [warning] if warning.message.contains("defines the subset")), "{found:?}");
+}

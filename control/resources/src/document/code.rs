@@ -1,0 +1,38 @@
+//! The codes by which `istioctl analyze` names its messages.
+
+/// A class of mistakes. The value is Istio's number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Code {
+    /// `ReferencedResourceNotFound`.
+    NotFound = 101,
+    /// `SchemaValidationError`.
+    Invalid = 106,
+    /// `ConflictingMeshGatewayVirtualServiceHosts`.
+    ConflictingHosts = 109,
+    /// `ConflictingSidecarWorkloadSelectors`.
+    ConflictingSidecars = 110,
+    /// `MultipleSidecarsWithoutWorkloadSelectors`.
+    SeveralDefaultSidecars = 111,
+    /// `VirtualServiceDestinationPortSelectorRequired`.
+    PortRequired = 112,
+    /// `PortNameIsNotUnderNamingConvention`.
+    UndeclaredProtocol = 118,
+    /// `VirtualServiceUnreachableRule`.
+    UnreachableRule = 130,
+    /// `VirtualServiceIneffectiveMatch`.
+    IneffectiveMatch = 131,
+    /// `VirtualServiceHostNotFoundInGateway`.
+    HostNotInGateway = 132,
+    /// `SchemaWarning`.
+    WithoutEffect = 133,
+    /// `ConflictingGateways`.
+    ConflictingGateways = 145,
+    /// `UnknownDestinationRuleHost`.
+    UnknownRuleHost = 174,
+}
+
+impl std::fmt::Display for Code {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "IST{:04}", *self as u16)
+    }
+}

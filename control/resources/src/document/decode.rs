@@ -1,0 +1,521 @@
+//! Reads typed values from the tree of a YAML document, with serde.
+//!
+//! - Unknown and unsupported fields do not stop the decoder: one pass reports all of them.
+//! - A value of the wrong type stops it. The decoder then starts again without that value, until it has found all of them.
+
+use std::{borrow::Cow, cell::RefCell, fmt};
+
+use serde::{
+    de::{
+        self, DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, IntoDeserializer, MapAccess, SeqAccess,
+        VariantAccess, Visitor,
+        value::{StrDeserializer, StringDeserializer},
+    },
+    forward_to_deserialize_any,
+};
+
+use super::{
+    Node, closest,
+    node::{Entry, Value},
+    unsupported::Unsupported,
+};
+
+/// A mistake in a document.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Finding {
+    pub(crate) line: u32,
+    pub(crate) field: String,
+    pub(crate) message: String,
+    pub(crate) suggestion: String,
+    /// The field is right, but has no effect here.
+    pub(crate) is_warning: bool,
+}
+
+/// How the fields of a document are judged.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Schema {
+    /// Whether field names may also be written in `snake_case`.
+    pub(crate) allows_snake_case: bool,
+    /// Fields and values that are refused or have no effect.
+    pub(crate) unsupported: [&'static [Unsupported]; 2],
+    /// Fields that a server fills in. They are dropped, so that the output of `kubectl get` can be applied.
+    pub(crate) ignored: [&'static [Ignored]; 2],
+}
+
+/// The name of a Rust type, one of its fields, and the values that are dropped. No values: all are.
+pub(crate) type Ignored = (&'static str, &'static str, &'static [&'static str]);
+
+/// The name of the type that durations are read as.
+const DURATION: &str = "DurationText";
+/// The most values of a wrong type that one document reports.
+const WRONG_TYPES_MAX: usize = 50;
+
+impl Schema {
+    fn unsupported(&self, of: &str, name: &str) -> Option<&'static Unsupported> {
+        self.unsupported.into_iter().flatten().find(|row| row.of == of && row.names.contains(&name))
+    }
+
+    fn is_ignored(&self, of: &str, field: &str, value: &Node) -> bool {
+        let ignores = |values: &[&str]| values.is_empty() || value.text().is_some_and(|text| values.contains(&text));
+        let mut all = self.ignored.into_iter().flatten();
+        all.any(|(owner, name, values)| *owner == of && *name == field && ignores(values))
+    }
+}
+
+/// Reads `node` as a `T` and adds the mistakes to `findings`. Returns `None` if a value could not be read.
+pub(crate) fn decode<T: DeserializeOwned>(node: &Node, schema: Schema, findings: &mut Vec<Finding>) -> Option<T> {
+    let mut wrong = Vec::<Finding>::new();
+    loop {
+        let state = State { schema, findings: RefCell::default(), wrong: &wrong };
+        let result = T::deserialize(Decoder { node, path: &Path::Root, state: &state });
+        let found = state.findings.into_inner();
+        let (value, is_last) = match result {
+            Ok(value) => (Some(value).filter(|_| wrong.is_empty()), true),
+            Err(failure) => {
+                let finding = failure.finding(node);
+                let is_last = finding.field.is_empty()
+                    || wrong.len() == WRONG_TYPES_MAX
+                    || wrong.iter().any(|earlier| earlier.field == finding.field);
+                wrong.push(finding);
+                (None, is_last)
+            }
+        };
+        if is_last {
+            let start = findings.len();
+            findings.extend(found.into_iter().chain(wrong));
+            findings[start..].sort_by_key(|finding| finding.line);
+            return value;
+        }
+    }
+}
+
+/// A field's JSON name from its protobuf name: `host_redirect` is `hostRedirect`.
+pub(crate) fn camel_case(name: &str) -> Cow<'_, str> {
+    if !name.contains('_') {
+        return Cow::Borrowed(name);
+    }
+    let mut words = name.split('_');
+    let mut camel = words.next().unwrap_or_default().to_owned();
+    for word in words {
+        let mut letters = word.chars();
+        camel.extend(letters.next().map(|first| first.to_ascii_uppercase()));
+        camel.push_str(letters.as_str());
+    }
+    Cow::Owned(camel)
+}
+
+struct State<'a> {
+    schema: Schema,
+    findings: RefCell<Vec<Finding>>,
+    /// Values of a wrong type, which are left out.
+    wrong: &'a [Finding],
+}
+
+impl State<'_> {
+    fn is_wrong(&self, path: &Path<'_>) -> bool {
+        !self.wrong.is_empty() && {
+            let path = path.to_string();
+            self.wrong.iter().any(|finding| finding.field == path)
+        }
+    }
+}
+
+/// The path of the value that is being read, as a linked list on the stack.
+enum Path<'a> {
+    Root,
+    Field(&'a Path<'a>, &'a str),
+    Item(&'a Path<'a>, usize),
+}
+
+impl fmt::Display for Path<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Root => Ok(()),
+            Self::Field(Self::Root, name) => f.write_str(name),
+            Self::Field(parent, name) => write!(f, "{parent}.{name}"),
+            Self::Item(parent, index) => write!(f, "{parent}[{index}]"),
+        }
+    }
+}
+
+/// Why a value could not be read. serde creates it without a place; the innermost decoder adds the place.
+#[derive(Debug)]
+struct Failure {
+    message: String,
+    suggestion: String,
+    at: Option<(u32, String)>,
+}
+
+impl Failure {
+    fn finding(self, root: &Node) -> Finding {
+        let (line, field) = self.at.unwrap_or((root.line, String::new()));
+        Finding { line, field, message: self.message, suggestion: self.suggestion, is_warning: false }
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for Failure {}
+
+impl de::Error for Failure {
+    fn custom<T: fmt::Display>(message: T) -> Self {
+        Self { message: message.to_string(), suggestion: String::new(), at: None }
+    }
+
+    fn invalid_type(found: de::Unexpected<'_>, expected: &dyn de::Expected) -> Self {
+        Self::custom(format_args!("expected {}, found {}", in_words(expected), value_in_words(found)))
+    }
+
+    fn invalid_value(found: de::Unexpected<'_>, expected: &dyn de::Expected) -> Self {
+        Self::invalid_type(found, expected)
+    }
+}
+
+/// What serde expects, without names of Rust types.
+fn in_words(expected: &dyn de::Expected) -> String {
+    match expected.to_string().as_str() {
+        "u8" | "u16" | "u32" | "u64" => "a whole number from 0 to 4294967295".to_owned(),
+        "i8" | "i16" | "i32" | "i64" => "a whole number".to_owned(),
+        other => other.to_owned(),
+    }
+}
+
+fn value_in_words(found: de::Unexpected<'_>) -> String {
+    match found {
+        de::Unexpected::Signed(number) => number.to_string(),
+        de::Unexpected::Unsigned(number) => number.to_string(),
+        de::Unexpected::Float(number) => number.to_string(),
+        de::Unexpected::Bool(value) => value.to_string(),
+        de::Unexpected::Str(text) => format!("the text {text:?}"),
+        de::Unexpected::Seq => "a list".to_owned(),
+        de::Unexpected::Map => "a map".to_owned(),
+        de::Unexpected::Unit => "nothing".to_owned(),
+        _ => "another value".to_owned(),
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Decoder<'a> {
+    node: &'a Node,
+    path: &'a Path<'a>,
+    state: &'a State<'a>,
+}
+
+impl Decoder<'_> {
+    fn locate(self, failure: Failure) -> Failure {
+        let at = failure.at.unwrap_or_else(|| (self.node.line, self.path.to_string()));
+        Failure { at: Some(at), ..failure }
+    }
+
+    fn expected(self, what: &str, suggestion: String) -> Failure {
+        let message = format!("expected {what}, found {}", self.node.describe());
+        self.locate(Failure { message, suggestion, at: None })
+    }
+
+    fn report(self, name: &str, finding: Finding) {
+        let field = Path::Field(self.path, name).to_string();
+        self.state.findings.borrow_mut().push(Finding { field, ..finding });
+    }
+
+    /// The value as a whole number. protobuf's JSON form also allows numbers as text.
+    fn integer(self) -> Option<i64> {
+        match &self.node.value {
+            Value::Integer(value) => Some(*value),
+            Value::Text(text) => text.parse().ok(),
+            _ => None,
+        }
+    }
+
+    /// The entries whose names are in `fields`. The others become findings.
+    fn known_fields<'n>(
+        &'n self,
+        name: &'static str,
+        fields: &'static [&'static str],
+    ) -> Vec<(Cow<'n, str>, &'n Node)> {
+        let Value::Map(entries) = &self.node.value else { return Vec::new() };
+        entries.iter().filter_map(|entry| self.known_field(name, fields, entry)).collect()
+    }
+
+    fn known_field<'n>(
+        &self,
+        name: &'static str,
+        fields: &'static [&'static str],
+        entry: &'n Entry,
+    ) -> Option<(Cow<'n, str>, &'n Node)> {
+        let key = if self.state.schema.allows_snake_case { camel_case(&entry.key) } else { Cow::Borrowed(&*entry.key) };
+        if self.state.schema.is_ignored(name, &key, &entry.node)
+            || entry.node.value == Value::Null && fields.contains(&&*key)
+            || self.state.is_wrong(&Path::Field(self.path, &key))
+        {
+            return None;
+        }
+        if fields.contains(&&*key) {
+            return Some((key, &entry.node));
+        }
+        let unsupported = self.state.schema.unsupported(name, &key);
+        let is_warning = unsupported.is_some_and(|row| row.is_ignored);
+        let (message, suggestion) = if let Some(row) = unsupported {
+            (row.message(&format!("field {key:?}")), if is_warning { String::new() } else { "remove it".to_owned() })
+        } else {
+            let meant = closest(&key, fields.iter().copied());
+            let suggestion = meant.map(|meant| format!("did you mean {meant:?}?")).unwrap_or_default();
+            (format!("unknown field {key:?}"), suggestion)
+        };
+        self.report(&key, Finding { line: entry.line, message, suggestion, is_warning, ..Finding::default() });
+        None
+    }
+}
+
+macro_rules! integers {
+    ($($method:ident)*) => {$(
+        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
+            let value = self.integer().ok_or_else(|| self.expected("a whole number", String::new()))?;
+            visitor.visit_i64(value).map_err(|failure| self.locate(failure))
+        }
+    )*};
+}
+
+impl<'de> Deserializer<'de> for Decoder<'_> {
+    type Error = Failure;
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
+        match &self.node.value {
+            Value::Null => visitor.visit_unit(),
+            Value::Bool(value) => visitor.visit_bool(*value),
+            Value::Integer(value) => visitor.visit_i64(*value),
+            Value::Float(value) => visitor.visit_f64(*value),
+            Value::Text(text) => visitor.visit_str(text),
+            Value::List(_) => return self.deserialize_seq(visitor),
+            Value::Map(_) => return self.deserialize_map(visitor),
+        }
+        .map_err(|failure| self.locate(failure))
+    }
+
+    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
+        match self.node.value {
+            Value::Bool(value) => visitor.visit_bool(value),
+            _ => Err(self.expected("true or false", String::new())),
+        }
+    }
+
+    integers!(deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64);
+    integers!(deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64);
+
+    fn deserialize_f64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
+        match &self.node.value {
+            #[expect(clippy::cast_precision_loss, reason = "a number beyond 2^53 is out of every field's range")]
+            Value::Integer(value) => visitor.visit_f64(*value as f64),
+            Value::Float(value) => visitor.visit_f64(*value),
+            _ => Err(self.expected("a number", String::new())),
+        }
+    }
+
+    fn deserialize_f32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
+        self.deserialize_f64(visitor)
+    }
+
+    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
+        let quoted = match &self.node.value {
+            Value::Text(text) => return visitor.visit_str(text).map_err(|failure| self.locate(failure)),
+            Value::Integer(value) => format!("quote it: \"{value}\""),
+            Value::Float(value) => format!("quote it: \"{value}\""),
+            Value::Bool(value) => format!("quote it: \"{value}\""),
+            _ => String::new(),
+        };
+        Err(self.expected("text", quoted))
+    }
+
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
+        self.deserialize_str(visitor)
+    }
+
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
+        if self.node.value == Value::Null { visitor.visit_none() } else { visitor.visit_some(self) }
+    }
+
+    fn deserialize_newtype_struct<V: Visitor<'de>>(self, name: &'static str, visitor: V) -> Result<V::Value, Failure> {
+        if let (DURATION, Value::Integer(seconds)) = (name, &self.node.value) {
+            return Err(self.expected("a duration", format!("for seconds, use \"{seconds}s\"")));
+        }
+        visitor.visit_newtype_struct(self).map_err(|failure| self.locate(failure))
+    }
+
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
+        let Value::List(items) = &self.node.value else { return Err(self.expected("a list", String::new())) };
+        visitor.visit_seq(Items { of: self, items: items.iter().enumerate() }).map_err(|failure| self.locate(failure))
+    }
+
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
+        let Value::Map(entries) = &self.node.value else { return Err(self.expected("a map", String::new())) };
+        let right = entries.iter().filter(|entry| !self.state.is_wrong(&Path::Field(self.path, &entry.key)));
+        let fields = right.map(|entry| (Cow::Borrowed(&*entry.key), &entry.node)).collect::<Vec<_>>();
+        visitor.visit_map(Fields::of(self, fields)).map_err(|failure| self.locate(failure))
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Failure> {
+        let Value::Map(_) = &self.node.value else { return Err(self.expected("a map", String::new())) };
+        let known = self.known_fields(name, fields);
+        visitor.visit_map(Fields::of(self, known)).map_err(|failure| self.locate(failure))
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        variants: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Failure> {
+        // An enum without a published default has an empty value, which is not a valid value.
+        let named: Vec<_> = variants.iter().copied().filter(|variant| !variant.is_empty()).collect();
+        let one_of = format!("one of {}", named.join(", "));
+        let text = self.node.text().ok_or_else(|| self.expected(&one_of, String::new()))?;
+        // In Istio's API, a gateway's protocol is a text in any case.
+        let is_meant =
+            |variant: &&&str| **variant == text || (name == "GatewayProtocol" && variant.eq_ignore_ascii_case(text));
+        if let Some(variant) = variants.iter().find(is_meant) {
+            return visitor.visit_enum(Variant(variant)).map_err(|failure| self.locate(failure));
+        }
+        let unsupported = self.state.schema.unsupported(name, text);
+        if let (Some(row), Some(first)) = (unsupported.filter(|row| row.is_ignored), variants.first()) {
+            let (line, field, message) = (self.node.line, self.path.to_string(), row.message(text));
+            self.state.findings.borrow_mut().push(Finding {
+                line,
+                field,
+                message,
+                is_warning: true,
+                ..Finding::default()
+            });
+            return visitor.visit_enum(Variant(first));
+        }
+        let choice = if let [only] = named[..] { format!("use {only}") } else { format!("use {one_of}") };
+        let (message, suggestion) = if let Some(row) = unsupported {
+            (row.message(text), choice)
+        } else {
+            let meant = closest(text, named);
+            (format!("unknown value {text:?}"), meant.map_or(choice, |meant| format!("did you mean {meant}?")))
+        };
+        Err(self.locate(Failure { message, suggestion, at: None }))
+    }
+
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
+        visitor.visit_unit()
+    }
+
+    forward_to_deserialize_any! { i128 u128 char bytes byte_buf unit unit_struct tuple tuple_struct identifier }
+}
+
+struct Items<'a, I> {
+    of: Decoder<'a>,
+    items: I,
+}
+
+impl<'de, 'a, I: Iterator<Item = (usize, &'a Node)>> SeqAccess<'de> for Items<'_, I> {
+    type Error = Failure;
+
+    fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>, Failure> {
+        let of = self.of;
+        let Some((index, node)) = self.items.find(|(index, _)| !of.state.is_wrong(&Path::Item(of.path, *index))) else {
+            return Ok(None);
+        };
+        let path = Path::Item(self.of.path, index);
+        let item = Decoder { node, path: &path, state: self.of.state };
+        seed.deserialize(item).map(Some).map_err(|failure| item.locate(failure))
+    }
+}
+
+struct Fields<'a> {
+    of: Decoder<'a>,
+    rest: std::vec::IntoIter<(Cow<'a, str>, &'a Node)>,
+    current: Option<(Cow<'a, str>, &'a Node)>,
+}
+
+impl<'a> Fields<'a> {
+    fn of(of: Decoder<'a>, fields: Vec<(Cow<'a, str>, &'a Node)>) -> Self {
+        Self { of, rest: fields.into_iter(), current: None }
+    }
+}
+
+impl<'de> MapAccess<'de> for Fields<'_> {
+    type Error = Failure;
+
+    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Failure> {
+        self.current = self.rest.next();
+        let Some((key, node)) = &self.current else { return Ok(None) };
+        let path = Path::Field(self.of.path, key);
+        let of = Decoder { node, path: &path, state: self.of.state };
+        seed.deserialize(Key(key)).map(Some).map_err(|failure| of.locate(failure))
+    }
+
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Failure> {
+        let (key, node) = self.current.take().expect("serde asks for a value after its key");
+        let path = Path::Field(self.of.path, &key);
+        let value = Decoder { node, path: &path, state: self.of.state };
+        seed.deserialize(value).map_err(|failure| value.locate(failure))
+    }
+}
+
+/// A key of a map. protobuf's JSON form writes numeric keys as text.
+struct Key<'a>(&'a str);
+
+impl<'de> Deserializer<'de> for Key<'_> {
+    type Error = Failure;
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
+        visitor.visit_str(self.0)
+    }
+
+    fn deserialize_u32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
+        let number =
+            self.0.parse().map_err(|_| <Failure as de::Error>::custom(format_args!("{:?} is not a number", self.0)))?;
+        visitor.visit_u32(number)
+    }
+
+    forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 i128 u8 u16 u64 u128 f32 f64 char str string bytes byte_buf option unit unit_struct
+        newtype_struct seq tuple tuple_struct map struct enum identifier ignored_any
+    }
+}
+
+struct Variant<'a>(&'a str);
+
+impl<'de> EnumAccess<'de> for Variant<'_> {
+    type Error = Failure;
+    type Variant = UnitOnly;
+
+    fn variant_seed<V: DeserializeSeed<'de>>(self, seed: V) -> Result<(V::Value, UnitOnly), Failure> {
+        let name: StrDeserializer<'_, Failure> = self.0.into_deserializer();
+        Ok((seed.deserialize(name)?, UnitOnly))
+    }
+}
+
+/// The content of an enum's variant: published enums have none.
+struct UnitOnly;
+
+impl<'de> VariantAccess<'de> for UnitOnly {
+    type Error = Failure;
+
+    fn unit_variant(self) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value, Failure> {
+        let nothing: StringDeserializer<Failure> = String::new().into_deserializer();
+        seed.deserialize(nothing)
+    }
+
+    fn tuple_variant<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, Failure> {
+        visitor.visit_unit()
+    }
+
+    fn struct_variant<V: Visitor<'de>>(self, _: &'static [&'static str], visitor: V) -> Result<V::Value, Failure> {
+        visitor.visit_unit()
+    }
+}

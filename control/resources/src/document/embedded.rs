@@ -1,0 +1,48 @@
+//! YAML in a text of another document, such as `data.mesh` of a `ConfigMap`.
+
+use serde::de::DeserializeOwned;
+
+use super::{
+    Finding, Node,
+    decode::{Schema, decode},
+    node::Value,
+    unsupported::Unsupported,
+};
+
+/// Reads the document in `text`. Returns its value, unless a part of it has the wrong type, and all mistakes. An empty text
+/// has the default value.
+pub(crate) fn decode_text<T: DeserializeOwned + Default>(
+    text: &str,
+    unsupported: &'static [Unsupported],
+) -> (Option<T>, Vec<Finding>) {
+    let mut findings = Vec::new();
+    let refused = |message| (None, vec![Finding { message, ..Finding::default() }]);
+    let documents = match Node::documents(text) {
+        Ok(documents) => documents,
+        Err(error) => return refused(format!("line {} of the text {}", error.line, error.message)),
+    };
+    let schema = Schema { allows_snake_case: true, unsupported: [unsupported, &[]], ignored: [&[], &[]] };
+    match &documents[..] {
+        [] => (Some(T::default()), findings),
+        [document] if document.value == Value::Null => (Some(T::default()), findings),
+        [document] => (decode(document, schema, &mut findings), findings),
+        _ => refused("the text has several YAML documents, but only one has a meaning".to_owned()),
+    }
+}
+
+/// The line of the field at `path`, which may lead into a text with YAML. `source` is the text of the whole file.
+pub(crate) fn line_of(document: &Node, path: &str, source: &str) -> u32 {
+    let (node, line, rest) = document.closest(path);
+    let inside = node.text().filter(|_| !rest.is_empty() && starts_block(source, line));
+    match inside.map(Node::documents) {
+        Some(Ok(documents)) => documents.first().map_or(line, |inner| line.saturating_add(inner.line_of(rest))),
+        _ => line,
+    }
+}
+
+/// Whether a text starts after this line and has the lines of the file, as after `mesh: |-`.
+fn starts_block(source: &str, line: u32) -> bool {
+    let line = usize::try_from(line).ok().and_then(|line| source.lines().nth(line.checked_sub(1)?));
+    let line = line.and_then(|line| line.split(" #").next()).unwrap_or_default();
+    line.trim_end().trim_end_matches(['-', '+']).trim_end_matches(|end: char| end.is_ascii_digit()).ends_with('|')
+}

@@ -1,0 +1,21 @@
+//! Reading YAML and JSON, whatever the kind.
+//!
+//! Owns: the tree of a document with its lines, strict decoding, and the field types that many kinds share.
+//!
+//! - Text from outside never causes a panic. Each mistake becomes a [`Problem`] with source, line and field.
+
+mod code;
+mod decode;
+mod embedded;
+pub(crate) mod field;
+mod node;
+mod problem;
+mod unsupported;
+
+pub use code::Code;
+pub(crate) use decode::{Finding, Ignored, Schema, decode};
+pub(crate) use embedded::{decode_text, line_of};
+pub(crate) use field::{GoDuration, Percent, StringMatch};
+pub(crate) use node::{Entry, Node, Value};
+pub use problem::{Problem, closest, did_you_mean};
+pub(crate) use unsupported::Unsupported;

@@ -1,0 +1,283 @@
+//! A YAML document as a tree with line numbers. JSON is valid YAML, and read in the same way.
+//!
+//! - Size, depth, anchors and aliases of a source are limited.
+//! - The parser refuses a key that appears twice in a map.
+
+use std::fmt;
+
+use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde_saphyr::{Error, Spanned, budget::BudgetBreach};
+
+use super::decode::camel_case;
+
+/// The largest source, in bytes.
+const SOURCE_BYTES_MAX: usize = 32 << 20;
+/// The most documents of a source.
+const DOCUMENTS_MAX: usize = 100_000;
+/// The most keys and values of a source. Each takes about 100 bytes of memory.
+const NODES_MAX: usize = 4_000_000;
+/// The most anchors, and the most aliases, of a source.
+const ALIASES_MAX: usize = 1_000;
+/// The deepest nesting of lists and maps. Published fields need about 12 levels.
+const DEPTH_MAX: usize = 40;
+/// Characters of a text in an error message.
+const SHOWN_MAX: usize = 60;
+
+/// A value, and the line where it starts, from 1; 0 if unknown.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Node {
+    pub(crate) line: u32,
+    pub(crate) value: Value,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Value {
+    Null,
+    Bool(bool),
+    Integer(i64),
+    Float(f64),
+    Text(String),
+    List(Vec<Node>),
+    Map(Vec<Entry>),
+}
+
+/// A key with its value, and the line of the key.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Entry {
+    pub(crate) line: u32,
+    pub(crate) key: String,
+    pub(crate) node: Node,
+}
+
+/// Why a source cannot be read.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct SyntaxError {
+    pub(crate) line: u32,
+    /// What follows "the file" in a sentence.
+    pub(crate) message: String,
+}
+
+impl SyntaxError {
+    fn too_large(limit: usize, unit: &str) -> Self {
+        Self { line: 0, message: format!("has more than {limit} {unit}: divide it into several") }
+    }
+
+    fn of(error: &Error) -> Self {
+        match error {
+            Error::Budget { breach: BudgetBreach::Documents { .. }, .. } => Self::too_large(DOCUMENTS_MAX, "documents"),
+            Error::Budget { breach: BudgetBreach::Nodes { .. } | BudgetBreach::Events { .. }, .. } => {
+                Self::too_large(NODES_MAX, "keys and values")
+            }
+            Error::Budget { breach: BudgetBreach::Aliases { .. } | BudgetBreach::Anchors { .. }, .. } => {
+                Self::too_large(ALIASES_MAX, "anchors or aliases")
+            }
+            _ => Self {
+                line: error.location().map_or(0, |location| line(location.line())),
+                message: format!("is not valid YAML: {error}"),
+            },
+        }
+    }
+}
+
+impl Node {
+    /// Reads the documents of a source. Empty documents are left out.
+    pub(crate) fn documents(text: &str) -> Result<Vec<Self>, SyntaxError> {
+        if text.len() > SOURCE_BYTES_MAX {
+            return Err(SyntaxError::too_large(SOURCE_BYTES_MAX >> 20, "MiB"));
+        }
+        let options = serde_saphyr::options! {
+            strict_booleans: true,
+            emit_comments: false,
+            with_snippet: false,
+            budget: serde_saphyr::budget! {
+                max_depth: DEPTH_MAX,
+                flow_nesting_limit: DEPTH_MAX,
+                max_aliases: ALIASES_MAX,
+                max_anchors: ALIASES_MAX,
+                max_documents: DOCUMENTS_MAX,
+                max_nodes: NODES_MAX,
+                max_events: 2 * (NODES_MAX + DOCUMENTS_MAX),
+            },
+            alias_limits: serde_saphyr::alias_limits! {
+                max_total_replayed_events: 100_000,
+                max_replay_stack_depth: 16,
+            },
+        };
+        serde_saphyr::from_multiple_with_options(text, options)
+            .map_err(|error| SyntaxError::of(error.without_snippet()))
+    }
+
+    /// The entry with this key, if the value is a map that has it.
+    pub(crate) fn get(&self, key: &str) -> Option<&Entry> {
+        match &self.value {
+            Value::Map(entries) => entries.iter().find(|entry| entry.key == key),
+            _ => None,
+        }
+    }
+
+    /// The value, if it is text.
+    pub(crate) fn text(&self) -> Option<&str> {
+        match &self.value {
+            Value::Text(text) => Some(text),
+            _ => None,
+        }
+    }
+
+    /// Describes the value in an error message. Of a text, only the beginning: it may be a private key.
+    pub(crate) fn describe(&self) -> String {
+        match &self.value {
+            Value::Null => "nothing".to_owned(),
+            Value::Bool(value) => format!("the boolean {value}"),
+            Value::Integer(value) => format!("the number {value}"),
+            Value::Float(value) => format!("the number {value}"),
+            Value::Text(text) => format!("the text {:?}", shortened(text)),
+            Value::List(_) => "a list".to_owned(),
+            Value::Map(_) => "a map".to_owned(),
+        }
+    }
+
+    /// The line of the field at `path`, for example `spec.http[0].route`. If it does not exist, that of its closest parent.
+    pub(crate) fn line_of(&self, path: &str) -> u32 {
+        self.closest(path).1
+    }
+
+    /// The field at `path`, or its closest parent, with its line and the rest of the path.
+    pub(super) fn closest<'a, 'p>(&'a self, path: &'p str) -> (&'a Self, u32, &'p str) {
+        let (mut node, mut line) = (self, self.line);
+        let mut rest = path;
+        while !rest.is_empty() {
+            rest = rest.strip_prefix('.').unwrap_or(rest);
+            let Some((next, at, after)) = node.step(rest) else { break };
+            (node, line, rest) = (next, at, after);
+        }
+        (node, line, rest)
+    }
+
+    /// Takes the first step of a path. Returns the child, its line, and the rest of the path.
+    fn step<'a, 'p>(&'a self, path: &'p str) -> Option<(&'a Node, u32, &'p str)> {
+        match &self.value {
+            Value::List(items) => {
+                let (index, after) = path.strip_prefix('[')?.split_once(']')?;
+                let item = items.get(index.parse::<usize>().ok()?)?;
+                Some((item, item.line, after))
+            }
+            // Keys such as labels may contain dots. Take the longest key that fits.
+            Value::Map(entries) => {
+                let fits = |entry: &&Entry| {
+                    let key = camel_case(&entry.key);
+                    path.strip_prefix(&*key).is_some_and(|after| after.is_empty() || after.starts_with(['.', '[']))
+                };
+                let entry = entries.iter().filter(fits).max_by_key(|entry| entry.key.len())?;
+                let taken = camel_case(&entry.key).len();
+                Some((&entry.node, entry.line, &path[taken..]))
+            }
+            _ => None,
+        }
+    }
+}
+
+fn line(line: u64) -> u32 {
+    u32::try_from(line).unwrap_or(u32::MAX)
+}
+
+/// The beginning of a text's first line.
+fn shortened(text: &str) -> String {
+    let line = text.lines().next().unwrap_or_default();
+    let line = line.split_once("PRIVATE KEY").map_or(line, |(before, _)| before);
+    let mut shown: String = line.chars().take(SHOWN_MAX).collect();
+    if shown.len() < text.len() {
+        shown.push('…');
+    }
+    shown
+}
+
+impl<'de> Deserialize<'de> for Node {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let spanned = Spanned::<Value>::deserialize(deserializer)?;
+        Ok(Self { line: line(spanned.referenced.line()), value: spanned.value })
+    }
+}
+
+impl<'de> Deserialize<'de> for Value {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(ValueVisitor)
+    }
+}
+
+struct ValueVisitor;
+
+impl<'de> Visitor<'de> for ValueVisitor {
+    type Value = Value;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a value")
+    }
+
+    fn visit_unit<E: de::Error>(self) -> Result<Value, E> {
+        Ok(Value::Null)
+    }
+
+    fn visit_none<E: de::Error>(self) -> Result<Value, E> {
+        Ok(Value::Null)
+    }
+
+    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
+        Value::deserialize(deserializer)
+    }
+
+    fn visit_bool<E: de::Error>(self, value: bool) -> Result<Value, E> {
+        Ok(Value::Bool(value))
+    }
+
+    fn visit_i64<E: de::Error>(self, value: i64) -> Result<Value, E> {
+        Ok(Value::Integer(value))
+    }
+
+    fn visit_u64<E: de::Error>(self, value: u64) -> Result<Value, E> {
+        i64::try_from(value).map(Value::Integer).map_err(|_| E::custom(format_args!("the number {value} is too large")))
+    }
+
+    fn visit_f64<E: de::Error>(self, value: f64) -> Result<Value, E> {
+        Ok(Value::Float(value))
+    }
+
+    fn visit_str<E: de::Error>(self, value: &str) -> Result<Value, E> {
+        Ok(Value::Text(value.to_owned()))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Value, A::Error> {
+        let mut items = Vec::new();
+        while let Some(item) = seq.next_element()? {
+            items.push(item);
+        }
+        Ok(Value::List(items))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
+        let mut entries = Vec::new();
+        while let Some(key) = map.next_key::<Spanned<Key>>()? {
+            let node = map.next_value::<Node>()?;
+            let line = match line(key.referenced.line()) {
+                0 => node.line,
+                known => known,
+            };
+            entries.push(Entry { line, key: key.value.0, node });
+        }
+        Ok(Value::Map(entries))
+    }
+}
+
+/// The key of a map. Numbers and booleans are converted to text.
+struct Key(String);
+
+impl<'de> Deserialize<'de> for Key {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        match Value::deserialize(deserializer)? {
+            Value::Text(text) => Ok(Self(text)),
+            Value::Integer(value) => Ok(Self(value.to_string())),
+            Value::Float(value) => Ok(Self(value.to_string())),
+            Value::Bool(value) => Ok(Self(value.to_string())),
+            Value::Null | Value::List(_) | Value::Map(_) => Err(de::Error::custom("a key must be text")),
+        }
+    }
+}

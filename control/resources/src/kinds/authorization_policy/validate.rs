@@ -1,0 +1,233 @@
+//! Checks one policy.
+
+use std::net::IpAddr;
+
+use proto::{envoy::config::core::v3::CidrRange, google::protobuf::UInt32Value};
+
+use super::{Action, AuthorizationPolicy, From, Operation, Rule, Source, To, When, provider};
+use crate::{document::did_you_mean, kinds::check::Check};
+
+/// The keys of `when`, besides `request.headers[NAME]` and `request.auth.claims[NAME]`.
+const KEYS: [&str; 12] = [
+    "connection.sni",
+    "destination.ip",
+    "destination.port",
+    "remote.ip",
+    "request.auth.audiences",
+    "request.auth.presenter",
+    "request.auth.principal",
+    "source.ip",
+    "source.namespace",
+    "source.principal",
+    "source.serviceAccount",
+    "source.trustDomain",
+];
+
+pub(super) fn validate(policy: &AuthorizationPolicy, check: &mut Check) {
+    policy.scope().validate(check);
+    if policy.action == Action::Deny && policy.rules.is_empty() {
+        check.issue(
+            "spec.rules",
+            "a DENY policy without rules refuses nothing",
+            "add \"rules: [{}]\" to refuse everything",
+        );
+    }
+    if policy.action == Action::Custom {
+        provider::validate(policy, check);
+    } else if policy.provider.is_some() {
+        check.issue("spec.provider", "only the action CUSTOM has a provider", "write \"action: CUSTOM\"");
+    }
+    for (index, rule) in policy.rules.iter().enumerate() {
+        self::rule(rule, &format!("spec.rules[{index}]"), check);
+    }
+}
+
+fn rule(rule: &Rule, field: &str, check: &mut Check) {
+    for (name, is_empty) in
+        [("from", rule.from.as_ref().map(Vec::is_empty)), ("to", rule.to.as_ref().map(Vec::is_empty))]
+    {
+        if is_empty == Some(true) {
+            check.issue(
+                format_args!("{field}.{name}"),
+                "an empty list matches nothing",
+                format!("leave out \"{name}\" to match everything"),
+            );
+        }
+    }
+    for (index, From { source }) in rule.from.iter().flatten().enumerate() {
+        let field = format!("{field}.from[{index}].source");
+        match source {
+            Some(given) if *given != Source::default() => self::source(given, &field, check),
+            _ => check.issue(field, "a source needs at least one field", "leave out \"from\" to match every caller"),
+        }
+    }
+    for (index, To { operation }) in rule.to.iter().flatten().enumerate() {
+        let field = format!("{field}.to[{index}].operation");
+        match operation {
+            Some(given) if *given != Operation::default() => self::operation(given, &field, check),
+            _ => check.issue(field, "an operation needs at least one field", "leave out \"to\" to match every request"),
+        }
+    }
+    for (index, when) in rule.when.iter().enumerate() {
+        self::when(when, &format!("{field}.when[{index}]"), check);
+    }
+}
+
+fn source(source: &Source, field: &str, check: &mut Check) {
+    texts(check, field, [("principals", &source.principals), ("notPrincipals", &source.not_principals)]);
+    let users =
+        [("requestPrincipals", &source.request_principals), ("notRequestPrincipals", &source.not_request_principals)];
+    texts(check, field, users);
+    texts(check, field, [("namespaces", &source.namespaces), ("notNamespaces", &source.not_namespaces)]);
+    for (name, accounts) in
+        [("serviceAccounts", &source.service_accounts), ("notServiceAccounts", &source.not_service_accounts)]
+    {
+        each(accounts, &format!("{field}.{name}"), check, service_account);
+        let others = [&source.principals, &source.not_principals, &source.namespaces, &source.not_namespaces];
+        if !accounts.is_empty() && others.iter().any(|other| !other.is_empty()) {
+            let message = format!("{name} cannot stand beside principals or namespaces");
+            check.issue(format_args!("{field}.{name}"), message, "write two sources");
+        }
+    }
+    for (name, domains) in [("trustDomains", &source.trust_domains), ("notTrustDomains", &source.not_trust_domains)] {
+        each(domains, &format!("{field}.{name}"), check, trust_domain);
+    }
+    for (name, blocks) in [
+        ("ipBlocks", &source.ip_blocks),
+        ("notIpBlocks", &source.not_ip_blocks),
+        ("remoteIpBlocks", &source.remote_ip_blocks),
+        ("notRemoteIpBlocks", &source.not_remote_ip_blocks),
+    ] {
+        each(blocks, &format!("{field}.{name}"), check, network);
+    }
+}
+
+fn operation(operation: &Operation, field: &str, check: &mut Check) {
+    texts(check, field, [("hosts", &operation.hosts), ("notHosts", &operation.not_hosts)]);
+    texts(check, field, [("methods", &operation.methods), ("notMethods", &operation.not_methods)]);
+    for (name, ports) in [("ports", &operation.ports), ("notPorts", &operation.not_ports)] {
+        each(ports, &format!("{field}.{name}"), check, port);
+    }
+    for (name, paths) in [("paths", &operation.paths), ("notPaths", &operation.not_paths)] {
+        each(paths, &format!("{field}.{name}"), check, path);
+    }
+}
+
+fn when(when: &When, field: &str, check: &mut Check) {
+    if when.values.is_empty() && when.not_values.is_empty() {
+        check.issue(format_args!("{field}.values"), "a condition needs values or notValues", "");
+    }
+    let key = when.key.as_str();
+    let test: fn(&str) -> Result<(), String> = match key {
+        "source.ip" | "remote.ip" | "destination.ip" => network,
+        "destination.port" => port,
+        "source.serviceAccount" => service_account,
+        "source.trustDomain" => trust_domain,
+        _ => text,
+    };
+    for (name, values) in [("values", &when.values), ("notValues", &when.not_values)] {
+        each(values, &format!("{field}.{name}"), check, test);
+    }
+    let field = format!("{field}.key");
+    if key.starts_with("request.auth.claims") {
+        if claim_path(key).is_none() {
+            check.issue(field, format!("{key:?} names no claim"), "write request.auth.claims[NAME]");
+        }
+    } else if let Some(header) = header_name(key) {
+        if header.parse::<http::HeaderName>().is_err() {
+            check.issue(field, format!("{header:?} is not the name of a header"), "");
+        }
+    } else if key.starts_with("experimental.") {
+        check.issue(field, format!("{key:?} is not supported: proxies have none of Envoy's filters for databases"), "");
+    } else if !KEYS.contains(&key) {
+        let meant = did_you_mean(key, KEYS);
+        let known = format!("use request.headers[NAME], request.auth.claims[NAME], {}", KEYS.join(", "));
+        check.issue(field, format!("there is no key {key:?}"), if meant.is_empty() { known } else { meant });
+    }
+}
+
+fn texts<const COUNT: usize>(check: &mut Check, field: &str, lists: [(&str, &Vec<String>); COUNT]) {
+    for (name, values) in lists {
+        each(values, &format!("{field}.{name}"), check, text);
+    }
+}
+
+/// Notes each value that `test` refuses.
+fn each(values: &[String], field: &str, check: &mut Check, test: fn(&str) -> Result<(), String>) {
+    for (index, value) in values.iter().enumerate() {
+        if let Err(message) = test(value) {
+            check.issue(format_args!("{field}[{index}]"), message, "");
+        }
+    }
+}
+
+fn text(value: &str) -> Result<(), String> {
+    if value.is_empty() { Err("an empty text matches nothing: use \"*\" for any".to_owned()) } else { Ok(()) }
+}
+
+fn network(value: &str) -> Result<(), String> {
+    let expected = || format!("{value:?} is not an IP address or a network such as 10.0.0.0/8");
+    cidr(value).map(drop).ok_or_else(expected)
+}
+
+fn port(value: &str) -> Result<(), String> {
+    value.parse::<u16>().map(drop).map_err(|_| format!("{value:?} is not a port: use 0 to 65535"))
+}
+
+fn trust_domain(value: &str) -> Result<(), String> {
+    text(value)?;
+    let name = value.strip_prefix('*').or_else(|| value.strip_suffix('*')).unwrap_or(value);
+    if name.contains(['*', '/']) {
+        return Err(format!("{value:?} is not a trust domain: write example.org, \"example.*\" or \"*.org\""));
+    }
+    Ok(())
+}
+
+fn service_account(value: &str) -> Result<(), String> {
+    let parts: Vec<_> = value.split('/').collect();
+    if parts.len() > 2 || parts.iter().any(|part| part.is_empty() || part.contains('*')) {
+        return Err(format!("{value:?} is not a service account: write NAME or NAMESPACE/NAME, without \"*\""));
+    }
+    Ok(())
+}
+
+/// A text, or a template whose operators are whole segments, `{**}` only as the last one.
+fn path(value: &str) -> Result<(), String> {
+    text(value)?;
+    if !value.contains(['{', '}']) {
+        return Ok(());
+    }
+    let mut after_any = false;
+    for segment in value.split('/') {
+        let is_operator = matches!(segment, "{*}" | "{**}");
+        if after_any && is_operator {
+            return Err(format!("{value:?}: {{**}} must be the last operator"));
+        }
+        if !is_operator && segment.contains(['{', '}', '*']) {
+            return Err(format!("{value:?}: {segment:?} must be {{*}}, {{**}} or text without braces and \"*\""));
+        }
+        after_any |= segment == "{**}";
+    }
+    Ok(())
+}
+
+/// The names in `request.auth.claims[NAME][NAME]`.
+pub fn claim_path(key: &str) -> Option<Vec<&str>> {
+    let names = key.strip_prefix("request.auth.claims[")?.strip_suffix(']')?;
+    let names: Vec<_> = names.split("][").collect();
+    names.iter().all(|name| !name.is_empty() && !name.contains(['[', ']'])).then_some(names)
+}
+
+/// The name in `request.headers[NAME]`.
+pub fn header_name(key: &str) -> Option<&str> {
+    key.strip_prefix("request.headers[")?.strip_suffix(']').filter(|name| !name.is_empty())
+}
+
+/// An address or a network. `None` if it is neither.
+pub fn cidr(block: &str) -> Option<CidrRange> {
+    let (address, length) = block.split_once('/').map_or((block, None), |(address, length)| (address, Some(length)));
+    let address: IpAddr = address.parse().ok()?;
+    let longest = if address.is_ipv4() { 32 } else { 128 };
+    let length = length.map_or(Some(longest), |length| length.parse().ok()).filter(|length| *length <= longest)?;
+    Some(CidrRange { address_prefix: address.to_string(), prefix_len: Some(UInt32Value { value: length }) })
+}

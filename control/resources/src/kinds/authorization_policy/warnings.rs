@@ -1,0 +1,42 @@
+//! Warns of rules that are valid, but decide something else than they seem to.
+
+use super::{Action, AuthorizationPolicy};
+use crate::kinds::check::Check;
+
+pub(super) fn check(policy: &AuthorizationPolicy, check: &mut Check) {
+    for (index, pair) in policy.rules.windows(2).enumerate() {
+        let [first, second] = pair else { continue };
+        if first.from.is_some() && first.to.is_none() && second.from.is_none() && second.to.is_some() {
+            let message = "this rule holds for every caller: \"from\" belongs to the rule before";
+            let suggestion = "if both belong together, remove the \"-\" before \"to\"";
+            check.warn(format_args!("spec.rules[{}].to", index + 1), message, suggestion);
+        }
+    }
+    for (index, rule) in policy.rules.iter().enumerate() {
+        let sources = rule.from.iter().flatten().enumerate();
+        for (at, source) in sources.filter_map(|(at, from)| Some((at, from.source.as_ref()?))) {
+            for (name, ids) in [("principals", &source.principals), ("notPrincipals", &source.not_principals)] {
+                let may_exist = |id: &str| id.contains('*') || id.contains("/ns/") && id.contains("/sa/");
+                for (place, id) in ids.iter().enumerate().filter(|(_, id)| !may_exist(id)) {
+                    let field = format!("spec.rules[{index}].from[{at}].source.{name}[{place}]");
+                    let message = format!("no workload has the identity {id:?}");
+                    check.warn(field, message, "write cluster.local/ns/NAMESPACE/sa/ACCOUNT, or use serviceAccounts");
+                }
+            }
+        }
+        let operations = rule.to.iter().flatten().enumerate();
+        for (at, operation) in operations.filter_map(|(at, to)| Some((at, to.operation.as_ref()?))) {
+            // A host that is missing in these lists opens something.
+            let (name, hosts) = match policy.action {
+                Action::Deny => ("hosts", &operation.hosts),
+                _ => ("notHosts", &operation.not_hosts),
+            };
+            let is_alone = |host: &str| !host.contains(['*', ':']) && !hosts.contains(&format!("{host}:*"));
+            for (place, host) in hosts.iter().enumerate().filter(|(_, host)| is_alone(host)) {
+                let field = format!("spec.rules[{index}].to[{at}].operation.{name}[{place}]");
+                let message = format!("{host:?} does not match requests that name a port, such as {host}:8080");
+                check.warn(field, message, format!("add \"{host}:*\""));
+            }
+        }
+    }
+}

@@ -1,0 +1,328 @@
+//! Checks that many kinds share: names, hosts, ports, patterns, durations and percentages.
+
+use std::{collections::BTreeMap, fmt::Display, net::IpAddr};
+
+use types::Namespace;
+
+use super::resource::{Id, Resource};
+use crate::{
+    document::{Code, GoDuration, Percent, StringMatch},
+    host::{Protocol, Subnet},
+};
+
+/// The longest regular expression, in bytes. Istio has the same limit.
+const REGEX_BYTES_MAX: usize = 1024;
+/// The longest value of a header, in bytes. Envoy has the same limit.
+const HEADER_BYTES_MAX: usize = 16_384;
+/// The longest DNS name, in bytes.
+const NAME_BYTES_MAX: usize = 253;
+/// The longest name and the longest value of a label, in bytes.
+const LABEL_BYTES_MAX: usize = 63;
+/// The longest duration. No timeout or interval needs more than a day.
+const SPAN_MAX: std::time::Duration = std::time::Duration::from_hours(24);
+
+/// Checks one resource and collects its mistakes.
+pub struct Check {
+    id: Id,
+    issues: Vec<Issue>,
+    warnings: Vec<Issue>,
+}
+
+impl Check {
+    pub(super) fn new(id: &Id) -> Self {
+        Self { id: id.clone(), issues: Vec::new(), warnings: Vec::new() }
+    }
+
+    /// The mistakes, and the warnings.
+    pub(super) fn into_issues(self) -> [Vec<Issue>; 2] {
+        [self.issues, self.warnings]
+    }
+
+    /// The name of the resource.
+    pub(crate) fn id(&self) -> &Id {
+        &self.id
+    }
+
+    /// Notes a mistake in `field`. The suggestion says what to do; it may be empty.
+    pub(crate) fn issue(&mut self, field: impl Display, message: impl Into<String>, suggestion: impl Into<String>) {
+        self.issues.push(Issue::new(&self.id, field, message, suggestion));
+    }
+
+    /// Notes that `field` is accepted, but has no effect, or another one than it seems.
+    pub(crate) fn warn(&mut self, field: impl Display, message: impl Into<String>, suggestion: impl Into<String>) {
+        self.warnings.push(Issue::new(&self.id, field, message, suggestion));
+    }
+
+    pub(super) fn metadata(&mut self, resource: &Resource) {
+        let Id { namespace, name, .. } = &resource.id;
+        if name.is_empty() {
+            self.issue("metadata.name", "a resource needs a name", "");
+        } else if !is_dns_name(name) {
+            let message = format!("{name:?} is not a valid name: use a-z, 0-9, '-' and '.', at most {NAME_BYTES_MAX}");
+            self.issue("metadata.name", message, valid_name(&name.replace('_', "-")));
+        }
+        if resource.id.kind.is_namespaced()
+            && let Err(error) = Namespace::parse(namespace)
+        {
+            self.issue("metadata.namespace", error.to_string(), "");
+        }
+        self.labels("metadata.labels", &resource.labels);
+    }
+
+    /// Labels consist of ASCII letters, digits and a few signs, so that metrics can have them, too. They are as long as in
+    /// Kubernetes.
+    pub(crate) fn labels(&mut self, field: impl Display, labels: &BTreeMap<String, String>) {
+        for (key, value) in labels {
+            let word = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte));
+            let (prefix, name) = key.split_once('/').unwrap_or(("", key));
+            if key.is_empty() || !word(key) || !word(value) {
+                let message = format!("{key:?}: {value:?} is not a valid label: use letters, digits, '-', '_' and '.'");
+                self.issue(format_args!("{field}.{key}"), message, "");
+            } else if prefix.len() > NAME_BYTES_MAX || name.len() > LABEL_BYTES_MAX || value.len() > LABEL_BYTES_MAX {
+                let message = format!(
+                    "{key:?}: {value:?} is too long: use at most {LABEL_BYTES_MAX} characters for the name and for the value, \
+                     and {NAME_BYTES_MAX} for a prefix of the name"
+                );
+                self.issue(format_args!("{field}.{key}"), message, "");
+            }
+        }
+    }
+
+    /// A host is a DNS name, an IP address, a wildcard like `*.example.com`, or `*`.
+    pub(crate) fn host(&mut self, field: impl Display, host: &str) {
+        let name = host.strip_prefix("*.").unwrap_or(host);
+        if host.is_empty() {
+            self.issue(field, "a host must not be empty", "");
+        } else if host != "*" && !is_dns_name(name) && name.parse::<IpAddr>().is_err() {
+            let message = format!("{host:?} is not a valid host: use a DNS name in lower case, \"*.SUFFIX\" or \"*\"");
+            self.issue(field, message, valid_name(host));
+        }
+    }
+
+    pub(crate) fn hosts(&mut self, field: &str, hosts: &[String]) {
+        if hosts.is_empty() {
+            self.issue(field, "at least one host is required", "");
+        }
+        for (index, host) in hosts.iter().enumerate() {
+            self.host(format_args!("{field}[{index}]"), host);
+            if hosts[..index].contains(host) {
+                self.issue(format_args!("{field}[{index}]"), format!("host {host:?} is given twice"), "keep one");
+            }
+        }
+    }
+
+    pub(crate) fn port(&mut self, field: impl Display, port: u32) {
+        if !(1..=65535).contains(&port) {
+            self.issue(field, format!("{port} is not a valid port: use 1 to 65535"), "");
+        }
+    }
+
+    pub(crate) fn ip(&mut self, field: impl Display, address: &str) {
+        if address.parse::<IpAddr>().is_err() {
+            self.issue(field, format!("{address:?} is not an IP address"), "");
+        }
+    }
+
+    /// IP addresses, or ranges of them.
+    pub(crate) fn subnets(&mut self, field: impl Display, subnets: &[String]) {
+        for (index, text) in subnets.iter().enumerate() {
+            if let Err(error) = text.parse::<Subnet>() {
+                self.issue(format_args!("{field}[{index}]"), format!("{text:?} {error}"), "");
+            }
+        }
+    }
+
+    /// A duration from a millisecond to a day.
+    pub(crate) fn span(&mut self, field: impl Display, span: Option<GoDuration>) {
+        let Some(GoDuration(span)) = span else { return };
+        if span.as_millis() == 0 {
+            self.issue(field, "the duration must be at least 1ms", "");
+        } else {
+            self.span_or_zero(field, Some(GoDuration(span)));
+        }
+    }
+
+    /// A duration of at most a day, or 0 for no limit.
+    pub(crate) fn span_or_zero(&mut self, field: impl Display, span: Option<GoDuration>) {
+        if span.is_some_and(|GoDuration(span)| span > SPAN_MAX) {
+            self.issue(field, "the duration must be at most 24h", "");
+        }
+    }
+
+    pub(crate) fn percentage(&mut self, field: impl Display, percentage: Option<&Percent>) {
+        if let Some(Percent { value }) = percentage
+            && !(0.0..=100.0).contains(value)
+        {
+            self.issue(field, format!("{value} is not a percentage: use 0 to 100"), "");
+        }
+    }
+
+    /// A condition on text has exactly one field. `or_present`: or none, which means that the text has to be present.
+    pub(crate) fn string_match(&mut self, field: impl Display, value: &StringMatch, or_present: bool) {
+        let StringMatch { exact, prefix, regex } = value;
+        let set = [exact, prefix, regex].into_iter().flatten().count();
+        if set > 1 || (set == 0 && !or_present) {
+            self.issue(&field, "exactly one of exact, prefix and regex is required", "");
+        }
+        if prefix.as_ref().is_some_and(String::is_empty) {
+            self.issue(format_args!("{field}.prefix"), "an empty prefix matches everything", "remove the match");
+        }
+        if let Some(regex) = regex {
+            self.regex(format_args!("{field}.regex"), regex);
+        }
+    }
+
+    /// A regular expression that must match a whole text.
+    pub(crate) fn regex(&mut self, field: impl Display, regex: &str) {
+        if regex.is_empty() || regex.len() > REGEX_BYTES_MAX {
+            self.issue(field, format!("a regular expression must have 1 to {REGEX_BYTES_MAX} bytes"), "");
+        } else if let Err(error) = types::whole_regex(regex) {
+            self.issue(field, format!("{regex:?} is not a valid RE2 expression: {error}"), "");
+        }
+    }
+
+    /// A regular expression and the text that replaces what it matches.
+    pub(crate) fn regex_rewrite(&mut self, field: &str, regex: &str, replacement: &str) {
+        match types::part_regex(regex) {
+            Err(_) => self.regex(format_args!("{field}.match"), regex),
+            Ok(compiled) => {
+                if let Err(error) = types::replacement(&compiled, replacement) {
+                    self.issue(format_args!("{field}.rewrite"), format!("{replacement:?} is not valid: {error}"), "");
+                }
+            }
+        }
+    }
+
+    /// The name of an HTTP header, in any case.
+    pub(crate) fn header_name(&mut self, field: impl Display, name: &str) {
+        let token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
+        if name.is_empty() || !name.bytes().all(token) {
+            self.issue(field, format!("{name:?} is not a valid header name"), "");
+        }
+    }
+
+    /// The value of an HTTP header, which may have the variables of access logs.
+    pub(crate) fn header_value(&mut self, field: impl Display, value: &str) {
+        if value.contains("%ENVIRONMENT(") {
+            let message = "a route may not read the environment of proxies, which can hold their secrets";
+            return self.issue(field, message, "write the value itself");
+        }
+        self.header_text(&field, value);
+        self.log_format(field, value);
+    }
+
+    /// Text that becomes a part of a header.
+    pub(crate) fn header_text(&mut self, field: impl Display, text: &str) {
+        if text.bytes().any(|byte| byte < b' ' && byte != b'\t' || byte == 0x7f) {
+            self.issue(field, "a header value must not have control characters", "");
+        } else if text.len() > HEADER_BYTES_MAX {
+            self.issue(field, format!("a header value must have at most {HEADER_BYTES_MAX} bytes"), "");
+        }
+    }
+
+    /// No number or name of a port may appear twice. Ports that are not for TCP have no number here.
+    pub(crate) fn port_list<'a>(&mut self, ports: impl Iterator<Item = (Option<u32>, &'a str)>) {
+        let (mut numbers, mut names) = (Vec::new(), Vec::new());
+        for (index, (number, name)) in ports.enumerate() {
+            if let Some(number) = number.filter(|number| numbers.contains(number)) {
+                self.issue(format_args!("spec.ports[{index}]"), format!("port {number} is given twice"), "keep one");
+            }
+            if !name.is_empty() && names.contains(&name) {
+                let message = format!("port name {name:?} is given twice");
+                self.issue(format_args!("spec.ports[{index}].name"), message, "");
+            }
+            numbers.extend(number);
+            names.push(name);
+        }
+    }
+
+    pub(crate) fn port_name(&mut self, field: impl Display, name: &str) {
+        if !is_dns_name(name) || name.contains('.') {
+            self.issue(field, format!("{name:?} is not a valid port name: use a-z, 0-9 and '-'"), "");
+        }
+    }
+
+    /// The name of a port's protocol.
+    pub(crate) fn protocol(&mut self, field: impl Display, text: &str) {
+        if Protocol::parse(text).is_none() {
+            let message = format!("unknown protocol {text:?}");
+            self.issue(field, message, "use http, http2, grpc, tcp or tls");
+        }
+    }
+
+    /// The SPIFFE ID of an endpoint. Clients would accept no endpoint if it were anything else.
+    pub(crate) fn spiffe_id(&mut self, field: impl Display, name: &str) {
+        if !name.starts_with("spiffe://") {
+            let message = format!("{name:?} is not a SPIFFE ID");
+            self.issue(field, message, "use spiffe://TRUST_DOMAIN/ns/NAMESPACE/sa/ACCOUNT");
+        }
+    }
+
+    /// A list of namespaces that see a resource.
+    pub(crate) fn export_to(&mut self, field: &str, export_to: &[String]) {
+        for (index, to) in export_to.iter().enumerate() {
+            if !matches!(to.as_str(), "*" | "." | "~") && Namespace::parse(to).is_err() {
+                let message = format!("{to:?} is not a valid namespace");
+                self.issue(format_args!("{field}[{index}]"), message, "use \"*\", \".\", \"~\" or a namespace");
+            }
+        }
+    }
+}
+
+/// A suggestion to write `name` in lower case, if that makes it valid.
+fn valid_name(name: &str) -> String {
+    let lower = name.to_ascii_lowercase();
+    if is_dns_name(&lower) { format!("use {lower:?}") } else { String::new() }
+}
+
+/// Whether `text` is a DNS name in lower case.
+pub fn is_dns_name(text: &str) -> bool {
+    let label = |label: &str| {
+        (1..=63).contains(&label.len())
+            && label.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-')
+            && !label.starts_with('-')
+            && !label.ends_with('-')
+    };
+    text.len() <= NAME_BYTES_MAX && text.split('.').all(label)
+}
+
+/// A mistake in a resource, without the line of its source.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Issue {
+    /// The resource.
+    pub id: Id,
+    /// The path inside the resource: `spec.http[0].route[1].weight`.
+    pub field: String,
+    /// What is wrong.
+    pub message: String,
+    /// What to do; may be empty.
+    pub suggestion: String,
+    /// Its class, if Istio has one for it.
+    pub code: Option<Code>,
+    /// Whether it is about a resource that may be applied later.
+    pub is_pending: bool,
+}
+
+impl Issue {
+    /// An issue without a code.
+    pub fn new(id: &Id, field: impl Display, message: impl Into<String>, suggestion: impl Into<String>) -> Self {
+        let (field, message, suggestion) = (field.to_string(), message.into(), suggestion.into());
+        Self { id: id.clone(), field, message, suggestion, code: None, is_pending: false }
+    }
+
+    /// Whether it was hidden by `earlier`, as a missing subset is by the missing host beside it.
+    pub fn follows(&self, earlier: &Self) -> bool {
+        let destination = earlier.field.strip_suffix(".host");
+        earlier.is_pending && earlier.id == self.id && destination.is_some_and(|field| self.field.starts_with(field))
+    }
+
+    /// Identifies the mistake. The suggestion may change with other resources.
+    pub fn key(&self) -> (&Id, &str, &str) {
+        (&self.id, &self.field, &self.message)
+    }
+}
+
+/// Whether `text` is one label of a DNS name.
+pub fn is_label(text: &str) -> bool {
+    is_dns_name(text) && !text.contains('.')
+}

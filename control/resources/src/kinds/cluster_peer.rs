@@ -1,0 +1,84 @@
+//! `ClusterPeer`: another cluster that this one trusts. `meshstore federation join` writes it on both sides.
+//!
+//! - A trust domain belongs to one cluster. No peer has our own, or that of another peer.
+
+use std::net::SocketAddr;
+
+use tls::TrustBundle;
+use types::TrustDomain;
+
+use super::{
+    ConfigKind, Names,
+    check::{Check, is_dns_name, is_label},
+    config_map::DEFAULT_TRUST_DOMAIN,
+};
+use crate::document::field::message;
+
+message! {
+    /// How to recognize and reach another cluster.
+    ClusterPeer {
+        trust_domain: String,
+        /// Its root certificates for the first contact, PEM. The peer itself sends later ones.
+        roots: String,
+        /// Its mesh ports, `HOST:PORT`. One is enough, since it names the others.
+        servers: Vec<String>,
+        /// Its east-west gateways, `HOST:PORT`, if they are behind a load balancer or NAT. By default, the peer names them.
+        gateways: Vec<String>,
+    }
+}
+
+impl ConfigKind for ClusterPeer {
+    const NAMES: Names =
+        Names { kind: "ClusterPeer", group: "meshstore.io", versions: &["v1"], plural: "clusterpeers", short: &[] };
+
+    fn validate(&self, check: &mut Check) {
+        if check.id().namespace != PEERS_NAMESPACE {
+            check.issue("metadata.namespace", "a peer concerns the whole cluster", format!("use {PEERS_NAMESPACE}"));
+        }
+        if !is_label(&check.id().name) {
+            check.issue("metadata.name", "the name of a peer is one label of host names", "use a-z, 0-9 and '-'");
+        }
+        self.check_trust(check);
+        if self.servers.is_empty() {
+            check.issue("spec.servers", "the peer has no server", "name one of its mesh ports");
+        }
+        for (field, addresses) in [("spec.servers", &self.servers), ("spec.gateways", &self.gateways)] {
+            if addresses.len() > ADDRESSES_MAX {
+                check.issue(field, format!("at most {ADDRESSES_MAX} addresses are possible"), "");
+            }
+            for address in addresses.iter().filter(|address| !is_host_port(address)) {
+                check.issue(field, format!("{address:?} is not an address"), "write HOST:PORT");
+            }
+        }
+    }
+}
+
+impl ClusterPeer {
+    fn check_trust(&self, check: &mut Check) {
+        match TrustDomain::parse(&self.trust_domain) {
+            Err(error) => check.issue("spec.trustDomain", error.to_string(), ""),
+            Ok(_) if self.trust_domain == DEFAULT_TRUST_DOMAIN => {
+                let message =
+                    format!("in policies, {DEFAULT_TRUST_DOMAIN} means the own cluster, so no peer can have it");
+                check.issue("spec.trustDomain", message, "bootstrap that cluster with another --trust-domain");
+            }
+            Ok(trust_domain) => {
+                if let Err(error) = TrustBundle::federated(&trust_domain, self.roots.as_bytes(), b"") {
+                    check.issue("spec.roots", error.to_string(), "'meshstore identity bundle' prints them at the peer");
+                }
+            }
+        }
+    }
+}
+
+/// The namespace of `ClusterPeer`s.
+pub const PEERS_NAMESPACE: &str = "meshstore-system";
+
+/// The most servers, and the most gateways, of one peer.
+pub const ADDRESSES_MAX: usize = 32;
+
+/// Whether `text` is an IP address or a DNS name, with a port.
+pub fn is_host_port(text: &str) -> bool {
+    let is_named = |(host, port): (&str, &str)| is_dns_name(host) && port.parse::<u16>().is_ok();
+    text.parse::<SocketAddr>().is_ok() || text.split_once(':').is_some_and(is_named)
+}

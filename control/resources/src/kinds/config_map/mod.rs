@@ -1,0 +1,120 @@
+//! Kubernetes' `ConfigMap`. The text `mesh` of the one named `istio` in the root namespace has the settings of the mesh, as
+//! in Istio.
+//!
+//! - Texts are stored as they were written, with comments. [`Snapshot`](crate::mesh::Snapshot) has the settings.
+//! - One with the text `ca.crt` holds certificate authorities, which resources of the Gateway API refer to.
+//! - All others are accepted with a warning, since they are often in one file with a program's Service.
+
+mod defaults;
+mod mesh_config;
+mod provider;
+mod proxy_headers;
+mod telemetry;
+mod tls_algorithms;
+mod unsupported;
+
+use std::collections::BTreeMap;
+
+use super::{
+    ConfigKind, Kind, Names,
+    check::Check,
+    resource::{Id, Stored},
+};
+use crate::{
+    document::{Finding, Unsupported, decode_text, field::message},
+    host::ROOT_NAMESPACE,
+};
+
+pub use defaults::{H2UpgradePolicy, TlsConfig, TlsVersion};
+pub use mesh_config::{MeshConfig, Normalization};
+pub use provider::{Authorizer, HttpAuthorizer, RequestBody, Service, kind, parts};
+pub use proxy_headers::ForwardClientCert;
+pub use telemetry::{Collector, FileLog, LogEncoding, json_format};
+pub use tls_algorithms::{CIPHER_SUITES, CURVES};
+
+message! {
+    /// Texts by name.
+    ConfigMap {
+        data: BTreeMap<String, String>,
+        /// In base64.
+        binary_data: BTreeMap<String, String>,
+    }
+}
+
+/// The trust domain that every mesh has in Istio's examples. It means the mesh's own.
+pub const DEFAULT_TRUST_DOMAIN: &str = "cluster.local";
+/// The `ConfigMap` with the settings.
+pub const NAME: &str = "istio";
+/// The name of the text with certificate authorities.
+pub const AUTHORITIES: &str = "ca.crt";
+/// The name of the text with the settings.
+pub const MESH: &str = "mesh";
+
+impl ConfigKind for ConfigMap {
+    const NAMES: Names =
+        Names { kind: "ConfigMap", group: "", versions: &["v1"], plural: "configmaps", short: &["cm"] };
+
+    const UNSUPPORTED: &'static [Unsupported] =
+        &[Unsupported::ignored("ConfigMap", &["immutable"], "administrators may change every resource")];
+
+    const FIELDS_AT_TOP: bool = true;
+
+    fn validate(&self, check: &mut Check) {
+        if !has_settings(check.id()) {
+            if self.authorities().is_some() {
+                return;
+            }
+            let (message, suggestion) = (
+                "the mesh does not use this ConfigMap",
+                format!("its settings are in the ConfigMap {NAME} of namespace {ROOT_NAMESPACE}"),
+            );
+            return check.warn("metadata.name", message, suggestion);
+        }
+        let names = self.data.keys().map(|name| ("data", name)).filter(|(_, name)| *name != MESH);
+        let binary = self.binary_data.keys().map(|name| ("binaryData", name));
+        for (field, name) in names.chain(binary) {
+            check.warn(
+                format_args!("{field}.{name}"),
+                "the mesh does not use this text",
+                format!("it reads data.{MESH}"),
+            );
+        }
+        let (settings, findings) = decode_text::<MeshConfig>(self.mesh(), MeshConfig::UNSUPPORTED);
+        let (unused, mistakes): (Vec<_>, _) = findings.into_iter().partition(|finding| finding.is_warning);
+        for Finding { field, message, suggestion, .. } in mistakes {
+            let separator = if field.is_empty() { "" } else { "." };
+            check.issue(format_args!("data.{MESH}{separator}{field}"), message, suggestion);
+        }
+        for Finding { field, message, .. } in &unused {
+            check.warn(format_args!("data.{MESH}.{field}"), message, "");
+        }
+        let unused: Vec<_> = unused.into_iter().map(|finding| finding.field).collect();
+        if let Some(settings) = settings {
+            settings.validate(&unused, check);
+        }
+    }
+}
+
+impl ConfigMap {
+    /// Its certificate authorities, PEM.
+    pub fn authorities(&self) -> Option<Vec<u8>> {
+        self.data.get(AUTHORITIES).map(|text| text.clone().into_bytes())
+    }
+
+    /// The settings of the mesh.
+    fn mesh(&self) -> &str {
+        self.data.get(MESH).map(String::as_str).unwrap_or_default()
+    }
+}
+
+/// Whether this is the resource with the settings of the mesh.
+pub fn has_settings(id: &Id) -> bool {
+    id.kind == Kind::ConfigMap && id.namespace == ROOT_NAMESPACE && id.name == NAME
+}
+
+/// The settings of the mesh, if this is the resource that has them.
+pub fn settings(stored: &Stored) -> Option<MeshConfig> {
+    let map = stored.spec::<ConfigMap>().filter(|_| has_settings(stored.id()))?;
+    // Validation refuses settings that cannot be read.
+    Some(decode_text(map.mesh(), MeshConfig::UNSUPPORTED).0.unwrap_or_default())
+}

@@ -1,0 +1,283 @@
+//! Services outside the proxies that decide on requests: `extensionProviders` with `envoyExtAuthzHttp` or
+//! `envoyExtAuthzGrpc`. A policy with the action `CUSTOM` names one of them. The providers for telemetry are in `telemetry`.
+
+use std::{collections::BTreeMap, fmt::Display, time::Duration};
+
+use proto::envoy::r#type::v3::StatusCode;
+
+use super::{
+    FileLog, MESH,
+    telemetry::{self, Collector, Prometheus},
+};
+use crate::{
+    document::{GoDuration, field::message},
+    kinds::check::{Check, is_dns_name},
+};
+
+/// The time that a service has for its answer, if the settings name none. Istio's default.
+const TIMEOUT: Duration = Duration::from_mins(10);
+/// The status that clients get if the service does not answer, if the settings name none.
+const STATUS_ON_ERROR: u16 = 403;
+/// The most bytes of a request's body that can be sent to a service.
+const BODY_BYTES_MAX: u32 = 16 << 20;
+
+message! {
+    /// What policies and `Telemetry` resources refer to by its name. It has at most one of the other fields.
+    ExtensionProvider {
+        name: String,
+        envoy_ext_authz_http: Option<HttpAuthorizer>,
+        envoy_ext_authz_grpc: Option<GrpcAuthorizer>,
+        opentelemetry: Option<Collector>,
+        envoy_otel_als: Option<Collector>,
+        envoy_file_access_log: Option<FileLog>,
+        prometheus: Option<Prometheus>,
+    }
+}
+
+message! {
+    /// Asked by HTTP. It allows a request by the status 200. In lists of headers, `x-*` and `*-id` stand for several.
+    HttpAuthorizer {
+        /// `HOST`, or `NAMESPACE/HOST` of a Service or `ServiceEntry`.
+        service: String,
+        port: u32,
+        /// By default 10 minutes.
+        timeout: Option<GoDuration>,
+        /// Precedes the path of the request.
+        path_prefix: String,
+        /// Allow requests while the service does not answer.
+        fail_open: bool,
+        /// Choose the route again, by the headers that the service has changed.
+        clear_route_cache: bool,
+        /// The status for the client if the service does not answer. By default 403.
+        status_on_error: String,
+        /// The older name of `includeRequestHeadersInCheck`, which has precedence.
+        include_headers_in_check: Vec<String>,
+        /// Headers of the request that the service gets, besides `host`.
+        include_request_headers_in_check: Vec<String>,
+        /// Headers that the service gets with each request.
+        include_additional_headers_in_check: BTreeMap<String, String>,
+        include_request_body_in_check: Option<RequestBody>,
+        /// Headers of the service's answer that the application gets.
+        headers_to_upstream_on_allow: Vec<String>,
+        /// Headers of the service's answer that the client gets with a refusal. Without any, all.
+        headers_to_downstream_on_deny: Vec<String>,
+        /// Headers of the service's answer that the client gets with the application's response.
+        headers_to_downstream_on_allow: Vec<String>,
+    }
+}
+
+message! {
+    /// Asked by gRPC, as `envoy.service.auth.v3.Authorization`.
+    GrpcAuthorizer {
+        /// `HOST`, or `NAMESPACE/HOST` of a Service or `ServiceEntry`.
+        service: String,
+        port: u32,
+        /// By default 10 minutes.
+        timeout: Option<GoDuration>,
+        /// Allow requests while the service does not answer.
+        fail_open: bool,
+        /// Choose the route again, by the headers that the service has changed.
+        clear_route_cache: bool,
+        /// The status for the client if the service does not answer. By default 403.
+        status_on_error: String,
+        include_request_body_in_check: Option<RequestBody>,
+    }
+}
+
+message! {
+    /// How the service gets the body of a request.
+    RequestBody {
+        max_request_bytes: u32,
+        /// Send the first bytes of a larger body. Otherwise such a request is refused with the status 413.
+        allow_partial_message: bool,
+        /// Send bytes, not text. Only by gRPC.
+        pack_as_bytes: bool,
+    }
+}
+
+/// A provider that decides on requests.
+#[derive(Clone, Copy, Debug)]
+pub enum Authorizer<'a> {
+    /// `envoyExtAuthzHttp`.
+    Http(&'a HttpAuthorizer),
+    /// `envoyExtAuthzGrpc`.
+    Grpc(&'a GrpcAuthorizer),
+}
+
+/// The fields that both kinds of providers have.
+#[derive(Clone, Copy, Debug)]
+pub struct Service<'a> {
+    /// `HOST` or `NAMESPACE/HOST`.
+    pub name: &'a str,
+    /// The port of the Service.
+    pub port: u32,
+    timeout: Option<GoDuration>,
+    status_on_error: &'a str,
+    body: Option<&'a RequestBody>,
+}
+
+impl ExtensionProvider {
+    /// How it decides on requests. `None` if it does something else.
+    pub fn authorizer(&self) -> Option<Authorizer<'_>> {
+        let http = self.envoy_ext_authz_http.as_ref().map(Authorizer::Http);
+        http.or_else(|| self.envoy_ext_authz_grpc.as_ref().map(Authorizer::Grpc))
+    }
+}
+
+impl<'a> Authorizer<'a> {
+    /// Where it is, and what happens if it fails.
+    pub fn service(self) -> Service<'a> {
+        match self {
+            Self::Http(HttpAuthorizer {
+                service,
+                port,
+                timeout,
+                status_on_error,
+                include_request_body_in_check,
+                ..
+            })
+            | Self::Grpc(GrpcAuthorizer {
+                service,
+                port,
+                timeout,
+                status_on_error,
+                include_request_body_in_check,
+                ..
+            }) => Service {
+                name: service,
+                port: *port,
+                timeout: *timeout,
+                status_on_error,
+                body: include_request_body_in_check.as_ref(),
+            },
+        }
+    }
+}
+
+impl HttpAuthorizer {
+    /// The headers of a request that the service gets.
+    pub fn request_headers(&self) -> &[String] {
+        if self.include_request_headers_in_check.is_empty() {
+            &self.include_headers_in_check
+        } else {
+            &self.include_request_headers_in_check
+        }
+    }
+}
+
+impl Service<'_> {
+    /// The time for an answer.
+    pub fn timeout(&self) -> Duration {
+        self.timeout.map_or(TIMEOUT, |GoDuration(timeout)| timeout)
+    }
+
+    /// The status for the client if the service does not answer.
+    pub fn status_on_error(&self) -> u16 {
+        self.status_on_error.parse().unwrap_or(STATUS_ON_ERROR)
+    }
+
+    fn validate(&self, field: &str, check: &mut Check) {
+        validate_address(self.name, self.port, field, check);
+        check.span(format_args!("{field}.timeout"), self.timeout);
+        let status = self.status_on_error.parse::<i32>().ok().and_then(|status| StatusCode::try_from(status).ok());
+        if !self.status_on_error.is_empty() && status.is_none_or(|status| status == StatusCode::Empty) {
+            let message = format!("{:?} is not an HTTP status", self.status_on_error);
+            check.issue(format_args!("{field}.statusOnError"), message, "use \"403\" or \"503\"");
+        }
+        if let Some(RequestBody { max_request_bytes, .. }) = self.body
+            && !(1..=BODY_BYTES_MAX).contains(max_request_bytes)
+        {
+            let message = format!("{max_request_bytes} is not a valid size: use 1 to {BODY_BYTES_MAX}");
+            check.issue(format_args!("{field}.includeRequestBodyInCheck.maxRequestBytes"), message, "");
+        }
+    }
+}
+
+/// Splits `[NAMESPACE/]HOST`.
+pub fn parts(service: &str) -> (Option<&str>, &str) {
+    service.split_once('/').map_or((None, service), |(namespace, name)| (Some(namespace), name))
+}
+
+/// Checks the fields `service` and `port` of a provider.
+pub(super) fn validate_address(service: &str, port: u32, field: &str, check: &mut Check) {
+    let (namespace, host) = parts(service);
+    if !is_dns_name(host) || namespace.is_some_and(|namespace| types::Namespace::parse(namespace).is_err()) {
+        let message = format!("{service:?} is not a service");
+        check.issue(format_args!("{field}.service"), message, "write HOST or NAMESPACE/HOST");
+    }
+    check.port(format_args!("{field}.port"), port);
+}
+
+/// `unused`: fields that are not supported, such as providers for other purposes.
+pub(super) fn validate(providers: &[ExtensionProvider], unused: &[String], check: &mut Check) {
+    for (index, provider) in providers.iter().enumerate() {
+        let field = format!("data.{MESH}.extensionProviders[{index}]");
+        if provider.name.is_empty() {
+            check.issue(format_args!("{field}.name"), "a provider needs a name, by which policies refer to it", "");
+        } else if providers[..index].iter().any(|earlier| earlier.name == provider.name) {
+            let message = format!("the provider {:?} is given twice", provider.name);
+            check.issue(format_args!("{field}.name"), message, "keep one");
+        }
+        if provider.envoy_ext_authz_http.is_some() && provider.envoy_ext_authz_grpc.is_some() {
+            let message = "a provider is asked by HTTP or by gRPC";
+            check.issue(format_args!("{field}.envoyExtAuthzGrpc"), message, "write two providers");
+        }
+        telemetry::validate(provider, &field, check);
+        let Some(authorizer) = provider.authorizer() else {
+            let other = format!("extensionProviders[{index}].");
+            if !provider.is_for_telemetry() && !unused.iter().any(|field| field.starts_with(&other)) {
+                check.issue(field, "a provider needs the way to ask it", "add envoyExtAuthzHttp or envoyExtAuthzGrpc");
+            }
+            continue;
+        };
+        let field = format!("{field}.{}", kind(authorizer));
+        authorizer.service().validate(&field, check);
+        if let Authorizer::Http(http) = authorizer {
+            validate_http(http, &field, check);
+        }
+    }
+}
+
+fn validate_http(http: &HttpAuthorizer, field: &str, check: &mut Check) {
+    let prefix = &http.path_prefix;
+    if !prefix.is_empty() && (!prefix.starts_with('/') || prefix.parse::<http::uri::PathAndQuery>().is_err()) {
+        let message = format!("{prefix:?} is not the beginning of a path: it starts with \"/\"");
+        check.issue(format_args!("{field}.pathPrefix"), message, "");
+    }
+    let lists = [
+        ("includeHeadersInCheck", &http.include_headers_in_check),
+        ("includeRequestHeadersInCheck", &http.include_request_headers_in_check),
+        ("headersToUpstreamOnAllow", &http.headers_to_upstream_on_allow),
+        ("headersToDownstreamOnDeny", &http.headers_to_downstream_on_deny),
+        ("headersToDownstreamOnAllow", &http.headers_to_downstream_on_allow),
+    ];
+    for (name, headers) in lists {
+        for (index, header) in headers.iter().enumerate() {
+            header_pattern(format_args!("{field}.{name}[{index}]"), header, check);
+        }
+    }
+    for (name, value) in &http.include_additional_headers_in_check {
+        let field = format!("{field}.includeAdditionalHeadersInCheck.{name}");
+        check.header_name(&field, name);
+        check.header_text(&field, value);
+    }
+}
+
+/// The name of a header, or `PREFIX*`, or `*SUFFIX`.
+fn header_pattern(field: impl Display, pattern: &str, check: &mut Check) {
+    let name = pattern.strip_prefix('*').or_else(|| pattern.strip_suffix('*')).unwrap_or(pattern);
+    if name.contains('*') || pattern == "*" {
+        let message = format!("{pattern:?} is not the name of a header, nor the beginning or end of names");
+        check.issue(field, message, "write \"x-user\", \"x-*\" or \"*-id\"");
+    } else {
+        check.header_name(field, name);
+    }
+}
+
+/// The name of the field with this provider.
+pub fn kind(authorizer: Authorizer<'_>) -> &'static str {
+    match authorizer {
+        Authorizer::Http(_) => "envoyExtAuthzHttp",
+        Authorizer::Grpc(_) => "envoyExtAuthzGrpc",
+    }
+}

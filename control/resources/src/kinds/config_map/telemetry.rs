@@ -1,0 +1,143 @@
+//! Istio's older way to say where traces and access logs go: providers, and settings of the mesh.
+
+use std::{
+    collections::BTreeMap,
+    fmt::Display,
+    path::{Component, Path},
+};
+
+use super::{
+    MESH, MeshConfig,
+    provider::{ExtensionProvider, validate_address},
+};
+use crate::{
+    document::{
+        Percent,
+        field::{choice, message},
+    },
+    kinds::{
+        check::Check,
+        telemetry_backend::{DASHBOARD, Signal},
+    },
+};
+
+message! {
+    /// A collector of OpenTelemetry. Members send to it by gRPC, without TLS.
+    Collector {
+        /// `HOST`, or `NAMESPACE/HOST` of a Service or `ServiceEntry`.
+        service: String,
+        port: u32,
+    }
+}
+
+message! {
+    /// A file that each proxy writes.
+    FileLog {
+        /// `/dev/stdout`, which is the default, `/dev/stderr`, or a path below `/var/log/`.
+        path: String,
+        log_format: Option<LogFormat>,
+        omit_empty_values: bool,
+    }
+}
+
+message! {
+    /// In Envoy's format language. It has at most one of the fields.
+    LogFormat {
+        text: String,
+        /// The fields of a JSON object.
+        labels: BTreeMap<String, String>,
+    }
+}
+
+message! {
+    Prometheus {}
+}
+
+message! {
+    DefaultProviders {
+        tracing: Vec<String>,
+        metrics: Vec<String>,
+        access_logging: Vec<String>,
+    }
+}
+
+message! {
+    ProxyTracing {
+        /// The share of requests that get a trace, in percent. By default 1.
+        sampling: f64,
+    }
+}
+
+choice! {
+    LogEncoding { Text = "TEXT", Json = "JSON", }
+}
+
+/// Where proxies may write below. Otherwise the settings could make them write to any file of their hosts.
+const LOG_FOLDER: &str = "/var/log";
+const STREAMS: [&str; 2] = ["/dev/stdout", "/dev/stderr"];
+
+impl ExtensionProvider {
+    /// The collector that members send a signal to.
+    pub fn collector(&self) -> Option<(&Collector, Signal)> {
+        let traces = self.opentelemetry.as_ref().map(|collector| (collector, Signal::Traces));
+        traces.or_else(|| self.envoy_otel_als.as_ref().map(|collector| (collector, Signal::Logs)))
+    }
+
+    pub(super) fn is_for_telemetry(&self) -> bool {
+        self.collector().is_some() || self.envoy_file_access_log.is_some() || self.prometheus.is_some()
+    }
+}
+
+pub(super) fn validate(provider: &ExtensionProvider, field: &str, check: &mut Check) {
+    for (name, collector) in [("opentelemetry", &provider.opentelemetry), ("envoyOtelAls", &provider.envoy_otel_als)] {
+        if let Some(Collector { service, port }) = collector {
+            validate_address(service, *port, &format!("{field}.{name}"), check);
+        }
+    }
+    if provider.is_for_telemetry() && provider.name == DASHBOARD {
+        check.issue(format_args!("{field}.name"), format!("{DASHBOARD} is the name of the mesh's own log"), "");
+    }
+    if let Some(file) = &provider.envoy_file_access_log {
+        let field = format!("{field}.envoyFileAccessLog");
+        log_file(format_args!("{field}.path"), &file.path, check);
+        let Some(LogFormat { text, labels }) = &file.log_format else { return };
+        if !text.is_empty() && !labels.is_empty() {
+            check.issue(format_args!("{field}.logFormat"), "a format has either text or labels", "keep one of them");
+        }
+        check.log_format(format_args!("{field}.logFormat.text"), text);
+        for (name, value) in labels {
+            check.log_format(format_args!("{field}.logFormat.labels.{name}"), value);
+        }
+    }
+}
+
+pub(super) fn validate_settings(settings: &MeshConfig, check: &mut Check) {
+    log_file(format_args!("data.{MESH}.accessLogFile"), &settings.access_log_file, check);
+    let (format, field) = (&settings.access_log_format, format!("data.{MESH}.accessLogFormat"));
+    match (settings.access_log_encoding, json_format(format)) {
+        (LogEncoding::Text, _) => check.log_format(field, format),
+        (LogEncoding::Json, Some(labels)) => labels.values().for_each(|value| check.log_format(&field, value)),
+        (LogEncoding::Json, None) if format.is_empty() => {}
+        (LogEncoding::Json, None) => {
+            let message = "with the encoding JSON, the format is an object whose values are texts";
+            check.issue(field, message, r#"for example {"path": "%REQ(:PATH)%"}"#);
+        }
+    }
+    let sampling = settings.sampling().map(|value| Percent { value });
+    check.percentage(format_args!("data.{MESH}.defaultConfig.tracing.sampling"), sampling.as_ref());
+}
+
+/// The fields of a JSON object.
+pub fn json_format(text: &str) -> Option<BTreeMap<String, String>> {
+    serde_json::from_str(text).ok()
+}
+
+fn log_file(field: impl Display, path: &str, check: &mut Check) {
+    let is_plain = Path::new(path).components().all(|part| matches!(part, Component::RootDir | Component::Normal(_)));
+    let is_log = path.strip_prefix(LOG_FOLDER).is_some_and(|rest| rest.starts_with('/') && !rest.ends_with('/'));
+    let is_allowed = path.is_empty() || STREAMS.contains(&path) || (is_log && is_plain);
+    if !is_allowed {
+        let message = format!("proxies do not log to {path:?}");
+        check.issue(field, message, format!("use {} or a path below {LOG_FOLDER}/", STREAMS.join(", ")));
+    }
+}

@@ -1,0 +1,111 @@
+//! The settings of the mesh that have no effect. None is refused, since `istioctl` writes many into every `MeshConfig`.
+
+use crate::document::Unsupported;
+
+const DEPRECATED: &str = "Istio has deprecated it";
+const OWN_CA: &str = "the servers are the certificate authority of the mesh";
+const FLAGS: &str = "a proxy takes its ports, servers, threads and time to stop from its command line";
+const STATISTICS: &str = "proxies have Istio's standard metrics, not Envoy's statistics";
+const OTLP: &str = "telemetry leaves the mesh by OTLP: use the providers opentelemetry and envoyOtelAls";
+
+const fn mesh(names: &'static [&'static str], reason: &'static str) -> Unsupported {
+    Unsupported::ignored("MeshConfig", names, reason)
+}
+
+const fn proxy(names: &'static [&'static str], reason: &'static str) -> Unsupported {
+    Unsupported::ignored("ProxyConfig", names, reason)
+}
+
+pub(super) const SETTINGS: &[Unsupported] = &[
+    mesh(&["ca", "caCertificates"], OWN_CA),
+    mesh(&["certificates", "verifyCertificateAtClient"], DEPRECATED),
+    mesh(&["configSources"], "the store is the only source of configuration"),
+    mesh(&["defaultTrafficPolicy"], "a DestinationRule for the host * in istio-system has the defaults of all hosts"),
+    mesh(&["disableEnvoyListenerLog"], "listeners have no access log of their own"),
+    mesh(&["enableEnvoyAccessLogService"], OTLP),
+    mesh(&["enablePrometheusMerge"], "a proxy serves its own metrics only: scrape the application directly"),
+    mesh(&["hboneIdleTimeout", "serviceScopeConfigs"], "it belongs to Istio's ambient mode"),
+    mesh(&["inboundClusterStatName", "outboundClusterStatName"], STATISTICS),
+    mesh(
+        &["ingressClass", "ingressControllerMode", "ingressSelector", "ingressService"],
+        "the mesh does not read Ingress resources: use a Gateway",
+    ),
+    mesh(&["proxyHttpPort", "proxyInboundListenPort", "proxyListenPort"], FLAGS),
+    mesh(&["serviceEntryVisibility"], "exportTo and defaultServiceExportTo decide who sees a ServiceEntry"),
+    mesh(&["serviceSettings"], "a mesh is one cluster, so every service is cluster-local"),
+    mesh(&["zoneAwareLbSetting"], "a proxy does not know the zones of the other callers: use localityLbSetting"),
+    proxy(
+        &["availabilityZone", "discoveryRefreshDelay", "envoyMetricsServiceAddress", "sds", "zipkinAddress"],
+        DEPRECATED,
+    ),
+    proxy(
+        &["binaryPath", "configPath", "customConfigFile", "image", "proxyBootstrapTemplatePath", "proxyMetadata"],
+        "the mesh does not start proxies: `meshstore proxy` and `meshstore run` do",
+    ),
+    proxy(&["caCertificatesPem"], OWN_CA),
+    proxy(
+        &[
+            "concurrency",
+            "discoveryAddress",
+            "drainDuration",
+            "proxyAdminPort",
+            "statusPort",
+            "terminationDrainDuration",
+        ],
+        FLAGS,
+    ),
+    proxy(&["connectionSettings"], "the flag --limit of a proxy sets its limits for connections"),
+    proxy(&["controlPlaneAuthPolicy"], "proxies always reach the servers by mutual TLS"),
+    proxy(&["envoyAccessLogService", "envoyMetricsService", "statsdUdpAddress"], OTLP),
+    proxy(&["extraStatTags", "proxyStatsMatcher", "statNameLength", "statsCompression"], STATISTICS),
+    proxy(
+        &["fileFlushInterval", "fileFlushMinSizeKb", "privateKeyProvider", "runtimeValues"],
+        "it is a part of Envoy's bootstrap, which the servers do not send",
+    ),
+    proxy(
+        &["holdApplicationUntilProxyStarts", "interceptionMode"],
+        "`meshstore run` always starts the proxy first, and redirects the program's connections to it",
+    ),
+    proxy(&["meshId"], "the trust domain names the mesh"),
+    proxy(&["readinessProbe"], "a probe belongs to one application: use `probe` of a WorkloadGroup"),
+    proxy(&["serviceCluster", "tracingServiceName"], "spans have the name of their workload"),
+    Unsupported::ignored(
+        "OutboundTrafficPolicy",
+        &["tls"],
+        "a sidecar starts TLS only for a host with a DestinationRule",
+    ),
+    Unsupported::ignored(
+        "ProxyTracing",
+        &["customTags", "enableIstioTags", "maxPathTagLength"],
+        "a Telemetry resource sets the tags of spans",
+    ),
+    Unsupported::ignored(
+        "ProxyTracing",
+        &["datadog", "lightstep", "openCensusAgent", "stackdriver", "tlsSettings", "zipkin"],
+        OTLP,
+    ),
+    Unsupported::ignored(
+        "Collector",
+        &["grpc", "http"],
+        "the servers call the collector, and a TelemetryBackend says how",
+    ),
+    Unsupported::ignored(
+        "Collector",
+        &[
+            "filterStateObjectsToLog",
+            "logFormat",
+            "logName",
+            "maxTagLength",
+            "resourceDetectors",
+            "serviceAttributeEnrichment",
+        ],
+        "the servers export records of one fixed form: change them in the collector",
+    ),
+    Unsupported::ignored("Collector", &["dynatraceSampler"], "a Telemetry resource sets the share of traced requests"),
+    Unsupported::ignored(
+        "ExtensionProvider",
+        &["datadog", "envoyHttpAls", "envoyTcpAls", "lightstep", "opencensus", "skywalking", "stackdriver", "zipkin"],
+        OTLP,
+    ),
+    Unsupported::ignored("ExtensionProvider", &["sds"], "gateways get their certificates from Secret resources"),
+];

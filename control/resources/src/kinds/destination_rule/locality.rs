@@ -1,0 +1,181 @@
+//! Localities, and how near an endpoint is to its caller.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    document::field::message,
+    kinds::{check::Check, workload_entry::WorkloadEntry},
+};
+
+type Labels = BTreeMap<String, String>;
+
+/// The labels with a workload's region, zone and subzone.
+pub const LOCALITY_LABELS: [&str; 3] =
+    ["topology.kubernetes.io/region", "topology.kubernetes.io/zone", "topology.istio.io/subzone"];
+/// The label with `REGION.ZONE.SUBZONE`. It has precedence over the three others.
+const WHOLE_LABEL: &str = "istio-locality";
+/// Envoy accepts 128 priorities, and each label makes up to five.
+const PRIORITY_LABELS_MAX: usize = 20;
+
+message! {
+    /// Which endpoints a caller prefers, by region, zone and subzone. Also that of the mesh.
+    LocalityLbSetting {
+        /// By default `true`. It has an effect for hosts with outlier detection or a `HealthCheck` only, unless `distribute` is set.
+        enabled: Option<bool>,
+        distribute: Vec<LocalityDistribute>,
+        failover: Vec<LocalityFailover>,
+        /// Names of labels, or `NAME=VALUE`. The more of them an endpoint shares with the caller, from the first on, the sooner it is
+        /// used.
+        failover_priority: Vec<String>,
+    }
+}
+
+message! {
+    LocalityDistribute {
+        /// `REGION/ZONE/SUBZONE`, where `*` means all at its end.
+        from: String,
+        /// The share of each locality, in percent. Their sum is 100.
+        to: BTreeMap<String, u32>,
+    }
+}
+
+message! {
+    LocalityFailover {
+        from: String,
+        to: String,
+    }
+}
+
+/// Region, zone and subzone. Unknown parts are empty.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Locality<'a>(pub [&'a str; 3]);
+
+/// How far an endpoint is from its caller. Each distance that occurs becomes a priority, the smallest first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Distance {
+    /// The labels of `failoverPriority`, from the first one that differs.
+    labels: usize,
+    /// The parts of the locality, from the first one that differs.
+    parts: usize,
+    /// The endpoint is in another region, and `failover` prefers a third one.
+    is_last_resort: bool,
+}
+
+impl<'a> Locality<'a> {
+    /// Reads `REGION/ZONE/SUBZONE`.
+    pub fn parse(text: &'a str) -> Self {
+        Self::split(text, '/')
+    }
+
+    fn split(text: &'a str, separator: char) -> Self {
+        let mut parts = text.split(separator);
+        Self([(); 3].map(|()| parts.next().unwrap_or_default()))
+    }
+
+    /// The locality that the labels of a workload or proxy tell.
+    pub fn of_labels(labels: &'a Labels) -> Self {
+        match labels.get(WHOLE_LABEL) {
+            Some(whole) => Self::split(whole, '.'),
+            None => Self(LOCALITY_LABELS.map(|name| labels.get(name).map_or("", String::as_str))),
+        }
+    }
+
+    /// Its known parts, as labels.
+    pub fn labels(self) -> impl Iterator<Item = (String, String)> {
+        let known = LOCALITY_LABELS.into_iter().zip(self.0).filter(|(_, part)| !part.is_empty());
+        known.map(|(name, part)| (name.to_owned(), part.to_owned()))
+    }
+
+    /// Whether it lies in `pattern`, where `*` or a missing part means all.
+    pub fn is_in(self, pattern: &str) -> bool {
+        pattern.split('/').zip(self.0).all(|(wanted, part)| wanted == "*" || wanted == part)
+    }
+}
+
+impl LocalityLbSetting {
+    /// The setting that counts: that of the rule, else that of the mesh. `None` if it is turned off.
+    pub fn effective(rule: Option<&Self>, mesh: Option<&Self>) -> Option<Self> {
+        let is_enabled = [rule, mesh].into_iter().flatten().find_map(|setting| setting.enabled).unwrap_or(true);
+        is_enabled.then(|| rule.or(mesh).cloned().unwrap_or_default())
+    }
+
+    /// The labels of a caller that `failoverPriority` compares.
+    pub fn caller_labels(&self) -> impl Iterator<Item = &String> {
+        self.failover_priority.iter().filter(|label| !label.contains('='))
+    }
+
+    /// The share of each pattern of localities, if `distribute` has an entry for the caller.
+    pub fn shares(&self, caller: &Labels) -> Option<&BTreeMap<String, u32>> {
+        let own = Locality::of_labels(caller);
+        self.distribute.iter().find(|entry| own.is_in(&entry.from)).map(|entry| &entry.to)
+    }
+
+    /// How far `workload` is from a caller with these labels.
+    pub fn distance(&self, caller: &Labels, workload: &WorkloadEntry) -> Distance {
+        let is_shared = |label: &&String| match label.split_once('=') {
+            Some((name, value)) => workload.label(name) == value,
+            None => workload.label(label) == caller.get(*label).map_or("", String::as_str),
+        };
+        let labels = self.failover_priority.iter().skip_while(is_shared).count();
+        let (Locality(own), Locality(other)) = (Locality::of_labels(caller), workload.locality());
+        let by_labels_only = !self.failover_priority.is_empty() && self.failover.is_empty();
+        if by_labels_only || !self.distribute.is_empty() || own == Locality::default().0 {
+            return Distance { labels, ..Distance::default() };
+        }
+        let preferred = self.failover.iter().find(|failover| failover.from == own[0]);
+        Distance {
+            labels,
+            parts: own.iter().zip(&other).skip_while(|(own, other)| own == other).count(),
+            is_last_resort: own[0] != other[0] && preferred.is_some_and(|failover| failover.to != other[0]),
+        }
+    }
+
+    /// Whether it says in which order endpoints take over.
+    pub fn has_failover(&self) -> bool {
+        !self.failover.is_empty() || !self.failover_priority.is_empty()
+    }
+
+    /// Checks the setting at `field`.
+    pub(crate) fn validate(&self, check: &mut Check, field: &str) {
+        if !self.distribute.is_empty() && self.has_failover() {
+            check.issue(field, "distribute excludes failover and failoverPriority", "keep one of them");
+        }
+        if self.failover_priority.len() > PRIORITY_LABELS_MAX {
+            let message = format!("at most {PRIORITY_LABELS_MAX} labels are possible");
+            check.issue(format_args!("{field}.failoverPriority"), message, "");
+        }
+        check_patterns(check, &format!("{field}.distribute"), self.distribute.iter().map(|entry| &entry.from));
+        for (index, entry) in self.distribute.iter().enumerate() {
+            let field = format!("{field}.distribute[{index}].to");
+            check_patterns(check, &field, entry.to.keys());
+            let sum: u64 = entry.to.values().copied().map(u64::from).sum();
+            if sum != 100 {
+                check.issue(field, format!("the shares add up to {sum}, not to 100"), "");
+            }
+        }
+        for (index, LocalityFailover { from, to }) in self.failover.iter().enumerate() {
+            if from == to || [from, to].iter().any(|region| region.is_empty() || region.contains(['/', '*'])) {
+                let suggestion = "zones of one region take over for each other without a setting";
+                check.issue(format_args!("{field}.failover[{index}]"), "from and to must be two regions", suggestion);
+            }
+        }
+    }
+}
+
+/// No locality may lie in two of the patterns.
+fn check_patterns<'a>(check: &mut Check, field: &str, patterns: impl Iterator<Item = &'a String>) {
+    let fixed = |pattern: &'a String| pattern.split('/').take_while(|part| *part != "*").collect::<Vec<_>>();
+    let mut patterns: Vec<_> = patterns.map(|pattern| (fixed(pattern), pattern)).collect();
+    patterns.sort();
+    for (fixed, pattern) in &patterns {
+        let is_valid = pattern.split('/').count() <= 3
+            && fixed.iter().all(|part| !part.is_empty() && !part.contains('*'))
+            && pattern.split('/').skip(fixed.len()).all(|part| part == "*");
+        if !is_valid {
+            check.issue(field, format!("{pattern:?} is not a locality"), "write REGION/ZONE/SUBZONE, or end with /*");
+        }
+    }
+    for pair in patterns.windows(2).filter(|pair| pair[1].0.starts_with(&pair[0].0)) {
+        check.issue(field, format!("{:?} and {:?} overlap", pair[0].1, pair[1].1), "keep one of them");
+    }
+}

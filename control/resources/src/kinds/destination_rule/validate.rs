@@ -1,0 +1,217 @@
+//! Checks a destination rule by itself.
+
+use std::{net::IpAddr, time::Duration};
+
+use super::{
+    ClientTls, ClientTlsMode, ConnectionPool, DestinationRule, LoadBalancer, OutlierDetection, TcpKeepalive,
+    TrafficPolicy,
+};
+use crate::{
+    document::GoDuration,
+    kinds::check::{Check, is_dns_name},
+};
+
+/// The largest values that Linux accepts for TCP keepalive.
+const KEEPALIVE_PROBES_MAX: u32 = 127;
+const KEEPALIVE_MAX: Duration = Duration::from_secs(32_767);
+
+pub(super) fn destination_rule(check: &mut Check, rule: &DestinationRule) {
+    check.host("spec.host", &rule.host);
+    check.export_to("spec.exportTo", &rule.export_to);
+    check_callers(check, rule);
+    check_policy(check, "spec.trafficPolicy", rule.traffic_policy.as_ref());
+    for (index, subset) in rule.subsets.iter().enumerate() {
+        let field = format!("spec.subsets[{index}]");
+        if !is_dns_name(&subset.name) {
+            let message = format!("{:?} is not a valid subset name: use a-z, 0-9, '-' and '.'", subset.name);
+            check.issue(format_args!("{field}.name"), message, "");
+        }
+        if rule.subsets[..index].iter().any(|earlier| earlier.name == subset.name) {
+            check.issue(format_args!("{field}.name"), format!("subset {:?} is given twice", subset.name), "keep one");
+        }
+        check.labels(format_args!("{field}.labels"), &subset.labels);
+        check_policy(check, &format!("{field}.trafficPolicy"), subset.traffic_policy.as_ref());
+    }
+}
+
+fn check_callers(check: &mut Check, rule: &DestinationRule) {
+    if let Some(selector) = rule.selector() {
+        check.labels("spec.workloadSelector.matchLabels", selector);
+        if rule.export_to.iter().any(|namespace| namespace != "." && *namespace != check.id().namespace) {
+            check.issue(
+                "spec.exportTo",
+                "a rule with a workloadSelector is for its own namespace only",
+                "remove exportTo",
+            );
+        }
+    } else if let Some(name) = rule.client_certificates().next() {
+        let message = format!("only gateways get the client certificate {name:?}");
+        check.warn("spec", message, "if sidecars need it, select them with a workloadSelector");
+    }
+}
+
+pub(super) fn check_percent(check: &mut Check, field: &str, percent: Option<f64>) {
+    if let Some(percent) = percent.filter(|percent| !(0.0..=100.0).contains(percent)) {
+        check.issue(field, format!("{percent} is not a percentage: use 0 to 100"), "");
+    }
+}
+
+fn check_policy(check: &mut Check, field: &str, policy: Option<&TrafficPolicy>) {
+    let Some(policy) = policy else { return };
+    check_balancer(check, field, policy.load_balancer.as_deref());
+    check_pool(check, &format!("{field}.connectionPool"), policy.connection_pool.as_deref());
+    check_outliers(check, field, policy.outlier_detection.as_ref());
+    check_tls(check, field, policy.tls.as_deref());
+    if let Some(tunnel) = &policy.tunnel {
+        let host = &tunnel.target_host;
+        if !is_dns_name(host) && host.parse::<IpAddr>().is_err() {
+            let message = format!("{host:?} is neither an IP address nor a DNS name");
+            check.issue(format_args!("{field}.tunnel.targetHost"), message, "");
+        }
+        check.port(format_args!("{field}.tunnel.targetPort"), tunnel.target_port);
+    }
+    if let Some(budget) = &policy.retry_budget {
+        check_percent(check, &format!("{field}.retryBudget.percent"), budget.percent);
+        check.span_or_zero(format_args!("{field}.retryBudget.budgetInterval"), budget.budget_interval);
+    }
+    for (index, port) in policy.port_level_settings.iter().enumerate() {
+        let field = format!("{field}.portLevelSettings[{index}]");
+        match &port.port {
+            Some(port) => check.port(format_args!("{field}.port.number"), port.number),
+            None => check.issue(&field, "portLevelSettings need a port", ""),
+        }
+        check_pool(check, &format!("{field}.connectionPool"), port.connection_pool.as_deref());
+        check_balancer(check, &field, port.load_balancer.as_deref());
+        check_outliers(check, &field, port.outlier_detection.as_ref());
+        check_tls(check, &field, port.tls.as_deref());
+    }
+}
+
+fn check_balancer(check: &mut Check, field: &str, balancer: Option<&LoadBalancer>) {
+    if let Some(balancer) = balancer {
+        balancer.validate(check, &format!("{field}.loadBalancer"));
+    }
+}
+
+/// Checks the `connectionPool` at `field`.
+pub(crate) fn check_pool(check: &mut Check, field: &str, pool: Option<&ConnectionPool>) {
+    let Some(ConnectionPool { tcp, http }) = pool else { return };
+    if let Some(tcp) = tcp {
+        check.span(format_args!("{field}.tcp.connectTimeout"), tcp.connect_timeout);
+        check.span(format_args!("{field}.tcp.maxConnectionDuration"), tcp.max_connection_duration);
+        check.span_or_zero(format_args!("{field}.tcp.idleTimeout"), tcp.idle_timeout);
+        if let Some(keepalive) = &tcp.tcp_keepalive {
+            keepalive.validate(check, &format!("{field}.tcp.tcpKeepalive"));
+        }
+    }
+    let Some(http) = http else { return };
+    check.span_or_zero(format_args!("{field}.http.idleTimeout"), http.idle_timeout);
+    if i32::try_from(http.max_concurrent_streams).is_err() {
+        let message = format!("HTTP/2 allows at most {} streams", i32::MAX);
+        check.issue(format_args!("{field}.http.maxConcurrentStreams"), message, "");
+    }
+    if let Some(pings) = &http.http2_keep_alive {
+        let field = format!("{field}.http.http2KeepAlive");
+        check.span(format_args!("{field}.interval"), pings.interval);
+        check.span(format_args!("{field}.timeout"), pings.timeout);
+        if pings.interval.is_none() || pings.timeout.is_none() {
+            check.issue(field, "http2KeepAlive needs an interval and a timeout", "");
+        }
+    }
+}
+
+impl TcpKeepalive {
+    /// Checks the settings at `field`.
+    pub(crate) fn validate(&self, check: &mut Check, field: &str) {
+        if self.probes > KEEPALIVE_PROBES_MAX {
+            let message = format!("at most {KEEPALIVE_PROBES_MAX} probes are possible");
+            check.issue(format_args!("{field}.probes"), message, "");
+        }
+        check_whole_seconds(check, &format!("{field}.time"), self.time);
+        check_whole_seconds(check, &format!("{field}.interval"), self.interval);
+    }
+}
+
+/// The kernel counts keep-alive times in seconds.
+fn check_whole_seconds(check: &mut Check, field: &str, span: Option<GoDuration>) {
+    check.span(field, span);
+    if span.is_some_and(|span| span.0.subsec_nanos() != 0) {
+        check.issue(field, "the duration must be whole seconds", "");
+    } else if span.is_some_and(|span| span.0 > KEEPALIVE_MAX) {
+        check.issue(field, format!("the duration must be at most {}s", KEEPALIVE_MAX.as_secs()), "");
+    }
+}
+
+fn check_outliers(check: &mut Check, field: &str, outliers: Option<&OutlierDetection>) {
+    let Some(outliers) = outliers else { return };
+    let field = format!("{field}.outlierDetection");
+    check.span(format_args!("{field}.interval"), outliers.interval);
+    check.span(format_args!("{field}.baseEjectionTime"), outliers.base_ejection_time);
+    check_percent(check, &format!("{field}.maxEjectionPercent"), Some(outliers.max_ejection_percent.into()));
+    check_percent(check, &format!("{field}.minHealthPercent"), Some(outliers.min_health_percent.into()));
+    if outliers.consecutive_local_origin_failures.unwrap_or(0) > 0 && !outliers.split_external_local_origin_errors {
+        let message = "local failures are not counted apart from responses";
+        let suggestion = "set splitExternalLocalOriginErrors: true";
+        check.issue(format_args!("{field}.consecutiveLocalOriginFailures"), message, suggestion);
+    }
+    for status in outliers.error_statuses.iter().filter(|status| !(100..600).contains(*status)) {
+        let message = format!("{status} is not an HTTP status: use 100 to 599");
+        check.issue(format_args!("{field}.outlierDetectionHttpErrorCodes"), message, "");
+    }
+}
+
+fn check_tls(check: &mut Check, field: &str, tls: Option<&ClientTls>) {
+    let Some(tls) = tls else { return };
+    let field = format!("{field}.tls");
+    let is_web = matches!(tls.mode, ClientTlsMode::Simple | ClientTlsMode::Mutual);
+    for (index, name) in tls.subject_alt_names.iter().enumerate() {
+        let field = format!("{field}.subjectAltNames[{index}]");
+        if !is_web {
+            check.spiffe_id(field, name);
+        } else if !is_dns_name(name) {
+            check.issue(field, format!("{name:?} is not a DNS name"), "with SIMPLE and MUTUAL, use DNS names");
+        }
+    }
+    if tls.mode == ClientTlsMode::Disable && (!tls.sni.is_empty() || !tls.subject_alt_names.is_empty()) {
+        let message = "sni and subjectAltNames have no effect with mode DISABLE";
+        check.issue(&field, message, "remove them, or use another mode");
+    }
+    if !is_web && (!tls.ca_certificates.is_empty() || tls.insecure_skip_verify) {
+        let message = "caCertificates and insecureSkipVerify need the mode SIMPLE or MUTUAL";
+        check.issue(&field, message, "remove them, or set the mode");
+    }
+    if tls.credential_name.is_empty() {
+        check_files(check, &field, tls);
+    } else if !is_web {
+        check.issue(&field, "credentialName needs the mode SIMPLE or MUTUAL", "remove it, or set the mode");
+    } else if files(tls).next().is_some() {
+        check.issue(&field, "credentialName and files exclude each other", "put all certificates into the secret");
+    }
+    if is_web && !tls.sni.is_empty() && !is_dns_name(&tls.sni) {
+        check.issue(format_args!("{field}.sni"), format!("{:?} is not a DNS name", tls.sni), "");
+    }
+}
+
+fn files(tls: &ClientTls) -> impl Iterator<Item = &String> {
+    [&tls.client_certificate, &tls.private_key, &tls.ca_certificates, &tls.ca_crl]
+        .into_iter()
+        .filter(|file| !file.is_empty())
+}
+
+fn check_files(check: &mut Check, field: &str, tls: &ClientTls) {
+    let has = [&tls.client_certificate, &tls.private_key].map(|file| !file.is_empty());
+    if has != [tls.mode == ClientTlsMode::Mutual; 2] {
+        let message = "the mode MUTUAL needs clientCertificate and privateKey, and other modes cannot have them";
+        check.issue(
+            field,
+            message,
+            "name a secret in credentialName, or use SIMPLE if the server needs no client certificate",
+        );
+    }
+    if !tls.ca_crl.is_empty() && (tls.ca_certificates.is_empty() || tls.insecure_skip_verify) {
+        check.issue(field, "caCrl needs caCertificates, and excludes insecureSkipVerify", "");
+    }
+    for file in files(tls).filter(|file| !file.starts_with('/')) {
+        check.issue(field, format!("{file:?} is not a path"), "use the absolute path of a PEM file");
+    }
+}

@@ -1,0 +1,263 @@
+//! The TLS settings of a gateway's server.
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+
+use crate::{
+    document::field::{choice, message},
+    kinds::{
+        check::{Check, is_dns_name},
+        config_map::CIPHER_SUITES,
+    },
+};
+
+/// A server shows one certificate for each type of key: RSA and ECDSA.
+const CERTIFICATES_MAX: usize = 2;
+const SHA256_BYTES: usize = 32;
+
+message! {
+    ServerTls {
+        /// Redirects requests without TLS to HTTPS. Only for HTTP.
+        https_redirect: bool,
+        mode: TlsMode,
+        /// The name of a `Secret` in the namespace of the gateway's proxy. Secrets have precedence over files.
+        credential_name: String,
+        credential_names: Vec<String>,
+        /// The `Secret` with the authorities of clients. By default that of the first certificate.
+        ca_cert_credential_name: String,
+        /// This and the next three are PEM files on the gateway's machine.
+        server_certificate: String,
+        private_key: String,
+        ca_certificates: String,
+        ca_crl: String,
+        tls_certificates: Vec<CertificateFiles>,
+        /// A client's certificate must have one of them.
+        subject_alt_names: Vec<String>,
+        /// SHA-256 hashes of clients' public keys, in Base64. A client must fit one of these or of the next ones.
+        verify_certificate_spki: Vec<String>,
+        /// SHA-256 hashes of clients' certificates, in hexadecimal digits.
+        verify_certificate_hash: Vec<String>,
+        /// Accepts any certificate that a client shows.
+        insecure_skip_verify: bool,
+        min_protocol_version: TlsProtocol,
+        max_protocol_version: TlsProtocol,
+        /// Names of OpenSSL. They count up to TLS 1.2.
+        cipher_suites: Vec<String>,
+    }
+}
+
+message! {
+    CertificateFiles {
+        server_certificate: String,
+        private_key: String,
+        ca_certificates: String,
+    }
+}
+
+choice! {
+    /// Who ends TLS, and who needs a certificate. `Passthrough`: the workload ends it.
+    TlsMode {
+        Passthrough = "PASSTHROUGH",
+        Simple = "SIMPLE",
+        Mutual = "MUTUAL",
+        IstioMutual = "ISTIO_MUTUAL",
+        AutoPassthrough = "AUTO_PASSTHROUGH",
+        OptionalMutual = "OPTIONAL_MUTUAL",
+    }
+}
+
+choice! {
+    /// A version of TLS. `TLS_AUTO` means 1.2 as the minimum, and 1.3 as the maximum.
+    TlsProtocol { Auto = "TLS_AUTO", V1_0 = "TLSV1_0", V1_1 = "TLSV1_1", V1_2 = "TLSV1_2", V1_3 = "TLSV1_3", }
+}
+
+impl ServerTls {
+    /// Whether the gateway shows a certificate of a `Secret` or a file.
+    pub(crate) fn has_certificate(&self) -> bool {
+        self.mode == TlsMode::Simple || self.has_authorities()
+    }
+
+    /// Whether the gateway checks clients by authorities of a `Secret` or a file.
+    pub fn has_authorities(&self) -> bool {
+        matches!(self.mode, TlsMode::Mutual | TlsMode::OptionalMutual)
+    }
+
+    /// Whether a client without a certificate is refused. In Envoy, a list of accepted clients makes that so.
+    pub(super) fn needs_client_certificate(&self) -> bool {
+        let lists = [&self.subject_alt_names, &self.verify_certificate_spki, &self.verify_certificate_hash];
+        matches!(self.mode, TlsMode::Mutual | TlsMode::IstioMutual)
+            || (self.has_authorities() && lists.iter().any(|list| !list.is_empty()))
+    }
+
+    /// The secrets with the gateway's certificates.
+    pub fn certificate_secrets(&self) -> Vec<&str> {
+        let all = std::iter::once(&self.credential_name).chain(&self.credential_names);
+        all.map(String::as_str).filter(|name| !name.is_empty()).collect()
+    }
+
+    /// The secret with the authorities of clients, if the mode needs them and they are not in a file.
+    pub fn authorities_secret(&self) -> Option<&str> {
+        let named = Some(self.ca_cert_credential_name.as_str()).filter(|name| !name.is_empty());
+        named.or(self.certificate_secrets().first().copied()).filter(|_| self.has_authorities())
+    }
+
+    /// The files of each certificate and of its key.
+    pub fn certificate_files(&self) -> Vec<(&str, &str)> {
+        let listed = self.tls_certificates.iter().map(|files| (&*files.server_certificate, &*files.private_key));
+        listed.chain([(&*self.server_certificate, &*self.private_key)]).filter(|files| *files != ("", "")).collect()
+    }
+
+    /// The file with the authorities of clients.
+    pub fn authorities_file(&self) -> Option<&str> {
+        let listed = self.tls_certificates.iter().map(|files| &*files.ca_certificates);
+        std::iter::once(&*self.ca_certificates).chain(listed).find(|file| !file.is_empty())
+    }
+
+    /// Checks the settings of a server for HTTPS or TLS.
+    pub(super) fn validate(&self, check: &mut Check, field: &str) {
+        if self.https_redirect {
+            let suggestion = "move it to the server for HTTP";
+            check.warn(format_args!("{field}.httpsRedirect"), "requests to this server use TLS already", suggestion);
+        }
+        if self.has_certificate() {
+            self.check_certificates(check, field);
+        } else if !self.certificate_secrets().is_empty() || !self.certificate_files().is_empty() {
+            let message = "only the modes SIMPLE, MUTUAL and OPTIONAL_MUTUAL show a certificate of a Secret or a file";
+            check.issue(format_args!("{field}.credentialName"), message, "set mode: SIMPLE, or remove it");
+        }
+        if self.has_authorities() {
+            self.check_authorities(check, field);
+        }
+        self.check_clients(check, field);
+        self.check_versions(check, field);
+        CIPHER_SUITES.validate(check, &format!("{field}.cipherSuites"), &self.cipher_suites);
+        self.warn_of_unused(check, field);
+    }
+
+    fn check_certificates(&self, check: &mut Check, field: &str) {
+        let (secrets, files) = (self.certificate_secrets(), self.certificate_files());
+        if (secrets.is_empty() && files.is_empty()) || !secrets.iter().copied().all(is_dns_name) {
+            let message = "the name of a Secret with the certificate is required";
+            check.issue(format_args!("{field}.credentialName"), message, "the Secret must be in the proxy's namespace");
+        }
+        if secrets.len().max(files.len()) > CERTIFICATES_MAX {
+            let message = "a server has at most two certificates, one for RSA and one for ECDSA";
+            check.issue(field, message, "add a server for each further host");
+        }
+        if !secrets.is_empty() && !files.is_empty() {
+            check.warn(field, "the files of the certificate are not used, since a Secret is named", "remove them");
+        } else if files.iter().any(|(chain, key)| chain.is_empty() || key.is_empty()) {
+            check.issue(field, "serverCertificate and privateKey belong together", "add the other one");
+        }
+    }
+
+    fn check_authorities(&self, check: &mut Check, field: &str) {
+        if !self.ca_cert_credential_name.is_empty() && !is_dns_name(&self.ca_cert_credential_name) {
+            let message = "this must be the name of a Secret in the proxy's namespace";
+            check.issue(format_args!("{field}.caCertCredentialName"), message, "");
+        }
+        match (self.authorities_secret(), self.authorities_file()) {
+            (None, None) if !self.certificate_files().is_empty() => {
+                check.issue(field, "this mode needs the authorities of clients", "add caCertificates");
+            }
+            (Some(secret), _) if !self.ca_crl.is_empty() => {
+                let suggestion = format!("put it into the Secret {secret:?} as ca.crl");
+                check.issue(format_args!("{field}.caCrl"), "the list must be where its authorities are", suggestion);
+            }
+            (Some(secret), Some(_)) => {
+                let message = format!("the file is not used: the authorities are those of the Secret {secret:?}");
+                check.warn(format_args!("{field}.caCertificates"), message, "remove it");
+            }
+            _ => {}
+        }
+        if self.insecure_skip_verify {
+            let message = "the gateway accepts every certificate, and tells services what it says";
+            check.warn(format_args!("{field}.insecureSkipVerify"), message, "let the services verify it");
+        }
+    }
+
+    fn check_clients(&self, check: &mut Check, field: &str) {
+        for (index, name) in self.subject_alt_names.iter().enumerate() {
+            if let (TlsMode::IstioMutual, Err(error)) = (self.mode, types::SpiffeId::parse(name)) {
+                check.issue(format_args!("{field}.subjectAltNames[{index}]"), error.to_string(), "");
+            }
+        }
+        for (index, hash) in self.verify_certificate_spki.iter().enumerate() {
+            if !STANDARD.decode(hash).is_ok_and(|bytes| bytes.len() == SHA256_BYTES) {
+                let message = "this is not a SHA-256 hash in Base64";
+                check.issue(format_args!("{field}.verifyCertificateSpki[{index}]"), message, "");
+            }
+        }
+        for (index, digits) in self.verify_certificate_hash.iter().map(|hash| hash.replace(':', "")).enumerate() {
+            if digits.len() != 2 * SHA256_BYTES || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+                let message = "this is not a SHA-256 hash in hexadecimal digits";
+                check.issue(format_args!("{field}.verifyCertificateHash[{index}]"), message, "");
+            }
+        }
+    }
+
+    fn check_versions(&self, check: &mut Check, field: &str) {
+        use TlsProtocol::{V1_0, V1_1, V1_2, V1_3};
+        const OBSOLETE: &str = "gateways do not speak TLS 1.0 and 1.1, which RFC 8996 forbids";
+        if matches!(self.min_protocol_version, V1_0 | V1_1) {
+            check.warn(format_args!("{field}.minProtocolVersion"), OBSOLETE, "clients need TLS 1.2");
+        }
+        let message = match (self.min_protocol_version, self.max_protocol_version) {
+            (_, V1_0 | V1_1) => OBSOLETE,
+            (V1_3, V1_2) => "the maximum is below minProtocolVersion",
+            (_, V1_2) if self.mode == TlsMode::IstioMutual => "the proxies of the mesh speak TLS 1.3 to each other",
+            _ => return,
+        };
+        check.issue(format_args!("{field}.maxProtocolVersion"), message, "remove it");
+    }
+
+    /// Istio accepts settings that the mode has no use for.
+    fn warn_of_unused(&self, check: &mut Check, field: &str) {
+        let (is_mutual, is_of_mesh) = (self.has_authorities(), self.mode == TlsMode::IstioMutual);
+        let ends_tls = self.has_certificate() || is_of_mesh;
+        for (name, is_set, is_used) in [
+            ("caCertCredentialName", !self.ca_cert_credential_name.is_empty(), is_mutual),
+            ("caCertificates", self.authorities_file().is_some(), is_mutual),
+            ("caCrl", !self.ca_crl.is_empty(), is_mutual),
+            ("subjectAltNames", !self.subject_alt_names.is_empty(), is_mutual || is_of_mesh),
+            ("verifyCertificateSpki", !self.verify_certificate_spki.is_empty(), is_mutual),
+            ("verifyCertificateHash", !self.verify_certificate_hash.is_empty(), is_mutual),
+            ("insecureSkipVerify", self.insecure_skip_verify, is_mutual),
+            ("minProtocolVersion", self.min_protocol_version != TlsProtocol::Auto, ends_tls),
+            ("maxProtocolVersion", self.max_protocol_version != TlsProtocol::Auto, ends_tls),
+            ("cipherSuites", !self.cipher_suites.is_empty(), ends_tls),
+        ] {
+            if is_set && !is_used {
+                let suggestion = "remove it, or set mode: MUTUAL";
+                check.warn(format_args!("{field}.{name}"), "this has no effect in the server's mode", suggestion);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::problems;
+    #[test]
+    fn settings_that_no_proxy_can_honour_are_refused() {
+        for (tls, expected) in [
+            ("mode: OPTIONAL_MUTUAL, credentialNames: [rsa, ecdsa]", ""),
+            ("mode: MUTUAL, serverCertificate: /a, privateKey: /b, caCertificates: /c, caCrl: /d", ""),
+            ("mode: SIMPLE, credentialNames: [a, b, c]", "at most two"),
+            ("mode: SIMPLE, serverCertificate: /a", "belong together"),
+            ("mode: MUTUAL, serverCertificate: /a, privateKey: /b", "needs the authorities"),
+            ("mode: MUTUAL, credentialName: a, caCrl: /d", "where its authorities are"),
+            ("mode: MUTUAL, credentialName: a, verifyCertificateHash: [abc]", "hexadecimal"),
+            ("mode: MUTUAL, credentialName: a, verifyCertificateSpki: [YWJj]", "Base64"),
+            ("mode: SIMPLE, credentialName: a, maxProtocolVersion: TLSV1_1", "RFC 8996"),
+            ("mode: SIMPLE, credentialName: a, cipherSuites: [AES128-SHA]", "forward secrecy"),
+            ("mode: ISTIO_MUTUAL, maxProtocolVersion: TLSV1_2", "speak TLS 1.3"),
+        ] {
+            let text = format!(
+                "apiVersion: networking.istio.io/v1\nkind: Gateway\nmetadata: {{name: edge}}\n\
+                 spec: {{servers: [{{port: {{number: 443, protocol: HTTPS}}, hosts: ['*'], tls: {{{tls}}}}}]}}"
+            );
+            let found: String = problems(&text).into_iter().map(|problem| problem.message).collect();
+            assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{tls}: {found}");
+        }
+    }
+}

@@ -1,0 +1,348 @@
+//! The filters of rules and backends.
+
+use std::collections::BTreeSet;
+
+use super::{
+    ObjectRef, check_precise_hostname, check_required, items,
+    matches::{Match, Path, check_method, check_path},
+    reference::reference,
+    route::Backend,
+};
+use crate::{
+    document::field::{choice, message},
+    kinds::{
+        Kind,
+        check::{Check, is_dns_name},
+    },
+};
+
+/// The specification's limit for the value of a header.
+const VALUE_BYTES_MAX: usize = 4096;
+
+message! {
+    /// Only the field that `type` names is set.
+    Filter {
+        r#type: Option<FilterType>,
+        request_header_modifier: Option<HeaderModifier>,
+        response_header_modifier: Option<HeaderModifier>,
+        request_redirect: Option<Redirect>,
+        url_rewrite: Option<Rewrite>,
+        request_mirror: Option<Mirror>,
+        cors: Option<Cors>,
+        /// There are no extensions. Requests that would pass one get an error, as the specification demands.
+        extension_ref: Option<ObjectRef>,
+    }
+}
+
+choice! {
+    FilterType {
+        RequestHeaders = "RequestHeaderModifier",
+        ResponseHeaders = "ResponseHeaderModifier",
+        Redirect = "RequestRedirect",
+        Rewrite = "URLRewrite",
+        Mirror = "RequestMirror",
+        Cors = "CORS",
+        Extension = "ExtensionRef",
+    }
+}
+
+message! {
+    HeaderModifier {
+        set: Vec<Header>,
+        add: Vec<Header>,
+        remove: Vec<String>,
+    }
+}
+
+message! {
+    Header {
+        name: String,
+        value: String,
+    }
+}
+
+message! {
+    Redirect {
+        scheme: Option<Scheme>,
+        hostname: Option<String>,
+        path: Option<PathModifier>,
+        /// Unset means the usual port of `scheme`, and without that the listener's port.
+        port: Option<u32>,
+        /// Unset means 302.
+        status_code: Option<u32>,
+    }
+}
+
+choice! {
+    Scheme { Http = "http", Https = "https", }
+}
+
+message! {
+    Rewrite {
+        hostname: Option<String>,
+        path: Option<PathModifier>,
+    }
+}
+
+message! {
+    PathModifier {
+        r#type: Option<PathModifierType>,
+        replace_full_path: Option<String>,
+        replace_prefix_match: Option<String>,
+    }
+}
+
+choice! {
+    PathModifierType { FullPath = "ReplaceFullPath", PrefixMatch = "ReplacePrefixMatch", }
+}
+
+message! {
+    /// Without `percent` and `fraction`, every request is copied.
+    Mirror {
+        backend_ref: MirrorRef,
+        percent: Option<u32>,
+        fraction: Option<Fraction>,
+    }
+}
+
+reference! {
+    MirrorRef to Service {
+        port: Option<u32>,
+    }
+}
+
+message! {
+    Fraction {
+        numerator: u32,
+        /// Unset means 100.
+        denominator: Option<u32>,
+    }
+}
+
+message! {
+    Cors {
+        /// `SCHEME://HOST[:PORT]` or `*`. The host may start with `*`.
+        allow_origins: Vec<String>,
+        allow_credentials: bool,
+        allow_methods: Vec<String>,
+        allow_headers: Vec<String>,
+        expose_headers: Vec<String>,
+        /// In seconds; unset means 5.
+        max_age: Option<u32>,
+    }
+}
+
+/// Checks the filters of the rule or backend in `field`. `matches` are those of the rule.
+pub(super) fn validate(check: &mut Check, field: &str, filters: &[Filter], matches: &[Match]) {
+    let mut seen = BTreeSet::new();
+    for (field, filter) in items(check, format_args!("{field}.filters"), filters, 0..=16) {
+        let Some(kind) = filter.r#type else {
+            check.issue(field, "a filter needs a type", "");
+            continue;
+        };
+        if !seen.insert(kind) && !matches!(kind, FilterType::Mirror | FilterType::Extension) {
+            check.issue(&field, "a filter of this type cannot be repeated", "join the two");
+        }
+        if check.id().kind == Kind::GrpcRoute
+            && matches!(kind, FilterType::Redirect | FilterType::Rewrite | FilterType::Cors)
+        {
+            check.issue(format_args!("{field}.type"), "a GRPCRoute has no filter of this type", "use an HTTPRoute");
+        }
+        filter.validate_type(check, &field, kind);
+        filter.validate_settings(check, &field, matches);
+    }
+    if seen.contains(&FilterType::Redirect) && seen.contains(&FilterType::Rewrite) {
+        check.issue(format_args!("{field}.filters"), "RequestRedirect and URLRewrite exclude each other", "keep one");
+    }
+}
+
+impl Filter {
+    fn validate_type(&self, check: &mut Check, field: &str, own: FilterType) {
+        for (kind, name, is_set) in [
+            (FilterType::RequestHeaders, "requestHeaderModifier", self.request_header_modifier.is_some()),
+            (FilterType::ResponseHeaders, "responseHeaderModifier", self.response_header_modifier.is_some()),
+            (FilterType::Redirect, "requestRedirect", self.request_redirect.is_some()),
+            (FilterType::Rewrite, "urlRewrite", self.url_rewrite.is_some()),
+            (FilterType::Mirror, "requestMirror", self.request_mirror.is_some()),
+            (FilterType::Cors, "cors", self.cors.is_some()),
+            (FilterType::Extension, "extensionRef", self.extension_ref.is_some()),
+        ] {
+            if kind == own && !is_set {
+                check.issue(field, format!("a filter of this type needs {name}"), "");
+            } else if kind != own && is_set {
+                check.issue(
+                    format_args!("{field}.{name}"),
+                    "this belongs to another type",
+                    "make it a filter of its own",
+                );
+            }
+        }
+    }
+
+    fn validate_settings(&self, check: &mut Check, field: &str, matches: &[Match]) {
+        if let Some(modifier) = &self.request_header_modifier {
+            modifier.validate(check, &format!("{field}.requestHeaderModifier"), true);
+        }
+        if let Some(modifier) = &self.response_header_modifier {
+            modifier.validate(check, &format!("{field}.responseHeaderModifier"), false);
+        }
+        if let Some(redirect) = &self.request_redirect {
+            redirect.validate(check, &format!("{field}.requestRedirect"), matches);
+        }
+        if let Some(Rewrite { hostname, path }) = &self.url_rewrite {
+            check_url(check, &format!("{field}.urlRewrite"), hostname.as_deref(), path.as_ref(), matches);
+        }
+        if let Some(mirror) = &self.request_mirror {
+            mirror.validate(check, &format!("{field}.requestMirror"));
+        }
+        if let Some(cors) = &self.cors {
+            cors.validate(check, &format!("{field}.cors"));
+        }
+    }
+}
+
+impl HeaderModifier {
+    fn validate(&self, check: &mut Check, field: &str, is_request: bool) {
+        let check_name = |check: &mut Check, field: &str, name: &str, may_be_host: bool| {
+            check.header_name(field, name);
+            if name.eq_ignore_ascii_case("host") && !may_be_host {
+                check.issue(field, "the host can only be replaced, in a request", "use a URLRewrite filter");
+            }
+        };
+        for (list, headers, may_be_host) in [("set", &self.set, is_request), ("add", &self.add, false)] {
+            for (field, header) in items(check, format_args!("{field}.{list}"), headers, 0..=16) {
+                check_name(check, &format!("{field}.name"), &header.name, may_be_host);
+                check_required(check, format_args!("{field}.value"), &header.value);
+                if header.value.len() > VALUE_BYTES_MAX {
+                    check.issue(
+                        format_args!("{field}.value"),
+                        format!("a value must have at most {VALUE_BYTES_MAX} bytes"),
+                        "",
+                    );
+                } else {
+                    check.header_text(format_args!("{field}.value"), &header.value);
+                }
+            }
+        }
+        for (field, name) in items(check, format_args!("{field}.remove"), &self.remove, 0..=16) {
+            check_name(check, &field, name, false);
+        }
+    }
+}
+
+impl Scheme {
+    /// The scheme as a URL has it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Http => "http",
+            Self::Https => "https",
+        }
+    }
+
+    /// The port that a URL does not have to name.
+    pub fn port(self) -> u32 {
+        match self {
+            Self::Http => 80,
+            Self::Https => 443,
+        }
+    }
+}
+
+impl Redirect {
+    fn validate(&self, check: &mut Check, field: &str, matches: &[Match]) {
+        check_url(check, field, self.hostname.as_deref(), self.path.as_ref(), matches);
+        if let Some(port) = self.port {
+            check.port(format_args!("{field}.port"), port);
+        }
+        if let Some(code) = self.status_code.filter(|code| !matches!(code, 301..=303 | 307 | 308)) {
+            check.issue(
+                format_args!("{field}.statusCode"),
+                format!("{code} is not a redirect"),
+                "use 301, 302, 303, 307 or 308",
+            );
+        }
+    }
+}
+
+/// Checks the new host and path of a redirect or rewrite.
+fn check_url(check: &mut Check, field: &str, hostname: Option<&str>, path: Option<&PathModifier>, matches: &[Match]) {
+    if let Some(hostname) = hostname {
+        check_precise_hostname(check, format_args!("{field}.hostname"), hostname);
+    }
+    let Some(path) = path else { return };
+    let field = format!("{field}.path");
+    match (path.r#type, &path.replace_full_path, &path.replace_prefix_match) {
+        (Some(PathModifierType::PrefixMatch), None, Some(_))
+            if !matches!(matches, [Match { path: Path::Prefix(_), .. }]) =>
+        {
+            check.issue(
+                field,
+                "replacePrefixMatch needs exactly one match, of type PathPrefix",
+                "write one rule for each prefix",
+            );
+        }
+        (Some(PathModifierType::FullPath), Some(new), None)
+        | (Some(PathModifierType::PrefixMatch), None, Some(new)) => {
+            if !new.is_empty() {
+                check_path(check, &field, new);
+            }
+        }
+        _ => {
+            let suggestion = "use ReplaceFullPath with replaceFullPath, or ReplacePrefixMatch with replacePrefixMatch";
+            check.issue(field, "the type does not fit the other fields", suggestion);
+        }
+    }
+}
+
+impl Mirror {
+    /// Where the copies go, for a route of `namespace`.
+    pub fn backend<'a>(&'a self, namespace: &'a str) -> Backend<'a> {
+        Backend::new(self.backend_ref.target(namespace), self.backend_ref.port, None)
+    }
+
+    /// The share of the requests that is copied, in percent.
+    pub fn share(&self) -> f64 {
+        match &self.fraction {
+            Some(Fraction { numerator, denominator }) => {
+                100.0 * f64::from(*numerator) / f64::from(denominator.unwrap_or(100))
+            }
+            None => self.percent.unwrap_or(100).into(),
+        }
+    }
+
+    fn validate(&self, check: &mut Check, field: &str) {
+        self.backend("").validate(check, &format!("{field}.backendRef"));
+        if self.percent.is_some() && self.fraction.is_some() {
+            check.issue(field, "percent and fraction exclude each other", "keep one");
+        } else if !(0.0..=100.0).contains(&self.share()) {
+            check.issue(field, "the share of the requests must be from 0 to 100 percent", "");
+        }
+    }
+}
+
+impl Cors {
+    fn validate(&self, check: &mut Check, field: &str) {
+        for (field, origin) in items(check, format_args!("{field}.allowOrigins"), &self.allow_origins, 0..=64) {
+            if origin != "*" && !is_origin(origin) {
+                check.issue(field, format!("{origin:?} is not an origin"), "use SCHEME://HOST[:PORT], or \"*\"");
+            }
+        }
+        if self.allow_methods != ["*"] {
+            for (field, method) in items(check, format_args!("{field}.allowMethods"), &self.allow_methods, 0..=9) {
+                check_method(check, &field, method);
+            }
+        }
+        for (list, names) in [("allowHeaders", &self.allow_headers), ("exposeHeaders", &self.expose_headers)] {
+            for (field, name) in items(check, format_args!("{field}.{list}"), names, 0..=64) {
+                check.header_name(field, name);
+            }
+        }
+    }
+}
+
+fn is_origin(text: &str) -> bool {
+    let Some(("http" | "https", authority)) = text.split_once("://") else { return false };
+    let (host, port) = authority.split_once(':').unwrap_or((authority, "80"));
+    let name = host.strip_prefix("*.").unwrap_or(host).to_ascii_lowercase();
+    port.parse::<u16>().is_ok() && (host == "*" || is_dns_name(&name))
+}

@@ -1,0 +1,269 @@
+//! Which requests a rule takes, and which of several rules has precedence.
+
+use std::collections::BTreeMap;
+
+use super::{check_required, items};
+use crate::{
+    document::{
+        StringMatch,
+        field::{choice, message},
+    },
+    kinds::{check::Check, virtual_service::HttpMatch},
+};
+
+const METHODS: [&str; 9] = ["GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "OPTIONS", "TRACE", "PATCH"];
+/// The specification's limit.
+const PATH_BYTES_MAX: usize = 1024;
+
+message! {
+    /// All conditions that are set must hold.
+    HttpRouteMatch {
+        path: PathMatch,
+        headers: Vec<ValueMatch>,
+        query_params: Vec<ValueMatch>,
+        method: Option<String>,
+    }
+}
+
+message! {
+    PathMatch {
+        /// Unset means `PathPrefix`.
+        r#type: Option<PathType>,
+        /// Unset means `/`.
+        value: Option<String>,
+    }
+}
+
+choice! {
+    /// A prefix consists of whole segments.
+    PathType { Prefix = "PathPrefix", Exact = "Exact", Regex = "RegularExpression", }
+}
+
+message! {
+    /// Of several with the same name, the first counts.
+    ValueMatch {
+        r#type: MatchType,
+        name: String,
+        value: String,
+    }
+}
+
+choice! {
+    MatchType { Exact = "Exact", Regex = "RegularExpression", }
+}
+
+message! {
+    GrpcRouteMatch {
+        method: Option<MethodMatch>,
+        headers: Vec<ValueMatch>,
+    }
+}
+
+message! {
+    /// An empty name matches all.
+    MethodMatch {
+        r#type: MatchType,
+        service: String,
+        method: String,
+    }
+}
+
+/// A match of an `HTTPRoute` or a `GRPCRoute`.
+pub struct Match {
+    pub path: Path,
+    /// The other conditions.
+    pub rest: HttpMatch,
+    pub rank: Rank,
+}
+
+/// A match on the path of a request.
+pub enum Path {
+    /// The whole path.
+    Exact(String),
+    /// Without a slash at the end, so the prefix of all paths is empty.
+    Prefix(String),
+    /// An RE2 expression for the whole path.
+    Regex(String),
+}
+
+/// The greater rank has precedence. The fields are in the order of their importance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Rank {
+    path: PathRank,
+    has_method: bool,
+    headers: usize,
+    query_params: usize,
+}
+
+/// The specification leaves the place of regular expressions open. They follow prefixes as in Istio, except the prefix `/`,
+/// which would hide them all.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum PathRank {
+    Any,
+    Regex { length: usize },
+    Prefix { length: usize },
+    Exact,
+}
+
+impl Match {
+    fn new(path: Path, rest: HttpMatch) -> Self {
+        let rank = Rank {
+            path: match &path {
+                Path::Exact(_) => PathRank::Exact,
+                Path::Prefix(prefix) if prefix.is_empty() => PathRank::Any,
+                Path::Prefix(prefix) => PathRank::Prefix { length: prefix.len() },
+                Path::Regex(regex) => PathRank::Regex { length: regex.len() },
+            },
+            has_method: rest.method.is_some(),
+            headers: rest.headers.len(),
+            query_params: rest.query_params.len(),
+        };
+        Self { path, rest, rank }
+    }
+
+    /// The same as matches of a virtual service, whose prefixes know no segments: `/a` becomes the path `/a` and the prefix `/a/`.
+    pub fn alternatives(&self) -> Vec<HttpMatch> {
+        let below = |path: &str| StringMatch { prefix: Some(format!("{path}/")), ..StringMatch::default() };
+        let uris = match &self.path {
+            Path::Exact(path) => vec![MatchType::Exact.of(path)],
+            Path::Regex(regex) => vec![MatchType::Regex.of(regex)],
+            Path::Prefix(path) if path.is_empty() => vec![below(path)],
+            Path::Prefix(path) => vec![MatchType::Exact.of(path), below(path)],
+        };
+        uris.into_iter().map(|uri| HttpMatch { uri: Some(uri), ..self.rest.clone() }).collect()
+    }
+}
+
+impl MatchType {
+    /// The match of this type on `text`.
+    pub fn of(self, text: &str) -> StringMatch {
+        match self {
+            Self::Exact => StringMatch { exact: Some(text.to_owned()), ..StringMatch::default() },
+            Self::Regex => StringMatch { regex: Some(text.to_owned()), ..StringMatch::default() },
+        }
+    }
+}
+
+impl From<&HttpRouteMatch> for Match {
+    fn from(matched: &HttpRouteMatch) -> Self {
+        let value = matched.path.value.as_deref().unwrap_or("/");
+        let path = match matched.path.r#type.unwrap_or_default() {
+            PathType::Prefix => Path::Prefix(value.trim_end_matches('/').to_owned()),
+            PathType::Exact => Path::Exact(value.to_owned()),
+            PathType::Regex => Path::Regex(value.to_owned()),
+        };
+        let rest = HttpMatch {
+            method: matched.method.as_deref().map(|method| MatchType::Exact.of(method)),
+            headers: by_name(&matched.headers, header_name),
+            query_params: by_name(&matched.query_params, str::to_owned),
+            ..HttpMatch::default()
+        };
+        Self::new(path, rest)
+    }
+}
+
+impl From<&GrpcRouteMatch> for Match {
+    fn from(matched: &GrpcRouteMatch) -> Self {
+        let path = matched.method.as_ref().map_or(Path::Prefix(String::new()), MethodMatch::path);
+        Self::new(path, HttpMatch { headers: by_name(&matched.headers, header_name), ..HttpMatch::default() })
+    }
+}
+
+fn by_name(matches: &[ValueMatch], name: fn(&str) -> String) -> BTreeMap<String, StringMatch> {
+    matches.iter().rev().map(|one| (name(&one.name), one.r#type.of(&one.value))).collect()
+}
+
+/// The name by which proxies know a header.
+fn header_name(name: &str) -> String {
+    if name.eq_ignore_ascii_case("host") { ":authority".to_owned() } else { name.to_ascii_lowercase() }
+}
+
+impl MethodMatch {
+    /// The path of a call is `/SERVICE/METHOD`.
+    fn path(&self) -> Path {
+        // Anchors would never match in the middle of the path.
+        let part = |regex: &str| match regex.trim_start_matches('^').trim_end_matches('$') {
+            "" => "[^/]+".to_owned(),
+            regex => format!("(?:{regex})"),
+        };
+        match (self.r#type, self.service.trim_start_matches('.'), self.method.as_str()) {
+            (MatchType::Regex, ..) | (_, "", _) => {
+                Path::Regex(format!("/{}/{}", part(&self.service), part(&self.method)))
+            }
+            (MatchType::Exact, service, "") => Path::Prefix(format!("/{service}")),
+            (MatchType::Exact, service, method) => Path::Exact(format!("/{service}/{method}")),
+        }
+    }
+
+    fn validate(&self, check: &mut Check, field: &str) {
+        let is_name = |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+        if self.service.is_empty() && self.method.is_empty() {
+            check.issue(field, "service, method or both are required", "");
+        } else if self.r#type == MatchType::Exact && !self.service.split('.').chain([&*self.method]).all(is_name) {
+            check.issue(
+                field,
+                "service or method is not a valid name",
+                "write for example service: shop.Orders, method: Get",
+            );
+        } else if let Path::Regex(regex) = self.path() {
+            check.regex(field, &regex);
+        }
+    }
+}
+
+impl HttpRouteMatch {
+    pub(super) fn validate(&self, check: &mut Check, field: &str) {
+        if let Some(path) = &self.path.value {
+            let field = format!("{field}.path.value");
+            if self.path.r#type == Some(PathType::Regex) {
+                check.regex(field, path);
+            } else if path.contains("//")
+                || path.to_ascii_lowercase().contains("%2f")
+                || path.split('/').any(|part| matches!(part, "." | ".."))
+            {
+                check.issue(field, "a path must not have \"//\", \"%2F\", or the segments \".\" and \"..\"", "");
+            } else {
+                check_path(check, &field, path);
+            }
+        }
+        if let Some(method) = &self.method {
+            check_method(check, &format!("{field}.method"), method);
+        }
+        check_values(check, &format!("{field}.headers"), &self.headers);
+        check_values(check, &format!("{field}.queryParams"), &self.query_params);
+    }
+}
+
+impl GrpcRouteMatch {
+    pub(super) fn validate(&self, check: &mut Check, field: &str) {
+        if let Some(method) = &self.method {
+            method.validate(check, &format!("{field}.method"));
+        }
+        check_values(check, &format!("{field}.headers"), &self.headers);
+    }
+}
+
+fn check_values(check: &mut Check, field: &str, matches: &[ValueMatch]) {
+    for (field, matched) in items(check, field, matches, 0..=16) {
+        check.header_name(format_args!("{field}.name"), &matched.name);
+        match matched.r#type {
+            MatchType::Exact => check_required(check, format_args!("{field}.value"), &matched.value),
+            MatchType::Regex => check.regex(format_args!("{field}.value"), &matched.value),
+        }
+    }
+}
+
+pub(super) fn check_method(check: &mut Check, field: &str, method: &str) {
+    if !METHODS.contains(&method) {
+        check.issue(field, format!("{method:?} is not a method"), format!("use one of {}", METHODS.join(", ")));
+    }
+}
+
+pub(super) fn check_path(check: &mut Check, field: &str, path: &str) {
+    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "-/._~!$&'()*+,;=:@%".contains(letter);
+    if !path.starts_with('/') || path.len() > PATH_BYTES_MAX {
+        check.issue(field, format!("a path must start with \"/\" and have at most {PATH_BYTES_MAX} bytes"), "");
+    } else if let Some(letter) = path.chars().find(|letter| !is_allowed(*letter)) {
+        check.issue(field, format!("a path must not have {letter:?}"), "use percent-encoding");
+    }
+}

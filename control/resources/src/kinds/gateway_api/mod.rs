@@ -1,0 +1,111 @@
+//! The kinds of Kubernetes' Gateway API, standard channel, version 1.6.
+//!
+//! Owns: their fields, which route attaches to which listener or Service, and their statuses.
+//! In:   a snapshot with its hosts, as a [`Resolver`].
+//! Out:  the listeners of a gateway proxy; routes, by way of the entries of a virtual service; the TLS of backends.
+//!
+//! - A resource is refused for what Kubernetes refuses: mistakes that show without looking at other resources.
+//! - A broken reference is a [`Fault`]. The resource is stored, and its status and a warning name the fault.
+//! - Statuses are not stored. They come from the same functions as the proxies' configuration, so the two cannot differ.
+
+mod backend_tls;
+mod class;
+mod filter;
+mod gateway;
+mod matches;
+mod reference;
+mod route;
+mod route_kinds;
+mod selector;
+mod termination;
+
+use std::fmt::Display;
+
+use super::{
+    Names,
+    check::{Check, is_dns_name},
+};
+
+pub use backend_tls::{BackendTlsPolicy, BackendValidation, PolicyTarget};
+pub use class::GatewayClass;
+pub use filter::{Cors, Filter, Header, HeaderModifier, Mirror, PathModifier, Redirect, Rewrite, Scheme};
+pub use gateway::{GATEWAY_LABEL, GatewayAddress, KubernetesGateway, ListenerProtocol, ListenerSet, ListenerSpec};
+pub use matches::{MatchType, Path, Rank};
+pub use reference::{ObjectRef, ReferenceGrant};
+pub use route::{Backend, Place, Route, Rule, SERVICES};
+pub use route_kinds::ParentRef;
+pub(crate) use route_kinds::{GrpcRoute, HttpRoute, TcpRoute, TlsRoute};
+pub use selector::{FromNamespaces, Namespaces};
+pub use termination::{FrontendMode, ListenerTlsMode, MODE_OPTION};
+
+/// The API group of these kinds.
+pub const GROUP: &str = "gateway.networking.k8s.io";
+
+/// Why default Gateways are refused.
+const NO_DEFAULT_GATEWAYS: &str = "it is experimental: name the Gateway in the route's parentRefs";
+
+/// Why a condition of a status does not hold.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fault {
+    /// The specification's word, for example `BackendNotFound`.
+    pub reason: &'static str,
+    /// The `message` of the condition.
+    pub message: String,
+}
+
+impl Fault {
+    /// `reason`: one that the Gateway API defines, such as `RefNotPermitted`.
+    pub fn new(reason: &'static str, message: impl Into<String>) -> Self {
+        Self { reason, message: message.into() }
+    }
+}
+
+const fn names(
+    kind: &'static str,
+    versions: &'static [&'static str],
+    plural: &'static str,
+    short: &'static [&'static str],
+) -> Names {
+    Names { kind, group: GROUP, versions, plural, short }
+}
+
+/// Checks the length of a list, and returns its items with their fields. Callers pass the specification's limits.
+fn items<'a, T>(
+    check: &mut Check,
+    field: impl Display,
+    list: &'a [T],
+    lengths: std::ops::RangeInclusive<usize>,
+) -> Vec<(String, &'a T)> {
+    if list.len() < *lengths.start() {
+        check.issue(&field, "at least one entry is required", "");
+    } else if list.len() > *lengths.end() {
+        check.issue(&field, format!("the list has {} entries, at most {} are allowed", list.len(), lengths.end()), "");
+    }
+    list.iter().take(*lengths.end()).enumerate().map(|(index, item)| (format!("{field}[{index}]"), item)).collect()
+}
+
+fn check_required(check: &mut Check, field: impl Display, text: &str) {
+    if text.is_empty() {
+        check.issue(field, "a value is required", "");
+    }
+}
+
+/// A hostname without a wildcard.
+fn check_precise_hostname(check: &mut Check, field: impl Display, hostname: &str) {
+    if !is_dns_name(hostname) {
+        check.issue(
+            field,
+            format!("{hostname:?} is not a valid hostname"),
+            "use a DNS name in lower case, without a port",
+        );
+    }
+}
+
+/// A hostname, which may start with `*.`.
+fn check_hostname(check: &mut Check, field: impl Display, hostname: &str) {
+    if hostname == "*" {
+        check.issue(field, "\"*\" is not a valid hostname", "leave it out to match every host");
+    } else {
+        check_precise_hostname(check, field, hostname.strip_prefix("*.").unwrap_or(hostname));
+    }
+}

@@ -1,0 +1,127 @@
+//! References to other resources, and the `ReferenceGrant` that lets them cross namespaces.
+
+use std::fmt;
+
+use super::{Fault, check_required, items, names};
+use crate::{
+    document::field::message,
+    kinds::{ConfigKind, Kind, Names, check::Check, resource::Id},
+};
+
+/// Declares a reference with more fields. `$default` is the kind that it means if it names none.
+macro_rules! reference {
+    ($(#[$doc:meta])* $name:ident to $default:ident { $($fields:tt)* }) => {
+        $crate::document::field::message! {
+            $(#[$doc])*
+            $name { group: Option<String>, kind: Option<String>, namespace: Option<String>, name: String, $($fields)* }
+        }
+
+        impl $name {
+            /// What the reference means in a resource of `namespace`.
+            pub fn target<'a>(&'a self, namespace: &'a str) -> $crate::kinds::gateway_api::reference::Target<'a> {
+                let default = $crate::kinds::Kind::$default;
+                $crate::kinds::gateway_api::reference::Target {
+                    group: self.group.as_deref().unwrap_or(default.group()),
+                    kind: self.kind.as_deref().unwrap_or(default.name()),
+                    namespace: self.namespace.as_deref().unwrap_or(namespace),
+                    name: &self.name,
+                }
+            }
+        }
+    };
+}
+pub(super) use reference;
+
+reference! {
+    /// Any resource.
+    ObjectRef to Secret {}
+}
+
+/// A reference with its defaults filled in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Target<'a> {
+    pub group: &'a str,
+    pub kind: &'a str,
+    pub namespace: &'a str,
+    pub name: &'a str,
+}
+
+impl Target<'_> {
+    /// `None` if the mesh does not have the kind.
+    pub fn id(self) -> Option<Id> {
+        Some(Id::new(Kind::of_name(self.group, self.kind)?, self.namespace, self.name))
+    }
+
+    /// The name of the resource, if it is of one of `kinds`. Otherwise the fault has `reason`.
+    pub fn of_kinds(self, kinds: &[Kind], reason: &'static str) -> Result<Id, Fault> {
+        self.id().filter(|id| kinds.contains(&id.kind)).ok_or_else(|| {
+            let kinds: Vec<_> =
+                kinds.iter().map(|kind| format!("{} of group {:?}", kind.name(), kind.group())).collect();
+            Fault::new(
+                reason,
+                format!("{} of group {:?} cannot be used here, only {}", self.kind, self.group, kinds.join(", ")),
+            )
+        })
+    }
+}
+
+impl fmt::Display for Target<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}/{}", self.kind, self.namespace, self.name)
+    }
+}
+
+message! {
+    /// Lets resources of other namespaces refer to resources of its own.
+    ReferenceGrant {
+        from: Vec<GrantFrom>,
+        to: Vec<GrantTo>,
+    }
+}
+
+message! {
+    GrantFrom {
+        group: String,
+        kind: String,
+        namespace: String,
+    }
+}
+
+message! {
+    GrantTo {
+        group: String,
+        kind: String,
+        /// Unset means all resources of the kind.
+        name: Option<String>,
+    }
+}
+
+impl ConfigKind for ReferenceGrant {
+    const NAMES: Names = names("ReferenceGrant", &["v1", "v1beta1", "v1alpha2"], "referencegrants", &["refgrant"]);
+
+    const HAS_REFERENCES: bool = false;
+
+    fn validate(&self, check: &mut Check) {
+        for (field, from) in items(check, "spec.from", &self.from, 1..=16) {
+            check_required(check, format_args!("{field}.kind"), &from.kind);
+            check_required(check, format_args!("{field}.namespace"), &from.namespace);
+        }
+        for (field, to) in items(check, "spec.to", &self.to, 1..=16) {
+            check_required(check, format_args!("{field}.kind"), &to.kind);
+        }
+    }
+}
+
+impl ReferenceGrant {
+    /// Whether it lets the resource `user` refer to `target`.
+    pub fn allows(&self, user: &Id, target: &Id) -> bool {
+        let is_user = |from: &GrantFrom| {
+            Kind::of_name(&from.group, &from.kind) == Some(user.kind) && from.namespace == user.namespace
+        };
+        let is_target = |to: &GrantTo| {
+            Kind::of_name(&to.group, &to.kind) == Some(target.kind)
+                && to.name.as_ref().is_none_or(|name| *name == target.name)
+        };
+        self.from.iter().any(is_user) && self.to.iter().any(is_target)
+    }
+}

@@ -1,0 +1,272 @@
+//! Reads and validates the four kinds of routes alike.
+
+use super::{
+    GrpcRoute, HttpRoute, ListenerSpec, TcpRoute, TlsRoute, check_hostname, check_required,
+    filter::{self, Filter},
+    items,
+    matches::{HttpRouteMatch, Match},
+    reference::Target,
+    route_kinds::{ConnectionRule, GrpcRule, HttpBackendRef, HttpRule, ParentRef, Retry, Timeouts},
+};
+use crate::{
+    host::narrower,
+    kinds::{
+        Kind, Spec,
+        check::Check,
+        resource::{Id, Stored},
+    },
+};
+
+/// The specification's limit.
+const WEIGHT_MAX: u32 = 1_000_000;
+
+/// A route of any kind.
+#[derive(Clone, Copy)]
+pub struct Route<'a> {
+    /// Its name.
+    pub id: &'a Id,
+    /// The Gateways and Services that it attaches to.
+    pub parent_refs: &'a [ParentRef],
+    /// Empty means all hosts of the parent.
+    pub hostnames: &'a [String],
+    rules: Rules<'a>,
+}
+
+#[derive(Clone, Copy)]
+enum Rules<'a> {
+    Http(&'a [HttpRule]),
+    Grpc(&'a [GrpcRule]),
+    Connections(&'a [ConnectionRule]),
+}
+
+/// A rule of any kind of route.
+#[derive(Default)]
+pub struct Rule<'a> {
+    /// May be empty.
+    pub name: &'a str,
+    /// At least one, in a rule for requests.
+    pub matches: Vec<Match>,
+    /// They apply to all backends.
+    pub filters: &'a [Filter],
+    /// Where requests or connections go.
+    pub backends: Vec<Backend<'a>>,
+    /// Unset for routes of connections.
+    pub timeouts: Timeouts,
+    /// Only an `HTTPRoute` has retries.
+    pub retry: Option<&'a Retry>,
+}
+
+/// A backend of any kind of rule, or of a mirror.
+#[derive(Clone, Copy)]
+pub struct Backend<'a> {
+    /// Usually a Service.
+    pub target: Target<'a>,
+    /// The port of the Service.
+    pub port: Option<u32>,
+    /// Its share, relative to the other backends of the rule.
+    pub weight: u32,
+    /// They apply to this backend only.
+    pub filters: &'a [Filter],
+}
+
+impl<'a> Route<'a> {
+    /// `None` if the resource is not a route.
+    pub fn of(stored: &'a Stored) -> Option<Self> {
+        match &stored.resource.spec {
+            Spec::HttpRoute(spec) => Some(spec.route(stored.id())),
+            Spec::GrpcRoute(spec) => Some(spec.route(stored.id())),
+            Spec::TlsRoute(spec) => Some(spec.route(stored.id())),
+            Spec::TcpRoute(spec) => Some(spec.route(stored.id())),
+            _ => None,
+        }
+    }
+
+    /// Whether it routes requests, not connections.
+    pub fn is_for_requests(self) -> bool {
+        !matches!(self.rules, Rules::Connections(_))
+    }
+
+    /// Its rules, in one form for all kinds of routes.
+    pub fn rules(self) -> Vec<Rule<'a>> {
+        let namespace = &self.id.namespace;
+        match self.rules {
+            // The specification's default: one rule for every request, without a backend.
+            Rules::Http([]) => vec![Rule::for_requests("", Vec::new(), &[], &[], namespace)],
+            Rules::Http(rules) => rules.iter().map(|rule| rule.read(namespace)).collect(),
+            Rules::Grpc(rules) => rules.iter().map(|rule| rule.read(namespace)).collect(),
+            Rules::Connections(rules) => rules.iter().map(|rule| rule.read(namespace)).collect(),
+        }
+    }
+
+    pub(super) fn validate(self, check: &mut Check) {
+        if self.parent_refs.is_empty() {
+            check.warn("spec.parentRefs", "a route without a parent has no effect", "name a Gateway or a Service");
+        }
+        for (field, parent) in items(check, "spec.parentRefs", self.parent_refs, 0..=32) {
+            check_required(check, format_args!("{field}.name"), &parent.name);
+            if let Some(port) = parent.port {
+                check.port(format_args!("{field}.port"), port);
+            }
+        }
+        let (hostnames_max, rules) = if self.is_for_requests() { (16, 0..=16) } else { (1024, 1..=1) };
+        for (field, hostname) in items(check, "spec.hostnames", self.hostnames, 0..=hostnames_max) {
+            check_hostname(check, field, hostname);
+        }
+        for (field, rule) in items(check, "spec.rules", &self.rules(), rules) {
+            rule.validate(check, &field);
+        }
+    }
+}
+
+impl HttpRule {
+    fn read<'a>(&'a self, namespace: &'a str) -> Rule<'a> {
+        let matches = self.matches.iter().map(Match::from).collect();
+        let rule = Rule::for_requests(&self.name, matches, &self.filters, &self.backend_refs, namespace);
+        Rule { timeouts: self.timeouts.clone(), retry: self.retry.as_ref(), ..rule }
+    }
+}
+
+impl GrpcRule {
+    fn read<'a>(&'a self, namespace: &'a str) -> Rule<'a> {
+        let matches = self.matches.iter().map(Match::from).collect();
+        Rule::for_requests(&self.name, matches, &self.filters, &self.backend_refs, namespace)
+    }
+}
+
+impl ConnectionRule {
+    fn read<'a>(&'a self, namespace: &'a str) -> Rule<'a> {
+        let backends = self.backend_refs.iter().map(|to| Backend::new(to.target(namespace), to.port, to.weight));
+        Rule { name: &self.name, backends: backends.collect(), ..Rule::default() }
+    }
+}
+
+impl<'a> Rule<'a> {
+    fn for_requests(
+        name: &'a str,
+        mut matches: Vec<Match>,
+        filters: &'a [Filter],
+        backends: &'a [HttpBackendRef],
+        namespace: &'a str,
+    ) -> Self {
+        if matches.is_empty() {
+            matches.push(Match::from(&HttpRouteMatch::default()));
+        }
+        let backend = |to: &'a HttpBackendRef| Backend {
+            filters: &to.filters,
+            ..Backend::new(to.target(namespace), to.port, to.weight)
+        };
+        Self { name, matches, filters, backends: backends.iter().map(backend).collect(), ..Self::default() }
+    }
+
+    fn validate(&self, check: &mut Check, field: &str) {
+        filter::validate(check, field, self.filters, &self.matches);
+        for (field, backend) in items(check, format_args!("{field}.backendRefs"), &self.backends, 0..=16) {
+            backend.validate(check, &field);
+            filter::validate(check, &field, backend.filters, &self.matches);
+        }
+        if !self.backends.is_empty() && self.filters.iter().any(|filter| filter.request_redirect.is_some()) {
+            let message = "a rule with a RequestRedirect filter cannot have backendRefs";
+            check.issue(format_args!("{field}.backendRefs"), message, "remove one of them");
+        }
+        self.timeouts.validate(check, &format!("{field}.timeouts"));
+        if let Some(retry) = self.retry {
+            check.span(format_args!("{field}.retry.backoff"), retry.backoff);
+            for code in retry.codes.iter().filter(|code| !(400..600).contains(*code)) {
+                check.issue(format_args!("{field}.retry.codes"), format!("{code} is not an error"), "use 400 to 599");
+            }
+        }
+    }
+}
+
+impl Timeouts {
+    fn validate(&self, check: &mut Check, field: &str) {
+        check.span_or_zero(format_args!("{field}.request"), self.request);
+        check.span_or_zero(format_args!("{field}.backendRequest"), self.backend_request);
+        if self.request.is_some_and(|request| !request.0.is_zero()) && self.backend_request > self.request {
+            let message = "the timeout backendRequest cannot be longer than request, which includes it";
+            check.issue(format_args!("{field}.backendRequest"), message, "");
+        }
+    }
+}
+
+impl<'a> Backend<'a> {
+    pub(super) fn new(target: Target<'a>, port: Option<u32>, weight: Option<u32>) -> Self {
+        Self { target, port, weight: weight.unwrap_or(1), filters: &[] }
+    }
+
+    pub(super) fn validate(&self, check: &mut Check, field: &str) {
+        check_required(check, format_args!("{field}.name"), self.target.name);
+        match self.port {
+            Some(port) => check.port(format_args!("{field}.port"), port),
+            None if self.target.kind == "Service" => check.issue(field, "a Service needs a port here", "add port"),
+            None => {}
+        }
+        if self.weight > WEIGHT_MAX {
+            check.issue(format_args!("{field}.weight"), format!("a weight must be at most {WEIGHT_MAX}"), "");
+        }
+    }
+}
+
+impl HttpRoute {
+    pub(super) fn route<'a>(&'a self, id: &'a Id) -> Route<'a> {
+        Route { id, parent_refs: &self.parent_refs, hostnames: &self.hostnames, rules: Rules::Http(&self.rules) }
+    }
+}
+
+impl GrpcRoute {
+    pub(super) fn route<'a>(&'a self, id: &'a Id) -> Route<'a> {
+        Route { id, parent_refs: &self.parent_refs, hostnames: &self.hostnames, rules: Rules::Grpc(&self.rules) }
+    }
+}
+
+impl TlsRoute {
+    pub(super) fn route<'a>(&'a self, id: &'a Id) -> Route<'a> {
+        Route { id, parent_refs: &self.parent_refs, hostnames: &self.hostnames, rules: Rules::Connections(&self.rules) }
+    }
+}
+
+impl TcpRoute {
+    pub(super) fn route<'a>(&'a self, id: &'a Id) -> Route<'a> {
+        Route { id, parent_refs: &self.parent_refs, hostnames: &[], rules: Rules::Connections(&self.rules) }
+    }
+}
+
+/// The proxies that follow a route.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Place {
+    /// At the listeners of a Gateway.
+    Gateway,
+    /// Backends need no grant here, since callers could reach them without the route.
+    Sidecar,
+}
+
+impl ParentRef {
+    /// Where a route with this parent is enforced.
+    pub fn place(&self) -> Place {
+        if self.target("").id().is_some_and(|id| SERVICES.contains(&id.kind)) { Place::Sidecar } else { Place::Gateway }
+    }
+
+    /// Whether it means the listener or port with this name and number.
+    pub fn selects(&self, name: &str, port: u32) -> bool {
+        self.section_name.as_ref().is_none_or(|own| own == name) && self.port.is_none_or(|own| own == port)
+    }
+}
+
+impl<'a> Route<'a> {
+    /// The hosts that the route and a listener have in common.
+    pub fn hosts_at(self, listener: &'a ListenerSpec) -> Vec<&'a str> {
+        if self.hostnames.is_empty() {
+            return vec![listener.hostname()];
+        }
+        self.hostnames.iter().filter_map(|own| narrower(own, listener.hostname())).collect()
+    }
+
+    /// Whether it asks for the listener or port of `parent` with this name and number.
+    pub fn asks_for(self, parent: &Id, name: &str, port: u32) -> bool {
+        let is_parent = |own: &ParentRef| own.target(&self.id.namespace).id().as_ref() == Some(parent);
+        self.parent_refs.iter().any(|own| own.selects(name, port) && is_parent(own))
+    }
+}
+
+/// The kinds that declare hosts of the mesh.
+pub const SERVICES: [Kind; 2] = [Kind::Service, Kind::ServiceEntry];

@@ -1,0 +1,42 @@
+//! `HostGrant`: which programs a host may run. `meshstore invite` writes it.
+//!
+//! - A grant has the name of its host, and covers service accounts of its own namespace only.
+
+use types::{HOSTS_NAMESPACE, ServiceAccount};
+
+use super::{ConfigKind, Names, check::Check};
+use crate::document::field::message;
+
+message! {
+    /// The identities that a host may give to its programs.
+    HostGrant {
+        /// Service accounts of this namespace; `*` means all.
+        service_accounts: Vec<String>,
+    }
+}
+
+/// In `serviceAccounts`: every account of the namespace.
+pub const ALL: &str = "*";
+
+impl ConfigKind for HostGrant {
+    const NAMES: Names =
+        Names { kind: "HostGrant", group: "meshstore.io", versions: &["v1"], plural: "hostgrants", short: &[] };
+
+    const HAS_REFERENCES: bool = false;
+
+    fn validate(&self, check: &mut Check) {
+        if ["meshstore-system", HOSTS_NAMESPACE].contains(&check.id().namespace.as_str()) {
+            let message = "programs get no identity of the cluster's own namespaces";
+            check.issue("metadata.namespace", message, "use the namespace of the programs");
+        }
+        if self.service_accounts.is_empty() {
+            check.issue("spec.serviceAccounts", "the host may run nothing", "name service accounts, or \"*\" for all");
+        }
+        for (index, account) in self.service_accounts.iter().enumerate() {
+            if account != ALL && ServiceAccount::parse(account).is_err() {
+                let message = format!("{account:?} is not a valid service account");
+                check.issue(format_args!("spec.serviceAccounts[{index}]"), message, "name it without its namespace");
+            }
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! The kinds of configuration. Each kind is one module, with its schema and the validation of one resource by itself.
+//!
+//! Owns: the trait `ConfigKind`, the table of kinds at the end of this file, and one module for each kind.
+//!
+//! - Every published field is either in a kind's structs or in its `UNSUPPORTED` list, with a reason. No field is ignored silently.
+//!
+//! # Adding a kind
+//!
+//! 1. Create `kinds/NAME.rs`, or a folder if it gets long. Declare the fields of `spec` with `message!` and `choice!`.
+//! 2. Implement `ConfigKind` for the outermost struct: names, `UNSUPPORTED`, `validate`. A kind whose fields are not in
+//!    `spec`, such as `Secret`, has `FIELDS_AT_TOP`.
+//! 3. In this file, add its `mod` line and its line in the table, and delete it from `other_kinds.rs`.
+//! 4. Say in the first table of `docs/mesh.md` what it does. `UPDATE_DOCS=1 cargo test -p meshstore-resources documentation`
+//!    adds its fields to that file.
+//! 5. In the crate `config`: check what it refers to in `validate/references.rs`, and compile it in `compile/`.
+
+pub mod authorization_policy;
+mod check;
+pub mod cluster_peer;
+pub mod config_map;
+pub mod destination_rule;
+#[cfg(test)]
+mod documentation;
+pub mod endpoints;
+mod expression;
+pub mod gateway;
+pub mod gateway_api;
+pub mod health_check;
+pub mod host_grant;
+mod label_selector;
+mod log_format;
+mod names;
+pub mod namespace;
+pub mod objective;
+mod other_kinds;
+pub mod peer_authentication;
+pub mod peer_state;
+pub mod policy_scope;
+pub mod registration_entry;
+pub mod request_authentication;
+mod resource;
+pub mod secret;
+pub mod service;
+pub mod service_entry;
+pub mod service_export;
+pub mod service_import;
+pub mod sidecar;
+mod table;
+pub mod telemetry;
+pub mod telemetry_backend;
+pub mod virtual_service;
+pub mod workload_entry;
+pub mod workload_group;
+
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::document::{Ignored, Unsupported};
+
+pub use check::{Check, Issue, is_dns_name, is_label};
+pub use names::KindFilter;
+pub(crate) use names::Names;
+pub(crate) use other_kinds::other_kind;
+pub use resource::{CipherError, Id, KEY_PREFIX, Metadata, Resource, Stored, UnreadableResource};
+
+/// Everything that the rest of the crate has to know about a kind. The struct of the kind's `spec` implements it.
+pub(crate) trait ConfigKind: Typed + Default + Serialize + DeserializeOwned {
+    const NAMES: Names;
+
+    /// Published fields and values that are refused or have no effect, with the reasons.
+    const UNSUPPORTED: &'static [Unsupported] = &[];
+
+    /// Fields that a server fills in if people leave them out. They are dropped.
+    const FILLED_IN: &'static [Ignored] = &[];
+
+    /// Whether the kind's fields are beside `metadata`, not in `spec`.
+    const FIELDS_AT_TOP: bool = false;
+
+    /// Whether each resource belongs to a namespace. If not, the namespace in its name is empty.
+    const IS_NAMESPACED: bool = true;
+
+    /// Whether the store keeps the kind's resources encrypted. The mesh API shows them after [`Self::hide_secrets`].
+    const IS_CONFIDENTIAL: bool = false;
+
+    /// Whether resources of this kind refer to others, or others to them. Of a change that takes several transactions,
+    /// the other kinds are stored first, so that no service appears before its policies.
+    const HAS_REFERENCES: bool = true;
+
+    /// Whether the kind's resources come from other clusters. The mesh API does not change them, and `all` does not list them.
+    const IS_LEARNED: bool = false;
+
+    /// Replaces what nobody may read.
+    fn hide_secrets(&mut self) {}
+
+    /// Checks one resource by itself.
+    fn validate(&self, check: &mut Check);
+}
+
+/// Leads from a spec to its kind and back. The table implements it.
+pub trait Typed: Sized {
+    /// The kind whose `spec` this is.
+    const KIND: Kind;
+
+    /// The spec, if it is of this kind.
+    fn of(spec: &Spec) -> Option<&Self>;
+}
+
+// The table of kinds. `meshstore mesh get` lists resources in this order. If two kinds declare the same host, the kind
+// that comes first wins.
+table::kinds! {
+    service::Service
+    service_entry::ServiceEntry
+    endpoints::EndpointSlice
+    endpoints::Endpoints
+    workload_entry::WorkloadEntry
+    workload_group::WorkloadGroup
+    virtual_service::VirtualService
+    destination_rule::DestinationRule
+    health_check::HealthCheck
+    gateway::Gateway
+    gateway_api::GatewayClass
+    gateway_api::KubernetesGateway
+    gateway_api::ListenerSet
+    gateway_api::HttpRoute
+    gateway_api::GrpcRoute
+    gateway_api::TlsRoute
+    gateway_api::TcpRoute
+    gateway_api::ReferenceGrant
+    gateway_api::BackendTlsPolicy
+    namespace::Namespace
+    secret::Secret
+    peer_authentication::PeerAuthentication
+    request_authentication::RequestAuthentication
+    authorization_policy::AuthorizationPolicy
+    sidecar::Sidecar
+    config_map::ConfigMap
+    registration_entry::RegistrationEntry
+    host_grant::HostGrant
+    telemetry::Telemetry
+    telemetry_backend::TelemetryBackend
+    objective::Objective
+    cluster_peer::ClusterPeer
+    service_export::ServiceExport
+    service_import::ServiceImport
+    peer_state::PeerState
+}

@@ -1,0 +1,173 @@
+//! The names of kinds: in documents, in keys of the store, and on the command line.
+
+use super::{Kind, gateway_api::GROUP};
+use crate::document::closest;
+
+/// The API group of Istio's traffic management.
+pub(super) const NETWORKING: &str = "networking.istio.io";
+/// The versions of that group. Their schemas are the same.
+pub(super) const NETWORKING_VERSIONS: &[&str] = &["v1", "v1beta1", "v1alpha3"];
+
+/// How a kind is named.
+#[derive(Debug)]
+pub struct Names {
+    /// The `kind` of a document.
+    pub(crate) kind: &'static str,
+    /// The API group; empty for the core group of Kubernetes.
+    pub(crate) group: &'static str,
+    /// All versions that are read. The first is written to the store.
+    pub(crate) versions: &'static [&'static str],
+    pub plural: &'static str,
+    /// Short names for the command line.
+    pub(crate) short: &'static [&'static str],
+}
+
+/// Selects resources by kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KindFilter {
+    /// `all`.
+    All,
+    /// One kind of one API group.
+    One(Kind),
+    /// The kinds of several API groups that have this name.
+    Named(&'static str),
+}
+
+/// Why `apiVersion` and `kind` name no supported kind.
+#[derive(Debug, PartialEq, Eq)]
+pub struct UnknownKind {
+    /// The field to change: `kind` or `apiVersion`.
+    pub(crate) field: &'static str,
+    pub message: String,
+    pub suggestion: String,
+}
+
+impl Kind {
+    /// The `kind` of its documents.
+    pub fn name(self) -> &'static str {
+        self.names().kind
+    }
+
+    /// The API group; empty for the core group.
+    pub fn group(self) -> &'static str {
+        self.names().group
+    }
+
+    /// The API group in keys of the store.
+    pub fn key_group(self) -> &'static str {
+        if self.group().is_empty() { "core" } else { self.group() }
+    }
+
+    /// The `apiVersion` that is written to the store.
+    pub fn api_version(self) -> String {
+        let Names { group, versions, .. } = self.names();
+        if group.is_empty() { versions[0].to_owned() } else { format!("{group}/{}", versions[0]) }
+    }
+
+    /// Whether field names may also be written in `snake_case`, as protobuf's JSON form allows. The kinds of
+    /// Kubernetes allow `camelCase` only.
+    pub(crate) fn allows_snake_case(self) -> bool {
+        !matches!(self.group(), "" | GROUP)
+    }
+
+    /// The kind with exactly this API group and name. The core group is empty or `core`.
+    pub fn of_name(group: &str, name: &str) -> Option<Self> {
+        Self::named(name).find(|kind| kind.group() == group || kind.key_group() == group)
+    }
+
+    /// The kinds of all API groups with exactly this name.
+    pub fn named(name: &str) -> impl Iterator<Item = Self> {
+        Self::ALL.iter().copied().filter(move |kind| kind.name() == name)
+    }
+
+    /// The kind that a document's `apiVersion` and `kind` name.
+    pub(crate) fn of_document(api_version: &str, name: &str) -> Result<Self, UnknownKind> {
+        let (group, version) = api_version.rsplit_once('/').unwrap_or(("", api_version));
+        let kind = Self::of_name(group, name).or_else(|| Self::named(name).next()).ok_or_else(|| unknown_kind(name))?;
+        if group == kind.group() && kind.names().versions.contains(&version) {
+            return Ok(kind);
+        }
+        Err(UnknownKind {
+            field: "apiVersion",
+            message: format!("{name} has no apiVersion {api_version:?}"),
+            suggestion: format!("use {:?}", kind.api_version()),
+        })
+    }
+}
+
+impl KindFilter {
+    /// Reads a kind from the command line: its name, plural or short name in any case, and `.GROUP` if that is
+    /// ambiguous. `all` or nothing selects all kinds.
+    pub fn parse(text: &str) -> Result<Self, UnknownKind> {
+        let word = text.to_ascii_lowercase();
+        if word.is_empty() || word == "all" {
+            return Ok(Self::All);
+        }
+        let (word, group) = word.split_once('.').map_or((&*word, None), |(word, group)| (word, Some(group)));
+        let is_named = |kind: &Kind| {
+            let Names { kind, plural, short, .. } = kind.names();
+            kind.eq_ignore_ascii_case(word) || *plural == word || short.contains(&word)
+        };
+        let mut kinds =
+            Kind::ALL.iter().copied().filter(is_named).filter(|kind| group.is_none_or(|group| group == kind.group()));
+        let first = kinds.next().ok_or_else(|| unknown_kind(text))?;
+        Ok(if kinds.next().is_some() { Self::Named(first.name()) } else { Self::One(first) })
+    }
+
+    /// Whether the filter selects this kind.
+    pub fn contains(self, kind: Kind) -> bool {
+        (self == Self::All && !kind.is_learned()) || self == Self::One(kind) || self == Self::Named(kind.name())
+    }
+}
+
+fn unknown_kind(kind: &str) -> UnknownKind {
+    let is_first = |kind: &&Kind| Kind::named(kind.name()).next() == Some(**kind);
+    let names = || Kind::ALL.iter().filter(is_first).map(|kind| kind.name());
+    let supported = format!("supported kinds are {}", names().collect::<Vec<_>>().join(", "));
+    let suggestion = closest(kind, names()).map_or(supported, |meant| format!("did you mean {meant:?}?"));
+    UnknownKind { field: "kind", message: format!("unknown kind {kind:?}"), suggestion }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn filters_accept_all_names_of_a_kind() {
+        for (text, expected) in [
+            ("", KindFilter::All),
+            ("all", KindFilter::All),
+            ("vs", KindFilter::One(Kind::VirtualService)),
+            ("VirtualServices", KindFilter::One(Kind::VirtualService)),
+            ("gateways", KindFilter::Named("Gateway")),
+            ("gateway.networking.istio.io", KindFilter::One(Kind::Gateway)),
+            ("gateways.gateway.networking.k8s.io", KindFilter::One(Kind::KubernetesGateway)),
+            ("svc", KindFilter::One(Kind::Service)),
+            ("peerauthentication", KindFilter::One(Kind::PeerAuthentication)),
+        ] {
+            assert_eq!(KindFilter::parse(text), Ok(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn unknown_kinds_get_a_suggestion_or_the_list() {
+        let suggestion = |text| KindFilter::parse(text).expect_err("unknown").suggestion;
+        assert_eq!(suggestion("virtualservise"), "did you mean \"VirtualService\"?");
+        assert!(suggestion("foo").starts_with("supported kinds are Service, ServiceEntry, "));
+    }
+
+    #[test]
+    fn documents_may_use_every_published_version() {
+        for (api_version, kind, expected) in [
+            ("v1", "Service", Kind::Service),
+            ("gateway.networking.k8s.io/v1beta1", "Gateway", Kind::KubernetesGateway),
+            ("networking.istio.io/v1alpha3", "Gateway", Kind::Gateway),
+            ("networking.istio.io/v1beta1", "DestinationRule", Kind::DestinationRule),
+            ("security.istio.io/v1", "PeerAuthentication", Kind::PeerAuthentication),
+        ] {
+            assert_eq!(Kind::of_document(api_version, kind), Ok(expected));
+        }
+        let error = Kind::of_document("networking.istio.io/v2", "Gateway").expect_err("no such version");
+        assert_eq!((error.field, &*error.suggestion), ("apiVersion", "use \"networking.istio.io/v1\""));
+    }
+}

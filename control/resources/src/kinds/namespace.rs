@@ -1,0 +1,28 @@
+//! Kubernetes' `Namespace`. Only its labels count: listeners of the Gateway API select routes by them.
+//!
+//! - A namespace exists without this resource. Deleting the resource deletes nothing else.
+
+use super::{ConfigKind, Names, check::Check};
+use crate::document::{Ignored, field::message};
+
+message! {
+    /// The labels of a namespace are in its metadata.
+    Namespace {}
+}
+
+impl ConfigKind for Namespace {
+    const NAMES: Names =
+        Names { kind: "Namespace", group: "", versions: &["v1"], plural: "namespaces", short: &["ns"] };
+
+    const FILLED_IN: &'static [Ignored] = &[("Namespace", "finalizers", &[])];
+
+    const IS_NAMESPACED: bool = false;
+
+    const HAS_REFERENCES: bool = false;
+
+    fn validate(&self, check: &mut Check) {
+        if let Err(error) = types::Namespace::parse(&check.id().name) {
+            check.issue("metadata.name", error.to_string(), "");
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! `Objective`: how well a service has to answer.
+//!
+//! Members compare it with the traffic that they see. A rollout may be bound to it: if a change of a `VirtualService` spends
+//! the error budget, the members set it back.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+
+use super::{ConfigKind, Kind, Names, check::Check, resource::Id};
+use crate::{
+    document::{GoDuration, field::message},
+    host::full_name,
+};
+
+message! {
+    /// How well a service has to answer. It has either `availability` or `latency`.
+    Objective {
+        /// The name of a Service in the same namespace, or a host.
+        service: String,
+        availability: Option<Availability>,
+        latency: Option<Latency>,
+        /// The time in which the target holds, such as `30d`, which is the default.
+        window: Option<Window>,
+        rollback: Option<Rollback>,
+    }
+}
+
+message! {
+    /// Good requests have a response below 500, and by gRPC the status OK.
+    Availability {
+        /// The share of good requests, in percent, such as 99.9.
+        target: f64,
+    }
+}
+
+message! {
+    /// Good requests are answered in time.
+    Latency {
+        /// One of 1, 5, 10, 25, 50, 100, 250 and 500 milliseconds, 1, 2.5, 5, 10, 30 and 60 seconds. Proxies count by these.
+        threshold: Option<GoDuration>,
+        /// The share of good requests, in percent, such as 99.
+        target: f64,
+    }
+}
+
+message! {
+    /// Sets a `VirtualService` back if a change of it spends the error budget.
+    Rollback {
+        /// `NAME` in the same namespace, or `NAMESPACE/NAME`.
+        virtual_service: String,
+    }
+}
+
+/// A time that may have days: `30d`, `36h`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Window(Duration);
+
+const DAY: Duration = Duration::from_hours(24);
+const WINDOW: Duration = Duration::from_hours(30 * 24);
+const WINDOW_MIN: Duration = Duration::from_hours(1);
+const WINDOW_MAX: Duration = Duration::from_hours(90 * 24);
+/// The thresholds in milliseconds that the proxies' histograms have.
+const THRESHOLDS_MS: [u64; 14] = [1, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000, 30_000, 60_000];
+
+impl Serialize for Window {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if self.0.as_secs().is_multiple_of(DAY.as_secs()) && self.0.subsec_nanos() == 0 {
+            return serializer.collect_str(&format_args!("{}d", self.0.as_secs() / DAY.as_secs()));
+        }
+        GoDuration(self.0).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Window {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        /// A type of its own, so that `docs/mesh.md` can tell durations from other text.
+        #[derive(Deserialize)]
+        struct DurationText(String);
+        let DurationText(text) = DurationText::deserialize(deserializer)?;
+        let days = text.strip_suffix('d').and_then(|days| days.parse::<u32>().ok());
+        if let Some(window) = days.and_then(|days| DAY.checked_mul(days)) {
+            return Ok(Self(window));
+        }
+        let invalid =
+            || de::Error::custom(format_args!("{text:?} is not a duration: write it like \"30d\" or \"36h\""));
+        GoDuration::parse(&text).map(|GoDuration(window)| Self(window)).ok_or_else(invalid)
+    }
+}
+
+impl ConfigKind for Objective {
+    const NAMES: Names =
+        Names { kind: "Objective", group: "meshstore.io", versions: &["v1"], plural: "objectives", short: &["slo"] };
+
+    fn validate(&self, check: &mut Check) {
+        check.host("spec.service", &self.service);
+        match (&self.availability, &self.latency) {
+            (Some(Availability { target }), None) => validate_target("spec.availability.target", *target, check),
+            (None, Some(latency)) => latency.validate(check),
+            _ => check.issue("spec", "exactly one of availability and latency is required", "write two objectives"),
+        }
+        if let Some(Window(window)) = self.window
+            && !(WINDOW_MIN..=WINDOW_MAX).contains(&window)
+        {
+            check.issue("spec.window", "the window must be between 1h and 90d", "");
+        }
+        if self.rollback.as_ref().is_some_and(|rollback| rollback.virtual_service.is_empty()) {
+            check.issue("spec.rollback.virtualService", "the name of a VirtualService is required", "");
+        }
+    }
+}
+
+fn validate_target(field: &str, target: f64, check: &mut Check) {
+    if !(target > 0.0 && target < 100.0) {
+        let message = format!("{target} is not a target: it has to be above 0 and below 100 percent");
+        check.issue(field, message, "without any allowed failure there is no error budget: use 99.9");
+    }
+}
+
+impl Latency {
+    fn validate(&self, check: &mut Check) {
+        validate_target("spec.latency.target", self.target, check);
+        let Some(GoDuration(threshold)) = self.threshold else {
+            return check.issue("spec.latency.threshold", "a latency objective needs a threshold", "for example 250ms");
+        };
+        if !THRESHOLDS_MS.map(Duration::from_millis).contains(&threshold) {
+            let next = THRESHOLDS_MS.map(Duration::from_millis).into_iter().find(|known| *known > threshold);
+            let next = next.unwrap_or(Duration::from_mins(1));
+            let message = "proxies do not count requests by this threshold";
+            check.issue("spec.latency.threshold", message, format!("use {next:?}"));
+        }
+    }
+}
+
+impl Objective {
+    /// The `VirtualService` that the SLO `id` rolls back, if any.
+    pub fn rollback_id(&self, id: &Id) -> Option<Id> {
+        let name = &self.rollback.as_ref()?.virtual_service;
+        let (namespace, name) = name.split_once('/').unwrap_or((&id.namespace, name));
+        Some(Id { kind: Kind::VirtualService, namespace: namespace.to_owned(), name: name.to_owned() })
+    }
+
+    /// The settings for members.
+    pub fn settings(&self, id: &Id) -> Option<ObjectiveSettings> {
+        let (goal, target) = match (&self.availability, &self.latency) {
+            (Some(Availability { target }), _) => (Goal::Availability, target),
+            (None, Some(Latency { threshold, target })) => (Goal::Latency(threshold.as_ref()?.0), target),
+            (None, None) => return None,
+        };
+        Some(ObjectiveSettings {
+            host: full_name(&self.service, &id.namespace),
+            goal,
+            target: target / 100.0,
+            window: self.window.map_or(WINDOW, |Window(window)| window),
+            rollback: self.rollback_id(id).map(|id| (id.namespace, id.name)),
+        })
+    }
+
+    /// For example `99.9 % of requests succeed in 30 days`.
+    pub fn goal(&self) -> String {
+        let Window(window) = self.window.unwrap_or(Window(WINDOW));
+        let hours = window.as_secs() / 3600;
+        let window = if hours.is_multiple_of(24) { format!("{} days", hours / 24) } else { format!("{hours} hours") };
+        match (&self.availability, &self.latency) {
+            (Some(Availability { target }), _) => format!("{target} % of requests succeed in {window}"),
+            (None, Some(Latency { threshold, target })) => {
+                let threshold = threshold.map(|GoDuration(threshold)| threshold).unwrap_or_default();
+                format!("{target} % of requests are answered within {threshold:?} in {window}")
+            }
+            (None, None) => String::new(),
+        }
+    }
+}
+
+/// An `Objective`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ObjectiveSettings {
+    /// The host name of the service.
+    pub host: String,
+    /// Which requests are good.
+    pub goal: Goal,
+    /// The share of good requests, from 0 to 1.
+    pub target: f64,
+    /// The time in which the target holds.
+    pub window: Duration,
+    /// Namespace and name of a `VirtualService` that is set back to its earlier state if a change of it burns the error budget.
+    pub rollback: Option<(String, String)>,
+}
+
+/// Which requests an objective counts as good.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Goal {
+    /// Those with a response below 500, and by gRPC with the status OK.
+    Availability,
+    /// Those that are answered within this time.
+    Latency(Duration),
+}

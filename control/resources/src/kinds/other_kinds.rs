@@ -1,0 +1,93 @@
+//! Kinds that people have in their files, and that the mesh does not store.
+//!
+//! - A kind of another system is passed over with a warning.
+//! - A kind of a mesh API is refused if traffic would be less protected, or go elsewhere, without it.
+//! - An unknown name in a group of the mesh is refused: it is probably misspelled.
+
+use super::Kind;
+use crate::document::Unsupported;
+
+const NOT_NEEDED: &str = "the mesh does not need it";
+
+/// By API group.
+pub(super) const OTHER_KINDS: &[Unsupported] = &[
+    Unsupported::ignored("apps", &["DaemonSet", "Deployment", "ReplicaSet", "StatefulSet"], NO_PROGRAMS),
+    Unsupported::ignored("batch", &["CronJob", "Job"], NO_PROGRAMS),
+    Unsupported::ignored("", &["Pod", "PodTemplate", "ReplicationController"], NO_PROGRAMS),
+    Unsupported::ignored("", &["ServiceAccount"], "an account needs no resource, only a join token"),
+    Unsupported::ignored(
+        "",
+        &["Event", "LimitRange", "Node", "PersistentVolume", "PersistentVolumeClaim", "ResourceQuota"],
+        NOT_NEEDED,
+    ),
+    Unsupported::ignored("networking.k8s.io", &["Ingress", "IngressClass"], "gateways follow Gateway resources only"),
+    Unsupported::ignored(
+        "networking.k8s.io",
+        &["NetworkPolicy"],
+        "the mesh filters no packets: use an AuthorizationPolicy",
+    ),
+    Unsupported::ignored(
+        "install.istio.io",
+        &["IstioOperator"],
+        "put its meshConfig into the ConfigMap istio-system/istio",
+    ),
+    Unsupported::ignored(
+        "networking.istio.io",
+        &["ProxyConfig"],
+        "it sets the image, environment and threads that a proxy starts with, and the mesh does not start proxies",
+    ),
+    Unsupported::refused(
+        "networking.istio.io",
+        &["EnvoyFilter"],
+        "it patches Envoy's internals, which the built-in proxy lacks",
+    ),
+    Unsupported::refused(
+        "extensions.istio.io",
+        &["TrafficExtension", "WasmPlugin"],
+        "the built-in proxy runs neither WebAssembly nor Lua",
+    ),
+    Unsupported::refused("gateway.networking.k8s.io", &["UDPRoute"], "proxies forward TCP only"),
+];
+
+const NO_PROGRAMS: &str = "the mesh does not deploy programs: start them with `meshstore run`";
+
+/// The ends of the API groups that configure a mesh.
+const MESH_GROUPS: [&str; 4] = ["istio.io", "gateway.networking.k8s.io", "gateway.networking.x-k8s.io", "meshstore.io"];
+
+/// What happens to a document of a kind that is not stored. `None` for stored kinds and for misspelled ones.
+pub(crate) fn other_kind(api_version: &str, name: &str) -> Option<Unsupported> {
+    if name.is_empty() || Kind::ALL.iter().any(|kind| kind.name() == name) {
+        return None;
+    }
+    let group = api_version.rsplit_once('/').map_or("", |(group, _)| group);
+    let listed = OTHER_KINDS.iter().find(|row| row.of == group && row.names.contains(&name));
+    let is_foreign = !group.is_empty() && !MESH_GROUPS.iter().any(|end| group.ends_with(end));
+    listed.copied().or_else(|| is_foreign.then_some(Unsupported::ignored("", &[], NOT_NEEDED)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_kinds_of_other_systems_are_passed_over() {
+        for (api_version, kind, is_ignored) in [
+            ("apps/v1", "Deployment", Some(true)),
+            ("v1", "ServiceAccount", Some(true)),
+            ("cert-manager.io/v1", "Certificate", Some(true)),
+            ("networking.istio.io/v1alpha3", "EnvoyFilter", Some(false)),
+            ("v1", "Servise", None),
+            ("security.istio.io/v1", "AuthorisationPolicy", None),
+            ("security.isito.io/v1", "AuthorizationPolicy", None),
+        ] {
+            assert_eq!(other_kind(api_version, kind).map(|row| row.is_ignored), is_ignored, "{api_version} {kind}");
+        }
+    }
+
+    #[test]
+    fn no_stored_kind_is_listed() {
+        for kind in Kind::ALL {
+            assert!(OTHER_KINDS.iter().all(|row| !row.names.contains(&kind.name())), "{kind:?}");
+        }
+    }
+}

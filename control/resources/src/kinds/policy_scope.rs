@@ -1,0 +1,105 @@
+//! The workloads that a policy holds for: those of its `selector`, or those of its `targetRefs`.
+//!
+//! - A Gateway stands for its proxies, a `GatewayClass` for the proxies of all its Gateways.
+//! - A Service stands for the workloads that it selects. Istio enforces such a policy at a waypoint, and here their sidecars do.
+
+use super::{Kind, check::Check, peer_authentication::MatchLabels, resource::Id};
+use crate::{document::field::message, host::ROOT_NAMESPACE};
+
+/// Istio's limit.
+const TARGETS_MAX: usize = 16;
+
+message! {
+    /// A resource of the policy's namespace.
+    TargetRef {
+        group: String,
+        kind: String,
+        name: String,
+        namespace: String,
+    }
+}
+
+/// The fields by which a policy names its workloads. At most one is set.
+#[derive(Clone, Copy)]
+pub struct Scope<'a> {
+    /// Selects workloads by their labels.
+    pub selector: Option<&'a MatchLabels>,
+    pub(super) target_ref: Option<&'a TargetRef>,
+    pub(super) target_refs: &'a [TargetRef],
+}
+
+impl<'a> Scope<'a> {
+    /// `targetRefs`, and the older `targetRef`.
+    pub fn targets(self) -> impl Iterator<Item = &'a TargetRef> {
+        self.target_ref.into_iter().chain(self.target_refs)
+    }
+
+    /// Whether it names targets instead of labels.
+    pub fn has_targets(self) -> bool {
+        self.targets().next().is_some()
+    }
+
+    pub(super) fn validate(self, check: &mut Check) {
+        if let Some(selector) = self.selector {
+            check.labels("spec.selector.matchLabels", &selector.match_labels);
+        }
+        let given = [self.selector.is_some(), self.target_ref.is_some(), !self.target_refs.is_empty()];
+        if given.iter().filter(|is_given| **is_given).count() > 1 {
+            check.issue("spec", "only one of selector, targetRef and targetRefs can be set", "write several policies");
+        }
+        if self.target_refs.len() > TARGETS_MAX {
+            check.issue("spec.targetRefs", format!("more than {TARGETS_MAX} targets"), "write several policies");
+        }
+        for (field, target) in self.fields() {
+            target.validate(check, &field);
+        }
+    }
+
+    /// Each target with the path of its field.
+    pub fn fields(self) -> impl Iterator<Item = (String, &'a TargetRef)> {
+        let listed = self.target_refs.iter().enumerate().map(|(index, one)| (format!("spec.targetRefs[{index}]"), one));
+        self.target_ref.map(|one| ("spec.targetRef".to_owned(), one)).into_iter().chain(listed)
+    }
+}
+
+impl TargetRef {
+    /// The resource that it means in `policy`. `None` for a kind that cannot be a target.
+    pub fn id(&self, policy: &Id) -> Option<Id> {
+        Some(Id::new(Kind::of_name(&self.group, &self.kind)?, &policy.namespace, &self.name))
+    }
+
+    fn validate(&self, check: &mut Check, field: &str) {
+        if self.name.is_empty() {
+            check.issue(field, "a target needs a name", "");
+        }
+        if !self.namespace.is_empty() && self.namespace != check.id().namespace {
+            check.issue(
+                format_args!("{field}.namespace"),
+                "a target must be in the policy's namespace",
+                "move the policy",
+            );
+        }
+        match Kind::of_name(&self.group, &self.kind) {
+            Some(Kind::GatewayClass) if check.id().namespace != ROOT_NAMESPACE => {
+                check.issue(
+                    field,
+                    format!("only a policy in {ROOT_NAMESPACE} can target a GatewayClass"),
+                    "move the policy",
+                );
+            }
+            Some(Kind::GatewayClass | Kind::KubernetesGateway | Kind::Service) => {}
+            Some(Kind::ServiceEntry) => {
+                let message = "no proxy stands in front of a ServiceEntry to enforce the policy";
+                check.issue(field, message, "target an egress gateway");
+            }
+            _ => {
+                let message = format!("{} of group {:?} cannot be a target", self.kind, self.group);
+                check.issue(
+                    field,
+                    message,
+                    "use Service, or Gateway or GatewayClass of group gateway.networking.k8s.io",
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! `RegistrationEntry`: which programs beside a proxy get an identity of their own. The term is SPIRE's.
+//!
+//! - An entry names the proxies that may hand out the identity. No other proxy can.
+//! - The identity is a service account of the entry's namespace.
+
+use types::{Namespace, ServiceAccount, SpiffeId};
+
+use super::{ConfigKind, Names, check::Check};
+use crate::document::field::message;
+
+message! {
+    /// An identity for programs that make their own TLS connections.
+    RegistrationEntry {
+        /// The identity: a service account of this namespace.
+        service_account: String,
+        /// What the kernel has to say of a program: `unix:uid:ID`, `unix:user:NAME`, `unix:gid:ID`, `unix:group:NAME`,
+        /// `unix:path:/PROGRAM`. All have to hold.
+        selectors: Vec<String>,
+        /// The service accounts of the proxies that may hand out the identity, `NAMESPACE/SERVICE_ACCOUNT`.
+        proxies: Vec<String>,
+    }
+}
+
+/// The namespace of the cluster's own identities.
+const SYSTEM_NAMESPACE: &str = "meshstore-system";
+/// The most selectors of an entry, and the longest one. Linux has no longer paths.
+const SELECTORS_MAX: usize = 8;
+const SELECTOR_BYTES_MAX: usize = 4096;
+
+impl ConfigKind for RegistrationEntry {
+    const NAMES: Names = Names {
+        kind: "RegistrationEntry",
+        group: "meshstore.io",
+        versions: &["v1"],
+        plural: "registrationentries",
+        short: &[],
+    };
+
+    const HAS_REFERENCES: bool = false;
+
+    fn validate(&self, check: &mut Check) {
+        if check.id().namespace == SYSTEM_NAMESPACE {
+            let message =
+                format!("programs get no identity of {SYSTEM_NAMESPACE}: that is the cluster's own namespace");
+            check.issue("metadata.namespace", message, "use another namespace");
+        }
+        if ServiceAccount::parse(&self.service_account).is_err() {
+            let message = format!("{:?} is not a valid service account", self.service_account);
+            check.issue("spec.serviceAccount", message, "");
+        }
+        self.validate_selectors(check);
+        if self.proxies.is_empty() {
+            let message = "no proxy may hand out the identity";
+            check.issue("spec.proxies", message, "name the service accounts of proxies: [default/web]");
+        }
+        for (index, proxy) in self.proxies.iter().enumerate().filter(|(_, proxy)| account(proxy).is_none()) {
+            let message = format!("{proxy:?} is not NAMESPACE/SERVICE_ACCOUNT");
+            check.issue(format_args!("spec.proxies[{index}]"), message, "");
+        }
+    }
+}
+
+impl RegistrationEntry {
+    fn validate_selectors(&self, check: &mut Check) {
+        if self.selectors.len() > SELECTORS_MAX {
+            check.issue("spec.selectors", format!("there are more than {SELECTORS_MAX} selectors"), "");
+        }
+        for (index, selector) in self.selectors.iter().enumerate().filter(|(_, selector)| !is_valid(selector)) {
+            let message = format!("{selector:?} is not a valid selector");
+            let suggestion = "use unix:uid:ID, unix:user:NAME, unix:gid:ID, unix:group:NAME or unix:path:/PROGRAM";
+            check.issue(format_args!("spec.selectors[{index}]"), message, suggestion);
+        }
+        let has = |prefix: &str| self.selectors.iter().any(|selector| selector.starts_with(prefix));
+        if !has("unix:uid:") && !has("unix:user:") {
+            let (message, suggestion) = if has("unix:path:") {
+                (
+                    "every user can make a program do what it wants, so a path needs a user",
+                    "add unix:uid:ID or unix:user:NAME",
+                )
+            } else if has("unix:") {
+                return;
+            } else {
+                ("an entry needs at least one selector", "name the user of the program: [\"unix:user:postgres\"]")
+            };
+            check.issue("spec.selectors", message, suggestion);
+        }
+    }
+
+    /// Whether proxies of this account may hand out the identity.
+    pub fn is_for(&self, proxy: &SpiffeId) -> bool {
+        self.proxies.iter().filter_map(|name| account(name)).any(|(namespace, name)| proxy.has_account(namespace, name))
+    }
+}
+
+/// Namespace and service account.
+fn account(text: &str) -> Option<(&str, &str)> {
+    let (namespace, name) = text.split_once('/')?;
+    (Namespace::parse(namespace).is_ok() && ServiceAccount::parse(name).is_ok()).then_some((namespace, name))
+}
+
+fn is_valid(selector: &str) -> bool {
+    let Some((kind, value)) = selector.strip_prefix("unix:").and_then(|rest| rest.split_once(':')) else {
+        return false;
+    };
+    selector.len() <= SELECTOR_BYTES_MAX
+        && match kind {
+            // In one spelling only, since selectors are compared as texts.
+            "uid" | "gid" => value.parse::<u32>().is_ok_and(|id| id.to_string() == value),
+            "user" | "group" => !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_graphic() && byte != b':'),
+            "path" => value.starts_with('/') && !value.ends_with('/'),
+            _ => false,
+        }
+}

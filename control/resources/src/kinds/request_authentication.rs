@@ -1,0 +1,221 @@
+//! Istio's `RequestAuthentication`: which tokens of users workloads accept.
+//!
+//! - The rules of all policies that hold for a workload are united. A request without a token passes.
+//! - `compile/tokens.rs` turns them into Envoy's filter.
+
+use jsonwebtoken::{DecodingKey, jwk::JwkSet};
+
+use super::{
+    ConfigKind, Names,
+    check::Check,
+    peer_authentication::MatchLabels,
+    policy_scope::{Scope, TargetRef},
+};
+use crate::document::{Unsupported, field::message};
+
+/// Most rules of one policy. Istio's limit.
+const RULES_MAX: usize = 4096;
+const URL_BYTES_MAX: usize = 2048;
+
+message! {
+    /// Which tokens (JWT) of users workloads accept.
+    RequestAuthentication {
+        /// Unset means all workloads of the namespace, or of the mesh in the root namespace.
+        selector: Option<MatchLabels>,
+        /// The older form of `target_refs`.
+        target_ref: Option<Box<TargetRef>>,
+        /// Instead of `selector`: Gateways, their classes, or Services.
+        target_refs: Vec<TargetRef>,
+        jwt_rules: Vec<JwtRule>,
+    }
+}
+
+message! {
+    /// The tokens of one issuer.
+    JwtRule {
+        /// As in the token's claim `iss`.
+        issuer: String,
+        /// The token has to be for one of them. Without any, it may be for everybody.
+        audiences: Vec<String>,
+        /// The issuer's public keys, as a JSON Web Key Set.
+        jwks: String,
+        /// Where the issuer publishes them. Without both, the issuer is a URL that leads to them.
+        jwks_uri: String,
+        /// Where the token is. Without any place, `Authorization: Bearer TOKEN` and the parameter `access_token`.
+        from_headers: Vec<JwtHeader>,
+        from_params: Vec<String>,
+        from_cookies: Vec<String>,
+        /// The header in which the workload gets the token's payload, in Base64.
+        output_payload_to_header: String,
+        output_claim_to_headers: Vec<ClaimToHeader>,
+        /// Whether the workload gets the token.
+        forward_original_token: bool,
+        /// Claims with several texts between spaces, besides `scope` and `permission`.
+        space_delimited_claims: Vec<String>,
+    }
+}
+
+message! {
+    JwtHeader {
+        name: String,
+        /// What precedes the token, such as `Bearer `.
+        prefix: String,
+    }
+}
+
+message! {
+    ClaimToHeader {
+        header: String,
+        /// `a.b` is the claim `b` inside `a`.
+        claim: String,
+    }
+}
+
+impl RequestAuthentication {
+    /// The fields that name its workloads.
+    pub fn scope(&self) -> Scope<'_> {
+        Scope {
+            selector: self.selector.as_ref(),
+            target_ref: self.target_ref.as_deref(),
+            target_refs: &self.target_refs,
+        }
+    }
+}
+
+impl ConfigKind for RequestAuthentication {
+    const NAMES: Names = Names {
+        kind: "RequestAuthentication",
+        group: "security.istio.io",
+        versions: &["v1", "v1beta1"],
+        plural: "requestauthentications",
+        short: &["ra"],
+    };
+
+    const UNSUPPORTED: &'static [Unsupported] = &[Unsupported::ignored(
+        "JwtRule",
+        &["timeout"],
+        "the servers fetch the keys, with one time limit for all issuers",
+    )];
+
+    const HAS_REFERENCES: bool = false;
+
+    fn validate(&self, check: &mut Check) {
+        self.scope().validate(check);
+        if self.jwt_rules.len() > RULES_MAX {
+            check.issue("spec.jwtRules", format!("more than {RULES_MAX} rules"), "write several policies");
+        }
+        for (index, rule) in self.jwt_rules.iter().enumerate() {
+            rule.validate(&format!("spec.jwtRules[{index}]"), check);
+        }
+    }
+}
+
+impl JwtRule {
+    /// The URL at which the keys are, or a description of the issuer that says where they are. `None` if the rule has them.
+    pub fn key_url(&self) -> Option<String> {
+        if !self.jwks.is_empty() {
+            return None;
+        }
+        let discovery = || format!("{}/.well-known/openid-configuration", self.issuer.trim_end_matches('/'));
+        Some(if self.jwks_uri.is_empty() { discovery() } else { self.jwks_uri.clone() })
+    }
+
+    fn validate(&self, field: &str, check: &mut Check) {
+        if self.issuer.is_empty() {
+            check.issue(
+                format_args!("{field}.issuer"),
+                "a rule needs an issuer",
+                "write the claim \"iss\" of its tokens",
+            );
+        }
+        match self.key_url() {
+            None if !self.jwks_uri.is_empty() => {
+                check.issue(format_args!("{field}.jwksUri"), "a rule has either jwks or jwksUri", "remove one of them");
+            }
+            None => {
+                if let Err(reason) = public_keys(&self.jwks) {
+                    check.issue(format_args!("{field}.jwks"), reason, "");
+                }
+            }
+            Some(url) if is_web_url(&url) => {}
+            Some(_) if self.jwks_uri.is_empty() => check.issue(
+                format_args!("{field}.jwksUri"),
+                "the issuer's keys are missing, and the issuer is not a URL that would tell them",
+                "add jwks or jwksUri",
+            ),
+            Some(url) => check.issue(
+                format_args!("{field}.jwksUri"),
+                format!("{url:?} is not the URL of a web server, of at most {URL_BYTES_MAX} bytes"),
+                "",
+            ),
+        }
+        for (index, header) in self.from_headers.iter().enumerate() {
+            check.header_name(format_args!("{field}.fromHeaders[{index}].name"), &header.name);
+        }
+        if !self.output_payload_to_header.is_empty() {
+            check.header_name(format_args!("{field}.outputPayloadToHeader"), &self.output_payload_to_header);
+        }
+        for (index, output) in self.output_claim_to_headers.iter().enumerate() {
+            let field = format!("{field}.outputClaimToHeaders[{index}]");
+            check.header_name(format_args!("{field}.header"), &output.header);
+            if output.claim.is_empty() {
+                check.issue(format_args!("{field}.claim"), "the name of the claim is missing", "");
+            }
+        }
+        let lists = [
+            ("audiences", &self.audiences),
+            ("fromParams", &self.from_params),
+            ("fromCookies", &self.from_cookies),
+            ("spaceDelimitedClaims", &self.space_delimited_claims),
+        ];
+        for (name, values) in lists {
+            for (index, _) in values.iter().enumerate().filter(|(_, value)| value.is_empty()) {
+                check.issue(format_args!("{field}.{name}[{index}]"), "an empty text matches nothing", "");
+            }
+        }
+    }
+}
+
+fn is_web_url(url: &str) -> bool {
+    let uri = url.parse::<http::Uri>().ok().filter(|_| url.len() <= URL_BYTES_MAX);
+    uri.is_some_and(|uri| uri.host().is_some() && matches!(uri.scheme_str(), Some("http" | "https")))
+}
+
+/// The public parts of the keys in a JSON Web Key Set.
+pub fn public_keys(jwks: &str) -> Result<JwkSet, String> {
+    let keys: JwkSet = serde_json::from_str(jwks).map_err(|error| format!("this is no JSON Web Key Set: {error}"))?;
+    let usable = keys.keys.iter().any(|key| DecodingKey::from_jwk(key).is_ok());
+    if usable { Ok(keys) } else { Err("the set has no key that verifies tokens".to_owned()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::document::Problem;
+    use crate::testing::problems;
+
+    #[test]
+    fn mistakes_are_refused_with_their_field() {
+        let keys = r#"{"keys":[{"kty":"oct","k":"c2VjcmV0"}]}"#;
+        let cases = [
+            (format!("{{jwks: '{keys}'}}"), "issuer", "needs an issuer"),
+            ("{issuer: a}".to_owned(), "jwksUri", "keys are missing"),
+            ("{issuer: a, jwksUri: 'ftp://a/b'}".to_owned(), "jwksUri", "not the URL"),
+            (format!("{{issuer: a, jwks: '{keys}', jwksUri: 'https://a'}}"), "jwksUri", "either"),
+            ("{issuer: a, jwks: '{'}".to_owned(), "jwks", "no JSON Web Key Set"),
+            ("{issuer: a, jwks: '{\"keys\":[]}'}".to_owned(), "jwks", "has no key"),
+            (format!("{{issuer: a, jwks: '{keys}', audiences: ['']}}"), "audiences[0]", "empty"),
+            (format!("{{issuer: a, jwks: '{keys}', fromHeaders: [{{name: a b}}]}}"), "fromHeaders[0].name", "header"),
+        ];
+        for (rule, field, message) in cases {
+            let policy = format!(
+                "apiVersion: security.istio.io/v1\nkind: RequestAuthentication\nmetadata: {{name: tried}}\n\
+                 spec: {{jwtRules: [{rule}]}}\n"
+            );
+            let found = problems(&policy);
+            let fits = |problem: &Problem| {
+                problem.field == format!("spec.jwtRules[0].{field}") && problem.message.contains(message)
+            };
+            assert!(matches!(&found[..], [problem] if fits(problem)), "{rule}: {found:?}");
+        }
+    }
+}

@@ -1,0 +1,284 @@
+//! A resource of any kind, its name, and the JSON under which the store keeps it.
+
+use std::{collections::BTreeMap, fmt};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value as Json};
+use types::Revision;
+
+use super::{ConfigKind, Kind, Spec, Typed};
+use crate::document::{Entry, Finding, Ignored, Node, Schema, Unsupported, Value, decode, field::message};
+
+/// The prefix of all configuration in the store. Keys are `/mesh/config/GROUP/KIND/NAMESPACE/NAME`.
+pub const KEY_PREFIX: &str = "/mesh/config/";
+
+/// The name of a resource. Its order is the order of lists.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Id {
+    /// Its kind.
+    pub kind: Kind,
+    /// Empty for a kind without namespaces.
+    pub namespace: String,
+    /// `metadata.name`.
+    pub name: String,
+}
+
+impl Id {
+    /// The name of a resource. `namespace` is dropped for a kind without namespaces.
+    pub fn new(kind: Kind, namespace: &str, name: &str) -> Self {
+        let namespace = if kind.is_namespaced() { namespace } else { "" };
+        Self { kind, namespace: namespace.to_owned(), name: name.to_owned() }
+    }
+
+    /// The resource's key in the store.
+    pub fn key(&self) -> String {
+        format!("{KEY_PREFIX}{}/{}/{}/{}", self.kind.key_group(), self.kind.name(), self.namespace, self.name)
+    }
+
+    /// Reads a key of the store. `None` if it is not the key of a resource.
+    pub fn of_key(key: &[u8]) -> Option<Self> {
+        let rest = std::str::from_utf8(key).ok()?.strip_prefix(KEY_PREFIX)?;
+        let mut parts = rest.split('/');
+        let (group, kind, namespace, name) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
+        let kind = Kind::of_name(group, kind).filter(|kind| kind.key_group() == group)?;
+        let named = parts.next().is_none() && namespace.is_empty() != kind.is_namespaced() && !name.is_empty();
+        named.then(|| Self { kind, namespace: namespace.to_owned(), name: name.to_owned() })
+    }
+}
+
+impl fmt::Display for Id {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let separator = if self.kind.is_namespaced() { "/" } else { "" };
+        write!(f, "{} {}{separator}{}", self.kind.name(), self.namespace, self.name)
+    }
+}
+
+/// One resource of the configuration.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Resource {
+    /// Its kind, namespace and name.
+    pub id: Id,
+    /// `metadata.labels`.
+    pub labels: BTreeMap<String, String>,
+    /// `metadata.annotations`.
+    pub annotations: BTreeMap<String, String>,
+    /// The fields of its kind.
+    pub spec: Spec,
+}
+
+/// Why a stored value cannot be used. The mesh API never writes such values.
+#[derive(Debug, thiserror::Error)]
+pub enum UnreadableResource {
+    /// It is damaged, or has a field that this release does not know.
+    #[error("the value is not valid JSON of its kind: {0}")]
+    Json(#[from] serde_json::Error),
+    /// This member lacks the key, or the value is damaged.
+    #[error("cannot decrypt the value: {0}")]
+    Encrypted(#[from] CipherError),
+    /// The value names another resource than its key does.
+    #[error("the value belongs to {0}")]
+    OtherName(Id),
+}
+
+message! {
+    /// The fields of Kubernetes' `ObjectMeta` that people write.
+    Metadata {
+        name: String,
+        namespace: String,
+        labels: BTreeMap<String, String>,
+        annotations: BTreeMap<String, String>,
+    }
+}
+
+/// A resource as it is written in YAML or JSON. Kinds with [`ConfigKind::FIELDS_AT_TOP`] are written without `spec`.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+struct Document<S> {
+    api_version: String,
+    kind: String,
+    metadata: Metadata,
+    spec: S,
+}
+
+/// The fields that every document has beside those of its kind.
+const ENVELOPE: [&str; 4] = ["apiVersion", "kind", "metadata", "status"];
+const SPEC: &str = "spec";
+/// The annotation in which `kubectl apply` keeps a copy of the whole resource.
+const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+
+/// The content of a document: metadata and spec.
+pub(crate) type Content = (Metadata, Spec);
+
+/// Fields that no kind supports.
+pub(crate) const UNSUPPORTED: &[Unsupported] = &[
+    Unsupported::refused("Metadata", &["generateName"], "applying a file twice must not create two resources"),
+    Unsupported::ignored(
+        "Metadata",
+        &["finalizers", "ownerReferences", "deletionTimestamp", "deletionGracePeriodSeconds"],
+        "only a command deletes a resource, and it does so at once",
+    ),
+];
+
+/// Fields that only a server writes.
+const WRITTEN_BY_SERVERS: &[Ignored] = &[
+    ("Document", "status", &[]),
+    ("Metadata", "creationTimestamp", &[]),
+    ("Metadata", "generation", &[]),
+    ("Metadata", "managedFields", &[]),
+    ("Metadata", "resourceVersion", &[]),
+    ("Metadata", "selfLink", &[]),
+    ("Metadata", "uid", &[]),
+];
+
+/// Reads a document that a person wrote. Mistakes are added to `findings`.
+pub(crate) fn decode_document<S: ConfigKind>(
+    node: &Node,
+    findings: &mut Vec<Finding>,
+    spec: fn(S) -> Spec,
+) -> Option<Content> {
+    let schema = Schema {
+        allows_snake_case: S::KIND.allows_snake_case(),
+        unsupported: [S::UNSUPPORTED, UNSUPPORTED],
+        ignored: [S::FILLED_IN, WRITTEN_BY_SERVERS],
+    };
+    if !S::FIELDS_AT_TOP {
+        let document = decode::<Document<S>>(node, schema, findings)?;
+        return Some((document.metadata, spec(document.spec)));
+    }
+    let start = findings.len();
+    let document = decode::<Document<S>>(&with_spec(node), schema, findings);
+    for finding in &mut findings[start..] {
+        if let Some(field) = finding.field.strip_prefix("spec.") {
+            finding.field = field.to_owned();
+        }
+    }
+    document.map(|document| (document.metadata, spec(document.spec)))
+}
+
+/// Moves the fields of the kind into `spec`.
+fn with_spec(document: &Node) -> Node {
+    let Value::Map(entries) = &document.value else { return document.clone() };
+    let (mut entries, fields): (Vec<_>, _) =
+        entries.iter().cloned().partition(|entry| ENVELOPE.contains(&entry.key.as_str()));
+    let fields = Node { line: document.line, value: Value::Map(fields) };
+    entries.push(Entry { line: document.line, key: SPEC.to_owned(), node: fields });
+    Node { line: document.line, value: Value::Map(entries) }
+}
+
+/// Reads canonical JSON.
+pub(crate) fn read_document<S: ConfigKind>(json: &[u8], spec: fn(S) -> Spec) -> serde_json::Result<Content> {
+    let document: Document<S> = if S::FIELDS_AT_TOP {
+        let fields: Map<String, Json> = serde_json::from_slice(json)?;
+        let (mut document, fields): (Map<_, _>, Map<_, _>) =
+            fields.into_iter().partition(|(name, _)| ENVELOPE.contains(&name.as_str()));
+        document.insert(SPEC.to_owned(), fields.into());
+        serde_json::from_value(document.into())?
+    } else {
+        serde_json::from_slice(json)?
+    };
+    Ok((document.metadata, spec(document.spec)))
+}
+
+/// Writes canonical JSON.
+pub(crate) fn write_document<S: ConfigKind>(metadata: Metadata, spec: &S) -> serde_json::Result<String> {
+    let (api_version, kind) = (S::KIND.api_version(), S::KIND.name().to_owned());
+    let document = Document { api_version, kind, metadata, spec };
+    if !S::FIELDS_AT_TOP {
+        return serde_json::to_string(&document);
+    }
+    let mut document = serde_json::to_value(&document)?;
+    if let Json::Object(document) = &mut document
+        && let Some(Json::Object(fields)) = document.remove(SPEC)
+    {
+        document.extend(fields);
+    }
+    serde_json::to_string(&document)
+}
+
+impl Resource {
+    /// A resource without labels and annotations.
+    pub fn new(id: Id, spec: Spec) -> Self {
+        Self { id, labels: BTreeMap::new(), annotations: BTreeMap::new(), spec }
+    }
+
+    /// Reads a document of `kind`. Mistakes are added to `findings`.
+    pub(crate) fn decode(
+        kind: Kind,
+        node: &Node,
+        default_namespace: &str,
+        findings: &mut Vec<Finding>,
+    ) -> Option<Self> {
+        let (metadata, spec) = kind.decode(node, findings)?;
+        let namespace = if metadata.namespace.is_empty() { default_namespace.to_owned() } else { metadata.namespace };
+        let id = Id::new(kind, &namespace, &metadata.name);
+        Some(Self { id, labels: metadata.labels, annotations: metadata.annotations, spec })
+    }
+
+    /// Reads the value that the store holds for `id`.
+    pub fn from_json(id: &Id, json: &[u8]) -> Result<Self, UnreadableResource> {
+        let (metadata, spec) = id.kind.read(json)?;
+        let named = Id { kind: id.kind, namespace: metadata.namespace, name: metadata.name };
+        if named != *id {
+            return Err(UnreadableResource::OtherName(named));
+        }
+        Ok(Self { id: named, labels: metadata.labels, annotations: metadata.annotations, spec })
+    }
+
+    /// Validates it by itself. Returns the mistakes, and the warnings.
+    pub fn validate(&self) -> [Vec<super::Issue>; 2] {
+        let mut check = super::Check::new(&self.id);
+        check.metadata(self);
+        self.spec.validate(&mut check);
+        check.into_issues()
+    }
+
+    /// Replaces what nobody may read, for the mesh API.
+    pub fn hide_secrets(&mut self) {
+        self.spec.hide_secrets();
+        self.annotations.remove(LAST_APPLIED);
+    }
+
+    /// The canonical JSON that the store keeps.
+    pub fn to_json(&self) -> String {
+        let metadata = Metadata {
+            name: self.id.name.clone(),
+            namespace: self.id.namespace.clone(),
+            labels: self.labels.clone(),
+            annotations: self.annotations.clone(),
+        };
+        self.spec.to_json(metadata).expect("structs of text, numbers and text-keyed maps serialize")
+    }
+}
+
+/// A resource as the store holds it.
+#[derive(Clone, Debug)]
+pub struct Stored {
+    /// Its content.
+    pub resource: Resource,
+    /// The revision that created it. Updates keep it, so it tells which of two resources is older.
+    pub created: Revision,
+    /// The revision that last changed it.
+    pub modified: Revision,
+}
+
+impl Stored {
+    /// Its name.
+    pub fn id(&self) -> &Id {
+        &self.resource.id
+    }
+
+    /// Its spec, if it is of kind `T`.
+    pub fn spec<T: Typed>(&self) -> Option<&T> {
+        T::of(&self.resource.spec)
+    }
+
+    /// Orders resources by age, and resources of the same age by name and namespace.
+    pub fn age(&self) -> (Revision, &str, &str) {
+        (self.created, &self.resource.id.name, &self.resource.id.namespace)
+    }
+}
+
+/// Why a value cannot be encrypted or decrypted. The text never contains the value.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct CipherError(pub String);

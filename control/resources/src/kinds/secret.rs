@@ -1,0 +1,240 @@
+//! Kubernetes' `Secret`, with a certificate for gateways.
+//!
+//! - A name of `data` that Istio reads is read, too. Other names have no effect here.
+//! - Private keys are encrypted in the store, and the mesh API does not show them.
+
+use std::{collections::BTreeMap, fmt};
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use rustls::{
+    pki_types::{CertificateRevocationListDer, pem::PemObject},
+    server::WebPkiClientVerifier,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{ConfigKind, Names, check::Check};
+use crate::document::{
+    Unsupported,
+    field::{choice, message},
+};
+
+message! {
+    /// A certificate with its private key, or the authorities of clients.
+    Secret {
+        r#type: SecretType,
+        /// In base64.
+        data: BTreeMap<String, Confidential>,
+        /// As `data`, but without base64. It has precedence.
+        string_data: BTreeMap<String, Confidential>,
+    }
+}
+
+choice! {
+    /// What a secret holds. Both types may hold a certificate.
+    SecretType { Opaque = "Opaque", Tls = "kubernetes.io/tls", }
+}
+
+/// Text that is never printed.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Confidential(String);
+
+impl fmt::Debug for Confidential {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("[confidential]")
+    }
+}
+
+impl Confidential {
+    pub(crate) fn text(&self) -> &str {
+        &self.0
+    }
+
+    /// Replaces the text, for the mesh API.
+    pub(crate) fn hide(&mut self) {
+        HIDDEN.clone_into(&mut self.0);
+    }
+
+    /// Whether this is what the mesh API showed instead of the text.
+    pub(crate) fn is_hidden(&self) -> bool {
+        self.0 == HIDDEN
+    }
+}
+
+/// The names of a certificate chain and of its key, in the order in which Istio looks for them.
+const CERTIFICATES: [(&str, &str); 2] = [("cert", "key"), ("tls.crt", "tls.key")];
+/// The names of the authorities that issue the certificates of clients.
+const AUTHORITIES: [&str; 2] = ["cacert", "ca.crt"];
+/// The names of the lists of certificates that those authorities have revoked.
+const REVOCATIONS: [&str; 2] = ["crl", "ca.crl"];
+/// The names of an OCSP response.
+const STAPLES: [&str; 2] = ["ocsp", "tls.ocsp-staple"];
+/// What the mesh API shows instead of a confidential value. It is not valid base64.
+const HIDDEN: &str = "(not shown)";
+
+impl ConfigKind for Secret {
+    const NAMES: Names = Names { kind: "Secret", group: "", versions: &["v1"], plural: "secrets", short: &[] };
+
+    const UNSUPPORTED: &'static [Unsupported] =
+        &[Unsupported::ignored("Secret", &["immutable"], "administrators may change every resource")];
+
+    const FIELDS_AT_TOP: bool = true;
+
+    const IS_CONFIDENTIAL: bool = true;
+
+    fn hide_secrets(&mut self) {
+        let is_public = |name: &str| AUTHORITIES.contains(&name) || CERTIFICATES.iter().any(|(cert, _)| *cert == name);
+        for (name, value) in self.data.iter_mut().chain(&mut self.string_data) {
+            if !is_public(name) {
+                value.hide();
+            }
+        }
+    }
+
+    fn validate(&self, check: &mut Check) {
+        if let Some((name, _)) = self.data.iter().chain(&self.string_data).find(|(_, value)| value.is_hidden()) {
+            let message = "'meshstore mesh get' does not show this value, so its output cannot be applied";
+            return check.issue(format_args!("data.{name}"), message, "apply the original secret");
+        }
+        for (name, _) in self.data.iter().filter(|(_, Confidential(value))| STANDARD.decode(value).is_err()) {
+            check.issue(format_args!("data.{name}"), "the value is not base64", "write plain text into stringData");
+        }
+        for name in STAPLES.iter().filter(|name| self.get(name).is_some()) {
+            let message = "gateways do not staple OCSP responses, since nothing here renews them before they expire";
+            check.warn(self.field(name), message, "");
+        }
+        for name in REVOCATIONS.iter().filter(|name| self.get(name).is_some_and(|lists| !self.can_revoke_by(&lists))) {
+            let message = "this must be a revocation list of version 2 in PEM, beside the authorities in ca.crt";
+            check.issue(self.field(name), message, "OpenSSL writes version 2 if its configuration has a crlnumber");
+        }
+        let (certificate, authorities) = (self.certificate(), self.authorities());
+        if certificate.is_none() && authorities.is_none() {
+            let suggestion = "proxies read tls.crt with tls.key, and ca.crt";
+            check.warn("data", "the mesh does not use this Secret", suggestion);
+        }
+        for (cert, key) in CERTIFICATES {
+            let (cert, key) = (self.get(cert).map(|_| cert), self.get(key).map(|_| key));
+            if let (Some(name), None) | (None, Some(name)) = (cert, key) {
+                check.issue(self.field(name), "a certificate and its private key belong together", "add the other one");
+            }
+        }
+        if let Some(Certificate { chain, key, name }) = certificate
+            && let Err(error) = tls::web::check_certificate(&chain, &key)
+        {
+            check.issue(self.field(name), error.to_string(), "");
+        }
+        if let Some(Err(error)) = authorities.map(|text| tls::web::authorities(&text)) {
+            check.issue("data", error.to_string(), "use certificates in PEM");
+        }
+    }
+}
+
+/// A certificate chain and its private key, both PEM.
+pub struct Certificate {
+    /// The certificate and its intermediates, PEM.
+    pub chain: Vec<u8>,
+    /// The private key, PEM.
+    pub key: Vec<u8>,
+    /// The name of the chain in `data`.
+    name: &'static str,
+}
+
+impl Secret {
+    /// The value under this name. An empty one counts as missing, since some tools write it for a certificate without
+    /// authority.
+    fn get(&self, name: &str) -> Option<Vec<u8>> {
+        let plain = self.string_data.get(name).map(|Confidential(text)| text.clone().into_bytes());
+        let value = plain.or_else(|| STANDARD.decode(&self.data.get(name)?.0).ok())?;
+        Some(value).filter(|value| !value.is_empty())
+    }
+
+    /// The certificate that a gateway shows.
+    pub fn certificate(&self) -> Option<Certificate> {
+        let found = |(name, key)| Some(Certificate { chain: self.get(name)?, key: self.get(key)?, name });
+        CERTIFICATES.into_iter().find_map(found)
+    }
+
+    /// The authorities that issue the certificates of clients, PEM.
+    pub fn authorities(&self) -> Option<Vec<u8>> {
+        AUTHORITIES.iter().find_map(|name| self.get(name))
+    }
+
+    /// The revocation lists of those authorities, PEM.
+    pub fn revocations(&self) -> Option<Vec<u8>> {
+        REVOCATIONS.iter().find_map(|name| self.get(name))
+    }
+
+    /// Whether a proxy can check certificates by these revocation lists.
+    fn can_revoke_by(&self, lists: &[u8]) -> bool {
+        let roots = self.authorities().and_then(|text| tls::web::authorities(&text).ok());
+        let lists = CertificateRevocationListDer::pem_slice_iter(lists).collect::<Result<Vec<_>, _>>();
+        let (Some(roots), Ok(lists)) = (roots, lists) else { return false };
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), tls::provider());
+        !lists.is_empty() && verifier.with_crls(lists).build().is_ok()
+    }
+
+    fn field(&self, name: &str) -> String {
+        let parent = if self.string_data.contains_key(name) { "stringData" } else { "data" };
+        format!("{parent}.{name}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::problems;
+    use serde_json::{Value, json};
+
+    use crate::parse::{SourceText, parse};
+
+    /// The fields with problems of a secret.
+    fn certificate(host: &str) -> (String, String) {
+        let made = rcgen::generate_simple_self_signed([host.to_owned()]).expect("a certificate");
+        (made.cert.pem(), made.signing_key.serialize_pem())
+    }
+
+    fn refused(data: &Value) -> Vec<String> {
+        let text = json!({ "apiVersion": "v1", "kind": "Secret", "metadata": { "name": "shop" }, "stringData": data });
+        problems(&text.to_string()).into_iter().map(|problem| problem.field).collect()
+    }
+
+    #[test]
+    fn a_certificate_needs_its_own_key() {
+        let [(chain, key), (other, other_key)] = [certificate("shop.example"), certificate("other.example")];
+        for (data, fields) in [
+            (json!({ "tls.crt": chain, "tls.key": key }), vec![]),
+            (json!({ "tls.crt": chain, "tls.key": key, "ca.crt": "", "tls-combined.pem": "x" }), vec![]),
+            (json!({ "cert": chain, "key": key, "cacert": other }), vec![]),
+            (json!({ "cacert": other }), vec![]),
+            (json!({ "tls.crt": chain, "tls.key": other_key }), vec!["stringData.tls.crt"]),
+            (json!({ "tls.crt": "x", "tls.key": key }), vec!["stringData.tls.crt"]),
+            (json!({ "tls.crt": chain, "tls.key": "x" }), vec!["stringData.tls.crt"]),
+            (json!({ "tls.crt": chain, "ca.crt": chain }), vec!["stringData.tls.crt"]),
+            (json!({ "ca.crt": chain, "ca.crl": "x" }), vec!["stringData.ca.crl"]),
+            (json!({ "ca.crt": "x" }), vec!["data"]),
+            (json!({ "password": "x" }), vec![]),
+        ] {
+            assert_eq!(refused(&data), fields, "{data}");
+        }
+    }
+
+    #[test]
+    fn an_expired_certificate_is_refused_with_its_date() {
+        let key = rcgen::KeyPair::generate().expect("a key");
+        let mut wanted = rcgen::CertificateParams::new(["shop.example".to_owned()]).expect("valid");
+        (wanted.not_before, wanted.not_after) = (rcgen::date_time_ymd(2020, 1, 1), rcgen::date_time_ymd(2021, 2, 3));
+        let chain = wanted.self_signed(&key).expect("a certificate").pem();
+        let data = json!({ "tls.crt": chain, "tls.key": key.serialize_pem() });
+        let text = json!({ "apiVersion": "v1", "kind": "Secret", "metadata": { "name": "shop" }, "stringData": data });
+        let found = problems(&text.to_string());
+        assert!(found[0].message.contains("expired on Feb  3") && found[0].message.contains("2021"), "{found:?}");
+    }
+
+    #[test]
+    fn fields_beside_metadata_are_checked_with_their_lines() {
+        let source = "apiVersion: v1\nkind: Secret\nmetadata: {name: x}\ndata:\n  tls.crt: 'ä'\ntypo: 1\n";
+        let source = SourceText { name: "mesh.yaml".to_owned(), text: source.to_owned() };
+        let (_, found) = parse(&[source], "default");
+        let found: Vec<_> = found.iter().map(|problem| (problem.line, &*problem.field)).collect();
+        assert_eq!(found, [(6, "typo")]);
+    }
+}

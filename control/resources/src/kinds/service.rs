@@ -1,0 +1,226 @@
+//! Kubernetes' `v1 Service`.
+
+use std::{collections::BTreeMap, fmt, net::IpAddr};
+
+use serde::{
+    Deserialize, Deserializer, Serialize, Serializer,
+    de::{self, Visitor},
+};
+
+use super::{
+    ConfigKind, Names,
+    check::{Check, is_dns_name},
+};
+use crate::{
+    document::{
+        Ignored, Unsupported,
+        field::{choice, message},
+    },
+    host::Protocol,
+};
+
+message! {
+    /// A name for the workloads of its namespace that have the labels of `selector`.
+    Service {
+        r#type: ServiceType,
+        ports: Vec<ServicePort>,
+        /// A workload must have all of these labels. An empty selector selects no workload.
+        selector: BTreeMap<String, String>,
+        /// An address by which clients may call it instead of its name, or `None`. The mesh assigns none.
+        #[serde(rename = "clusterIP")]
+        cluster_ip: String,
+        #[serde(rename = "clusterIPs")]
+        cluster_ips: Vec<String>,
+        /// For the type `ExternalName`: the host that the Service is another name of.
+        external_name: String,
+    }
+}
+
+choice! {
+    ServiceType { ClusterIp = "ClusterIP", ExternalName = "ExternalName", }
+}
+
+message! {
+    ServicePort {
+        /// Required if there are several ports.
+        name: String,
+        port: u32,
+        /// The port of the workload; unset means `port`.
+        target_port: Option<TargetPort>,
+        protocol: Transport,
+        /// For example `http`, `kubernetes.io/h2c` or `grpc`. If empty, the prefix of the name counts.
+        app_protocol: String,
+    }
+}
+
+choice! {
+    /// Only ports for TCP are a part of the mesh.
+    Transport { Tcp = "TCP", Udp = "UDP", Sctp = "SCTP", }
+}
+
+impl ConfigKind for Service {
+    const NAMES: Names = Names { kind: "Service", group: "", versions: &["v1"], plural: "services", short: &["svc"] };
+
+    const UNSUPPORTED: &'static [Unsupported] = &[
+        Unsupported::ignored("ServiceType", &["LoadBalancer", "NodePort"], FROM_OUTSIDE),
+        Unsupported::ignored("ServicePort", &["nodePort"], FROM_OUTSIDE),
+        Unsupported::ignored(
+            "Service",
+            &[
+                "allocateLoadBalancerNodePorts",
+                "externalIPs",
+                "externalTrafficPolicy",
+                "healthCheckNodePort",
+                "loadBalancerClass",
+                "loadBalancerIP",
+                "loadBalancerSourceRanges",
+            ],
+            FROM_OUTSIDE,
+        ),
+        Unsupported::ignored(
+            "Service",
+            &["sessionAffinity", "sessionAffinityConfig"],
+            "Istio's sidecars ignore it, too: use consistentHash of a DestinationRule",
+        ),
+        Unsupported::ignored(
+            "Service",
+            &["internalTrafficPolicy", "trafficDistribution"],
+            "the mesh has no nodes: localityLbSetting of a DestinationRule keeps traffic near",
+        ),
+        Unsupported::ignored(
+            "Service",
+            &["publishNotReadyAddresses"],
+            "a workload is registered only while it is ready",
+        ),
+    ];
+
+    const FILLED_IN: &'static [Ignored] = &[
+        ("Service", "ipFamilies", &[]),
+        ("Service", "ipFamilyPolicy", &[]),
+        ("Service", "externalTrafficPolicy", &["Cluster"]),
+        ("Service", "internalTrafficPolicy", &["Cluster"]),
+        ("Service", "sessionAffinity", &["None"]),
+    ];
+
+    fn validate(&self, check: &mut Check) {
+        check.labels("spec.selector", &self.selector);
+        if self.addresses().any(|address| address.parse::<IpAddr>().is_err()) {
+            check.issue("spec.clusterIP", "clusterIP and clusterIPs must be IP addresses, or None", "");
+        }
+        match self.alias_of() {
+            Some(name) if !is_dns_name(name) => {
+                check.issue("spec.externalName", format!("{name:?} is not a DNS name"), "");
+            }
+            None if !self.external_name.is_empty() => {
+                check.warn("spec.externalName", "this has no effect without the type ExternalName", "");
+            }
+            None if self.ports.is_empty() && self.cluster_ip != HEADLESS => {
+                check.issue("spec.ports", "at least one port is required", "");
+            }
+            _ => {}
+        }
+        check.port_list(self.ports.iter().map(|port| (port.is_tcp().then_some(port.port), &*port.name)));
+        for (index, port) in self.ports.iter().enumerate() {
+            let field = format!("spec.ports[{index}]");
+            if self.ports.len() > 1 && port.name.is_empty() {
+                let message = "a Service with several ports needs a name for each";
+                check.issue(format_args!("{field}.name"), message, "for example \"http\"");
+            }
+            port.validate(check, &field);
+        }
+    }
+}
+
+impl Service {
+    /// The addresses that clients may use instead of its name.
+    pub fn addresses(&self) -> impl Iterator<Item = &String> {
+        let all = std::iter::once(&self.cluster_ip).chain(self.cluster_ips.iter().filter(|ip| **ip != self.cluster_ip));
+        all.filter(|address| !matches!(address.as_str(), "" | HEADLESS))
+    }
+
+    /// The host that it is another name of.
+    pub fn alias_of(&self) -> Option<&str> {
+        (self.r#type == ServiceType::ExternalName).then(|| self.external_name.trim_end_matches('.'))
+    }
+}
+
+impl ServicePort {
+    /// Whether its `protocol` is TCP, the only one that proxies forward.
+    pub fn is_tcp(&self) -> bool {
+        self.protocol == Transport::Tcp
+    }
+
+    /// The protocol that `app_protocol` or the name declares.
+    pub fn declared_protocol(&self) -> Option<Protocol> {
+        Protocol::parse(&self.app_protocol).or_else(|| Protocol::parse(&self.name))
+    }
+
+    fn validate(&self, check: &mut Check, field: &str) {
+        check.port(format_args!("{field}.port"), self.port);
+        match &self.target_port {
+            None | Some(TargetPort::Number(0)) => {}
+            Some(TargetPort::Number(number)) => check.port(format_args!("{field}.targetPort"), *number),
+            Some(TargetPort::Name(name)) => check.port_name(format_args!("{field}.targetPort"), name),
+        }
+        if !self.is_tcp() {
+            check.warn(format_args!("{field}.protocol"), TCP_ONLY, "");
+        } else if !self.app_protocol.is_empty() && self.declared_protocol().is_none() {
+            let message =
+                format!("the mesh does not know {:?}, so the port's protocol is undeclared", self.app_protocol);
+            check.warn(format_args!("{field}.appProtocol"), message, "use http, http2, grpc, tcp or tls");
+        }
+    }
+}
+
+/// The warning about a port for UDP or SCTP.
+pub(super) const TCP_ONLY: &str = "this port has no effect here: proxies forward TCP only";
+const FROM_OUTSIDE: &str = "only a Gateway lets clients from outside the mesh reach a Service";
+/// The `clusterIP` of a Service without an address.
+const HEADLESS: &str = "None";
+
+/// The annotation that says which namespaces see a `Service`. Other kinds have a field for it.
+pub const EXPORT_TO: &str = "networking.istio.io/exportTo";
+
+/// A port of a workload, by its number or name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TargetPort {
+    /// A port number.
+    Number(u32),
+    /// The name of a port of the workload.
+    Name(String),
+}
+
+impl Serialize for TargetPort {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::Number(number) => serializer.serialize_u32(*number),
+            Self::Name(name) => serializer.serialize_str(name),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for TargetPort {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct Either;
+        impl Visitor<'_> for Either {
+            type Value = TargetPort;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("a port number or name")
+            }
+
+            fn visit_u64<E: de::Error>(self, value: u64) -> Result<TargetPort, E> {
+                u32::try_from(value).map(TargetPort::Number).map_err(|_| E::custom("the port is out of range"))
+            }
+
+            fn visit_i64<E: de::Error>(self, value: i64) -> Result<TargetPort, E> {
+                u32::try_from(value).map(TargetPort::Number).map_err(|_| E::custom("the port is out of range"))
+            }
+
+            fn visit_str<E: de::Error>(self, value: &str) -> Result<TargetPort, E> {
+                Ok(TargetPort::Name(value.to_owned()))
+            }
+        }
+        deserializer.deserialize_any(Either)
+    }
+}

@@ -1,0 +1,46 @@
+//! `ServiceExport`: lets other clusters call the Service of the same name.
+
+use super::{
+    ConfigKind, Kind, Names,
+    check::{Check, is_label},
+    resource::Id,
+    service_import::ServiceImport,
+};
+use crate::{document::field::message, host::full_name};
+
+message! {
+    /// Who shares a Service.
+    ServiceExport {
+        /// Names of peers. Empty means all, also later ones.
+        to: Vec<String>,
+        /// This cluster's callers fail over to the services that these peers export under the same name.
+        merge: bool,
+    }
+}
+
+impl ConfigKind for ServiceExport {
+    const NAMES: Names =
+        Names { kind: "ServiceExport", group: "meshstore.io", versions: &["v1"], plural: "serviceexports", short: &[] };
+
+    fn validate(&self, check: &mut Check) {
+        if !is_label(&check.id().name) {
+            check.issue("metadata.name", "an export has the name of its Service", "leave namespace and domain out");
+        }
+        for peer in self.to.iter().filter(|peer| !is_label(peer)) {
+            check.issue("spec.to", format!("{peer:?} is not the name of a peer"), "an empty list means all peers");
+        }
+    }
+}
+
+impl ServiceExport {
+    /// Whether the service is shared with the peer of this name.
+    pub fn is_for(&self, peer: &str) -> bool {
+        self.to.is_empty() || self.to.iter().any(|name| name == peer)
+    }
+}
+
+/// For an export or an import: the host of the local Service with the same name.
+pub fn merged_host(id: &Id) -> Option<String> {
+    let service = if id.kind == Kind::ServiceExport { &id.name } else { ServiceImport::service_and_peer(id)?.0 };
+    Some(full_name(service, &id.namespace))
+}

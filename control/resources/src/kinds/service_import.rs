@@ -1,0 +1,110 @@
+//! `ServiceImport`: a service that a peer exports to this cluster. The servers write it, under the name `SERVICE.PEER`.
+//!
+//! - Its content comes from the peer. It has no address and no trust domain, and its only host is below `PEER.mesh`. So a peer
+//!   cannot attract requests for anything else.
+
+use types::ServiceAccount;
+
+use super::{
+    ConfigKind, Kind, Names,
+    check::{Check, is_dns_name, is_label},
+    resource::Id,
+};
+use crate::document::field::message;
+
+/// Each port costs every caller a cluster.
+const PORTS_MAX: usize = 64;
+
+message! {
+    /// A service of a peer.
+    ServiceImport {
+        /// The peer's name for this content.
+        digest: String,
+        /// Those of its workloads.
+        service_accounts: Vec<String>,
+        ports: Vec<ImportedPort>,
+    }
+}
+
+message! {
+    ImportedPort {
+        number: u32,
+        name: String,
+        protocol: String,
+        subsets: Vec<ImportedSubset>,
+    }
+}
+
+message! {
+    /// A subset of the peer's `DestinationRule`.
+    ImportedSubset {
+        /// Empty for all workloads.
+        name: String,
+        /// The TLS server name by which the peer's gateways find the workloads.
+        server_name: String,
+        /// The number of healthy workloads.
+        endpoints: u32,
+    }
+}
+
+impl ConfigKind for ServiceImport {
+    const NAMES: Names =
+        Names { kind: "ServiceImport", group: "meshstore.io", versions: &["v1"], plural: "serviceimports", short: &[] };
+
+    const HAS_REFERENCES: bool = false;
+
+    const IS_LEARNED: bool = true;
+
+    fn validate(&self, check: &mut Check) {
+        if !Self::service_and_peer(check.id()).is_some_and(|(service, peer)| is_label(service) && is_label(peer)) {
+            check.issue("metadata.name", "the name of a service is one DNS label", "");
+        }
+        for account in self.service_accounts.iter().filter(|account| ServiceAccount::parse(account).is_err()) {
+            check.issue("spec.serviceAccounts", format!("{account:?} is not a service account"), "");
+        }
+        if self.ports.len() > PORTS_MAX {
+            return check.issue("spec.ports", format!("at most {PORTS_MAX} ports are possible"), "");
+        }
+        for (index, port) in self.ports.iter().enumerate() {
+            let field = format!("spec.ports[{index}]");
+            check.port(&field, port.number);
+            if self.ports[..index].iter().any(|earlier| earlier.number == port.number) {
+                check.issue(&field, format!("port {} is listed twice", port.number), "");
+            }
+            if !port.name.is_empty() {
+                check.port_name(&field, &port.name);
+            }
+            for subset in port.subsets.iter().filter(|subset| !is_dns_name(&subset.server_name)) {
+                check.issue(&field, format!("{:?} is not a server name", subset.server_name), "");
+            }
+        }
+    }
+}
+
+impl ServiceImport {
+    /// The name of the import of a peer's service.
+    pub fn id(namespace: &str, service: &str, peer: &str) -> Id {
+        Id { kind: Kind::ServiceImport, namespace: namespace.to_owned(), name: format!("{service}.{peer}") }
+    }
+
+    /// Reads the name of an import.
+    pub fn service_and_peer(id: &Id) -> Option<(&str, &str)> {
+        id.name.rsplit_once('.').filter(|_| id.kind == Kind::ServiceImport)
+    }
+
+    /// `SERVICE.NAMESPACE.PEER.mesh`.
+    pub fn host_name(id: &Id) -> Option<String> {
+        Self::service_and_peer(id).map(|(service, peer)| format!("{service}.{}.{peer}.mesh", id.namespace))
+    }
+
+    /// Whether any port has a healthy workload.
+    pub fn has_endpoints(&self) -> bool {
+        self.ports.iter().flat_map(|port| &port.subsets).any(|subset| subset.endpoints > 0)
+    }
+
+    /// The workloads of a subset behind a port. The empty name means all.
+    pub fn subset(&self, port: u16, name: &str) -> Option<&ImportedSubset> {
+        let port = self.ports.iter().find(|one| one.number == u32::from(port))?;
+        port.subsets.iter().find(|subset| subset.name == name)
+    }
+}

@@ -1,0 +1,109 @@
+//! The code that the table of kinds generates: the enums [`Kind`](super::Kind) and [`Spec`](super::Spec), and the way
+//! from a kind to its [`ConfigKind`](super::ConfigKind).
+
+/// Generates `Kind` and `Spec` from the types that implement `ConfigKind`.
+macro_rules! kinds {
+    ($($module:ident::$kind:ident)*) => {
+        $(use $module::$kind;)*
+
+        /// A kind of configuration.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub enum Kind {
+            $(#[doc = stringify!($kind)] $kind,)*
+        }
+
+        /// The `spec` of a resource.
+        #[derive(Clone, Debug, PartialEq)]
+        pub enum Spec {
+            $(#[doc = stringify!($kind)] $kind($kind),)*
+        }
+
+        $(impl Typed for $kind {
+            const KIND: Kind = Kind::$kind;
+
+            fn of(spec: &Spec) -> Option<&Self> {
+                if let Spec::$kind(spec) = spec { Some(spec) } else { None }
+            }
+        })*
+
+        impl Kind {
+            /// All kinds, in the order of the table.
+            pub const ALL: &'static [Self] = &[$(Self::$kind,)*];
+
+            /// Its name, API group, versions and short names.
+            pub fn names(self) -> &'static Names {
+                match self { $(Self::$kind => &$kind::NAMES,)* }
+            }
+
+            /// See [`ConfigKind::HAS_REFERENCES`].
+            pub fn has_references(self) -> bool {
+                match self { $(Self::$kind => $kind::HAS_REFERENCES,)* }
+            }
+
+            /// See [`ConfigKind::IS_LEARNED`].
+            pub fn is_learned(self) -> bool {
+                match self { $(Self::$kind => $kind::IS_LEARNED,)* }
+            }
+
+            /// See [`ConfigKind::IS_NAMESPACED`].
+            pub fn is_namespaced(self) -> bool {
+                match self { $(Self::$kind => $kind::IS_NAMESPACED,)* }
+            }
+
+            /// See [`ConfigKind::IS_CONFIDENTIAL`].
+            pub fn is_confidential(self) -> bool {
+                match self { $(Self::$kind => $kind::IS_CONFIDENTIAL,)* }
+            }
+
+            /// Reads a document that a person wrote.
+            pub(crate) fn decode(
+                self,
+                document: &$crate::document::Node,
+                findings: &mut Vec<$crate::document::Finding>,
+            ) -> Option<$crate::kinds::resource::Content> {
+                match self { $(Self::$kind => $crate::kinds::resource::decode_document(document, findings, Spec::$kind),)* }
+            }
+
+            /// Reads canonical JSON from the store.
+            pub(crate) fn read(self, json: &[u8]) -> serde_json::Result<$crate::kinds::resource::Content> {
+                match self { $(Self::$kind => $crate::kinds::resource::read_document(json, Spec::$kind),)* }
+            }
+        }
+
+        #[cfg(test)]
+        impl Kind {
+            /// See [`ConfigKind::FIELDS_AT_TOP`].
+            fn has_fields_at_top(self) -> bool {
+                match self { $(Self::$kind => $kind::FIELDS_AT_TOP,)* }
+            }
+
+            /// The fields of `spec`.
+            fn fields(self) -> documentation::fields::Type {
+                match self { $(Self::$kind => documentation::fields::type_of::<$kind>(),)* }
+            }
+
+            /// See [`ConfigKind::UNSUPPORTED`].
+            fn unsupported(self) -> &'static [Unsupported] {
+                match self { $(Self::$kind => $kind::UNSUPPORTED,)* }
+            }
+        }
+
+        impl Spec {
+            /// See [`ConfigKind::validate`].
+            pub(crate) fn validate(&self, check: &mut Check) {
+                match self { $(Self::$kind(spec) => spec.validate(check),)* }
+            }
+
+            /// See [`ConfigKind::hide_secrets`].
+            pub(crate) fn hide_secrets(&mut self) {
+                match self { $(Self::$kind(spec) => spec.hide_secrets(),)* }
+            }
+
+            /// The canonical JSON of a resource with this spec.
+            pub(crate) fn to_json(&self, metadata: $crate::kinds::resource::Metadata) -> serde_json::Result<String> {
+                match self { $(Self::$kind(spec) => $crate::kinds::resource::write_document(metadata, spec),)* }
+            }
+        }
+    };
+}
+pub(super) use kinds;

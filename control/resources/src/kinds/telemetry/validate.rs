@@ -1,0 +1,71 @@
+//! Checks one resource, and its references to providers.
+
+use super::{CustomTag, FormattedTag, MetricsOverride, TagOperation, TagOverride, Telemetry, Tracing};
+use crate::{document::Percent, kinds::check::Check};
+
+pub(super) fn validate(telemetry: &Telemetry, check: &mut Check) {
+    telemetry.scope().validate(check);
+    for (index, entry) in telemetry.tracing.iter().enumerate() {
+        tracing(entry, &format!("spec.tracing[{index}]"), check);
+    }
+    for (index, entry) in telemetry.metrics.iter().enumerate() {
+        for (at, given) in entry.overrides.iter().enumerate() {
+            metric(given, &format!("spec.metrics[{index}].overrides[{at}]"), check);
+        }
+    }
+    for (index, entry) in telemetry.access_logging.iter().enumerate() {
+        if let Some(filter) = &entry.filter {
+            check.expression(format_args!("spec.accessLogging[{index}].filter.expression"), &filter.expression);
+        }
+    }
+}
+
+fn tracing(entry: &Tracing, field: &str, check: &mut Check) {
+    let sampling = entry.random_sampling_percentage.map(|value| Percent { value });
+    check.percentage(format_args!("{field}.randomSamplingPercentage"), sampling.as_ref());
+    for (name, tag) in &entry.custom_tags {
+        custom_tag(tag, &format!("{field}.customTags.{name}"), check);
+    }
+}
+
+fn custom_tag(tag: &CustomTag, field: &str, check: &mut Check) {
+    let CustomTag { literal, environment, header, formatter } = tag;
+    let given = [literal.is_some(), environment.is_some(), header.is_some(), formatter.is_some()];
+    if given.into_iter().filter(|given| *given).count() != 1 {
+        check.issue(field, "exactly one of literal, environment, header and formatter is required", "");
+    }
+    if literal.as_ref().is_some_and(|literal| literal.value.is_empty()) {
+        check.issue(format_args!("{field}.literal.value"), "the value must not be empty", "");
+    }
+    if environment.as_ref().is_some_and(|variable| variable.name.is_empty()) {
+        check.issue(format_args!("{field}.environment.name"), "the variable needs a name", "");
+    }
+    if let Some(header) = header {
+        check.header_name(format_args!("{field}.header.name"), &header.name);
+    }
+    if let Some(FormattedTag { value }) = formatter {
+        let field = format!("{field}.formatter.value");
+        if value.is_empty() {
+            check.issue(&field, "the format must not be empty", "");
+        }
+        check.log_format(field, value);
+    }
+}
+
+fn metric(given: &MetricsOverride, field: &str, check: &mut Check) {
+    for (name, TagOverride { operation, value }) in &given.tag_overrides {
+        let field = format!("{field}.tagOverrides.{name}");
+        let is_name = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
+        if !name.bytes().all(is_name) || name.starts_with(|first: char| first.is_ascii_digit()) || name.is_empty() {
+            let message = format!("{name:?} is not the name of a label: use letters, digits and '_'");
+            check.issue(&field, message, "");
+        }
+        match operation {
+            TagOperation::Upsert => check.expression(format_args!("{field}.value"), value),
+            TagOperation::Remove if value.is_empty() => {}
+            TagOperation::Remove => {
+                check.issue(format_args!("{field}.value"), "a label that is removed has no value", "leave it out");
+            }
+        }
+    }
+}

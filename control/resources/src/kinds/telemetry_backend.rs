@@ -1,0 +1,273 @@
+//! `TelemetryBackend`: where members send traces, metrics and access logs.
+//!
+//! - `Telemetry` resources name a back end by its name, which is unique in the mesh.
+//! - Headers may hold tokens. They are encrypted in the store, and the mesh API does not show them.
+//! - A file lies below the folder `telemetry` in the data directory of each member. So an administrator of the mesh cannot
+//!   write to other files of the servers.
+
+use std::{
+    collections::BTreeMap,
+    fmt::Display,
+    path::{Component, Path, PathBuf},
+    time::Duration,
+};
+
+use super::{ConfigKind, Names, check::Check, secret::Confidential};
+use crate::document::{
+    GoDuration,
+    field::{choice, message},
+};
+
+message! {
+    /// Where members send telemetry. It has exactly one of `otlp`, `prometheusRemoteWrite` and `file`.
+    TelemetryBackend {
+        /// OpenTelemetry's protocol, by gRPC.
+        otlp: Option<Otlp>,
+        /// Takes only metrics.
+        prometheus_remote_write: Option<RemoteWrite>,
+        file: Option<FileTarget>,
+        /// What it gets. Unset means all that it can take.
+        signals: Vec<Signal>,
+        /// The time between two sets of metrics. By default 15 seconds.
+        metrics_interval: Option<GoDuration>,
+        /// For one request to it. By default 10 seconds.
+        timeout: Option<GoDuration>,
+        queue: Option<Queue>,
+    }
+}
+
+message! {
+    Otlp {
+        /// For example `http://collector.example.com:4317`.
+        endpoint: String,
+        /// For example a token. They are not shown again.
+        headers: BTreeMap<String, Confidential>,
+    }
+}
+
+message! {
+    RemoteWrite {
+        /// For example `http://prometheus.example.com:9090/api/v1/write`.
+        url: String,
+        /// For example a token. They are not shown again.
+        headers: BTreeMap<String, Confidential>,
+    }
+}
+
+message! {
+    FileTarget {
+        /// Below the folder `telemetry` in the data directory of each member.
+        path: String,
+    }
+}
+
+message! {
+    /// What waits while the back end does not answer.
+    Queue {
+        /// In each member. If more waits, the oldest is dropped. By default 16 MiB.
+        max_bytes: u32,
+    }
+}
+
+choice! {
+    Signal { Traces = "traces", Metrics = "metrics", Logs = "logs", }
+}
+
+impl Signal {
+    /// The word for it in messages.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Traces => "traces",
+            Self::Metrics => "metrics",
+            Self::Logs => "logs",
+        }
+    }
+}
+
+/// Envoys log under this name for the dashboard, so no back end can have it.
+pub const DASHBOARD: &str = "meshstore";
+
+const METRICS_INTERVAL: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(10);
+const QUEUE_BYTES: usize = 16 << 20;
+/// The sizes that a queue may have.
+const QUEUE_BYTES_MIN: u32 = 64 << 10;
+const QUEUE_BYTES_MAX: u32 = 1 << 30;
+
+impl ConfigKind for TelemetryBackend {
+    const NAMES: Names = Names {
+        kind: "TelemetryBackend",
+        group: "meshstore.io",
+        versions: &["v1"],
+        plural: "telemetrybackends",
+        short: &[],
+    };
+
+    const IS_CONFIDENTIAL: bool = true;
+
+    fn hide_secrets(&mut self) {
+        let otlp = self.otlp.as_mut().map(|otlp| &mut otlp.headers);
+        let write = self.prometheus_remote_write.as_mut().map(|write| &mut write.headers);
+        otlp.into_iter().chain(write).flat_map(BTreeMap::values_mut).for_each(Confidential::hide);
+    }
+
+    fn validate(&self, check: &mut Check) {
+        if check.id().name == DASHBOARD {
+            check.issue("metadata.name", format!("{DASHBOARD} is the name of the mesh's own log"), "use another name");
+        }
+        let Self { otlp, prometheus_remote_write, file, .. } = self;
+        let targets = [otlp.is_some(), prometheus_remote_write.is_some(), file.is_some()];
+        if targets.into_iter().filter(|given| *given).count() != 1 {
+            let message = "exactly one of otlp, prometheusRemoteWrite and file is required";
+            check.issue("spec", message, "write a TelemetryBackend for each");
+        }
+        if let Some(Otlp { endpoint, headers }) = otlp {
+            url("spec.otlp.endpoint", endpoint, "http://collector.example.com:4317", check);
+            self::headers("spec.otlp.headers", headers, check);
+        }
+        if let Some(RemoteWrite { url, headers }) = prometheus_remote_write {
+            let example = "http://prometheus.example.com:9090/api/v1/write";
+            self::url("spec.prometheusRemoteWrite.url", url, example, check);
+            self::headers("spec.prometheusRemoteWrite.headers", headers, check);
+            for (index, signal) in self.signals.iter().enumerate().filter(|(_, signal)| **signal != Signal::Metrics) {
+                let message = format!("Prometheus takes no {}", signal.name());
+                check.issue(format_args!("spec.signals[{index}]"), message, "use otlp or file");
+            }
+        }
+        if let Some(FileTarget { path }) = file {
+            self::file("spec.file.path", path, check);
+        }
+        check.span("spec.metricsInterval", self.metrics_interval);
+        check.span("spec.timeout", self.timeout);
+        if let Some(Queue { max_bytes }) = self.queue
+            && !(QUEUE_BYTES_MIN..=QUEUE_BYTES_MAX).contains(&max_bytes)
+        {
+            let message = format!("{max_bytes} is not a valid size: use {QUEUE_BYTES_MIN} to {QUEUE_BYTES_MAX}");
+            check.issue("spec.queue.maxBytes", message, "");
+        }
+    }
+}
+
+impl TelemetryBackend {
+    /// What it gets.
+    pub fn signals(&self) -> Vec<Signal> {
+        if !self.signals.is_empty() {
+            self.signals.clone()
+        } else if self.prometheus_remote_write.is_some() {
+            vec![Signal::Metrics]
+        } else {
+            vec![Signal::Traces, Signal::Metrics, Signal::Logs]
+        }
+    }
+
+    /// The settings for members.
+    pub fn settings(&self) -> Option<BackendSettings> {
+        let open = |headers: &BTreeMap<String, Confidential>| {
+            headers.iter().map(|(name, value)| (name.clone(), value.text().to_owned())).collect()
+        };
+        let target = match self {
+            Self { otlp: Some(Otlp { endpoint, headers }), .. } => {
+                BackendTarget::Otlp { endpoint: endpoint.clone(), headers: open(headers) }
+            }
+            Self { prometheus_remote_write: Some(RemoteWrite { url, headers }), .. } => {
+                BackendTarget::PrometheusRemoteWrite { url: url.clone(), headers: open(headers) }
+            }
+            Self { file: Some(FileTarget { path }), .. } => BackendTarget::File { path: PathBuf::from(path) },
+            _ => return None,
+        };
+        let queue = self.queue.as_ref().and_then(|queue| usize::try_from(queue.max_bytes).ok());
+        Some(BackendSettings {
+            metrics_interval: self.metrics_interval.map_or(METRICS_INTERVAL, |GoDuration(interval)| interval),
+            timeout: self.timeout.map_or(TIMEOUT, |GoDuration(timeout)| timeout),
+            queue_bytes_max: queue.unwrap_or(QUEUE_BYTES),
+            ..settings_for(target, &self.signals())
+        })
+    }
+}
+
+/// The usual settings for a target.
+pub fn settings_for(target: BackendTarget, signals: &[Signal]) -> BackendSettings {
+    BackendSettings {
+        target,
+        traces: signals.contains(&Signal::Traces),
+        metrics: signals.contains(&Signal::Metrics),
+        logs: signals.contains(&Signal::Logs),
+        queue_bytes_max: QUEUE_BYTES,
+        timeout: TIMEOUT,
+        metrics_interval: METRICS_INTERVAL,
+    }
+}
+
+fn url(field: &str, text: &str, example: &str, check: &mut Check) {
+    let valid = text.parse::<http::Uri>().ok().filter(|url| {
+        matches!(url.scheme_str(), Some("http" | "https"))
+            && url.authority().is_some_and(|name| !name.as_str().contains('@'))
+    });
+    if valid.is_none() {
+        check.issue(field, format!("{text:?} is not a URL for this"), format!("write {example}"));
+    }
+}
+
+fn headers(field: &str, headers: &BTreeMap<String, Confidential>, check: &mut Check) {
+    for (name, value) in headers {
+        let field = format!("{field}.{name}");
+        if value.is_hidden() {
+            let message = "'meshstore mesh get' does not show this value, so its output cannot be applied";
+            check.issue(&field, message, "apply the original file");
+        }
+        check.header_name(&field, name);
+        check.header_text(&field, value.text());
+    }
+}
+
+/// A path that stays below its folder.
+fn file(field: impl Display, path: &str, check: &mut Check) {
+    let mut parts = Path::new(path).components();
+    if path.is_empty() || path.ends_with('/') || !parts.all(|part| matches!(part, Component::Normal(_))) {
+        let message = format!("{path:?} is not a file below the folder of a member's telemetry");
+        check.issue(field, message, "write a name, such as \"traces.json\"");
+    }
+}
+
+/// A `TelemetryBackend`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct BackendSettings {
+    /// Where data goes.
+    pub target: BackendTarget,
+    /// Receives the spans that `Telemetry` resources send to it.
+    pub traces: bool,
+    /// Receives the metrics of the whole mesh.
+    pub metrics: bool,
+    /// Receives the access logs that `Telemetry` resources send to it.
+    pub logs: bool,
+    /// Bytes that wait for it in each member. More are dropped, the oldest first.
+    pub queue_bytes_max: usize,
+    /// Time for one request to it.
+    pub timeout: Duration,
+    /// Time between two sets of metrics.
+    pub metrics_interval: Duration,
+}
+
+/// Where a back end is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BackendTarget {
+    /// OTLP by gRPC.
+    Otlp {
+        /// For example `http://collector:4317`.
+        endpoint: String,
+        /// Sent with each request.
+        headers: BTreeMap<String, String>,
+    },
+    /// Prometheus' remote write protocol, version 1. Takes only metrics.
+    PrometheusRemoteWrite {
+        /// For example `http://prometheus:9090/api/v1/write`.
+        url: String,
+        /// Sent with each request.
+        headers: BTreeMap<String, String>,
+    },
+    /// A file on each member, with one JSON object in a line.
+    File {
+        /// Its path below the member's folder for telemetry.
+        path: PathBuf,
+    },
+}

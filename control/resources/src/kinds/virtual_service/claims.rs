@@ -1,0 +1,96 @@
+//! Conditions on the claims of a user's token. They are written like headers: `@request.auth.claims[NAME][NAME]`, or
+//! `@request.auth.claims.NAME.NAME`.
+//!
+//! - Gateways verify tokens before they choose the final route. Sidecars have no tokens when they choose one.
+
+use super::VirtualService;
+use crate::{host::MESH, kinds::check::Check};
+
+const PREFIX: &str = "@request.auth.claims";
+
+/// Whether a header of a match means a claim.
+pub fn is_claim(header: &str) -> bool {
+    header.starts_with('@')
+}
+
+/// The names that lead to the claim.
+pub fn path(header: &str) -> Option<Vec<&str>> {
+    let start = header.get(..PREFIX.len()).filter(|start| start.eq_ignore_ascii_case(PREFIX))?;
+    let names = &header[start.len()..];
+    let names: Vec<_> = match (names.strip_prefix('.'), names.strip_prefix('[')) {
+        (Some(names), _) => names.split('.').collect(),
+        (None, Some(names)) => names.strip_suffix(']')?.split("][").collect(),
+        (None, None) => return None,
+    };
+    names.iter().all(|name| !name.is_empty() && !name.contains(['[', ']'])).then_some(names)
+}
+
+pub(super) fn validate(check: &mut Check, field: &str, header: &str) {
+    if path(header).is_none() {
+        check.issue(field, format!("{header:?} names no claim"), format!("write \"{PREFIX}[NAME]\""));
+    }
+}
+
+/// Only gateways know claims.
+pub(super) fn validate_gateways(check: &mut Check, service: &VirtualService) {
+    if service.is_delegate() || service.gateways.iter().any(|gateway| gateway != MESH) {
+        return;
+    }
+    for (index, route) in service.http.iter().enumerate() {
+        for (at, matched) in route.r#match.iter().enumerate() {
+            for (name, map) in [("headers", &matched.headers), ("withoutHeaders", &matched.without_headers)] {
+                for header in map.keys().filter(|header| is_claim(header)) {
+                    let message = "sidecars cannot route by the claims of tokens, only gateways can";
+                    let field = format!("spec.http[{index}].match[{at}].{name}.{header}");
+                    check.issue(field, message, "add a gateway to spec.gateways");
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::problems;
+
+    #[test]
+    fn claims_are_named_in_two_ways() {
+        for (header, expected) in [
+            ("@request.auth.claims.sub", Some(vec!["sub"])),
+            ("@request.auth.claims.a.b", Some(vec!["a", "b"])),
+            ("@Request.Auth.Claims[example.com/team][b]", Some(vec!["example.com/team", "b"])),
+            ("@request.auth.claims", None),
+            ("@request.auth.claims[]", None),
+            ("@request.auth.claims[a", None),
+            ("@request.auth.claim.a", None),
+            ("@ä", None),
+        ] {
+            assert_eq!(path(header), expected, "{header}");
+        }
+    }
+
+    #[test]
+    fn only_gateways_route_by_claims() {
+        let route = |gateways: &str, header: &str| {
+            format!(
+                "apiVersion: networking.istio.io/v1\nkind: Gateway\nmetadata: {{name: edge}}\n\
+                 spec: {{selector: {{a: b}}, servers: [{{port: {{number: 80, name: http, protocol: HTTP}}, hosts: ['*']}}]}}\n\
+                 ---\napiVersion: networking.istio.io/v1\nkind: VirtualService\nmetadata: {{name: x}}\n\
+                 spec: {{hosts: [a.example], gateways: [{gateways}], http: [{{match: [{{headers: {{'{header}': {{}}}}}}], \
+                 directResponse: {{status: 200}}}}]}}\n"
+            )
+        };
+        for (gateways, header, expected) in [
+            ("edge", "@request.auth.claims.sub", ""),
+            ("edge, mesh", "@request.auth.claims.sub", ""),
+            ("mesh", "@request.auth.claims.sub", "sidecars cannot route by the claims"),
+            ("edge", "@request.auth.claims", "names no claim"),
+        ] {
+            let found = problems(&route(gateways, header));
+            let found: Vec<_> = found.into_iter().map(|problem| problem.message).collect();
+            assert!(found.len() == usize::from(!expected.is_empty()), "{gateways} {header}: {found:?}");
+            assert!(found.iter().all(|message| message.contains(expected)), "{gateways} {header}: {found:?}");
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! Delegation: an entry of a root virtual service hands its requests over to the entries of another one, the delegate.
+//!
+//! - A delegate has no hosts, so it serves nothing by itself. It cannot delegate in turn.
+//! - A delegate never gets a request that the root's entry does not match. As in Istio, an entry that asks for more is left out.
+//! - A setting that a delegate's entry leaves out is that of the root's entry.
+
+use super::VirtualService;
+use crate::{
+    document::field::message,
+    kinds::{Kind, check::Check, resource::Id},
+};
+
+message! {
+    /// A virtual service without hosts.
+    Delegate {
+        name: String,
+        /// By default that of the virtual service which delegates.
+        namespace: String,
+    }
+}
+
+impl Delegate {
+    /// The `VirtualService` that it means in `root`.
+    pub fn id(&self, root: &Id) -> Id {
+        let namespace = if self.namespace.is_empty() { &root.namespace } else { &self.namespace };
+        Id { kind: Kind::VirtualService, namespace: namespace.clone(), name: self.name.clone() }
+    }
+}
+
+/// Checks what a virtual service without hosts must not have.
+pub(super) fn validate(check: &mut Check, service: &VirtualService) {
+    if !service.gateways.is_empty() || !service.tcp.is_empty() || !service.tls.is_empty() {
+        let suggestion = "only a delegate has none, and it has no gateways, tcp or tls either";
+        check.issue("spec.hosts", "at least one host is required", suggestion);
+    }
+    for (index, _) in service.http.iter().enumerate().filter(|(_, entry)| entry.delegate.is_some()) {
+        let message = "a VirtualService without hosts is a delegate, which cannot delegate in turn";
+        check.issue(format_args!("spec.http[{index}].delegate"), message, "delegate from the one with the hosts");
+    }
+}

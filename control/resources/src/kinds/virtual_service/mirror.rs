@@ -1,0 +1,34 @@
+//! Mirrors: destinations that get copies of a route's requests.
+
+use super::{Destination, HttpRoute, validate::destination};
+use crate::{
+    document::{Percent, field::message},
+    kinds::check::Check,
+};
+
+message! {
+    HttpMirror {
+        destination: Option<Destination>,
+        /// Unset means 100.
+        percentage: Option<Percent>,
+    }
+}
+
+pub(super) fn validate(check: &mut Check, field: &str, entry: &HttpRoute) {
+    let older = entry.mirror_percent.map(|percent| Percent { value: percent.into() });
+    check.percentage(format_args!("{field}.mirrorPercent"), older.as_ref());
+    check.percentage(format_args!("{field}.mirrorPercentage.value"), entry.mirror_percentage.as_ref());
+    if entry.mirror.is_some() {
+        destination(check, &format!("{field}.mirror"), entry.mirror.as_ref());
+    }
+    if !entry.mirrors.is_empty() && entry.mirror.is_some() {
+        check.issue(field, "mirror and mirrors exclude each other", "move mirror into mirrors");
+    } else if !entry.mirrors.is_empty() && (older.is_some() || entry.mirror_percentage.is_some()) {
+        check.warn(field, "mirrorPercentage has no effect on mirrors", "give each of them a percentage");
+    }
+    for (index, mirror) in entry.mirrors.iter().enumerate() {
+        let field = format!("{field}.mirrors[{index}]");
+        destination(check, &format!("{field}.destination"), mirror.destination.as_ref());
+        check.percentage(format_args!("{field}.percentage.value"), mirror.percentage.as_ref());
+    }
+}

@@ -1,0 +1,423 @@
+//! Checks a virtual service by itself.
+
+use std::collections::BTreeMap;
+
+use super::{
+    Destination, HeaderOperations, Headers, HttpDirectResponse, HttpFault, HttpMatch, HttpRedirect, HttpRetry,
+    HttpRoute, TcpDestination, TcpRoute, TlsRoute, VirtualService, claims, delegate, grpc_status, is_authority, mirror,
+};
+use crate::{
+    document::{StringMatch, did_you_mean},
+    host::{MESH, covers},
+    kinds::check::Check,
+};
+
+/// Largest body of a direct response, bytes: Istio's limit.
+pub const DIRECT_BODY_BYTES_MAX: u32 = 1 << 20;
+/// The most retries of a request.
+const ATTEMPTS_MAX: u32 = 100;
+/// Envoy's names of conditions to retry under.
+const RETRY_CONDITIONS: &[&str] = &[
+    "5xx",
+    "cancelled",
+    "connect-failure",
+    "deadline-exceeded",
+    "envoy-ratelimited",
+    "gateway-error",
+    "http3-post-connect-failure",
+    "internal",
+    "refused-stream",
+    "reset",
+    "reset-before-request",
+    "resource-exhausted",
+    "retriable-4xx",
+    "retriable-headers",
+    "retriable-status-codes",
+    "unavailable",
+];
+
+pub(super) fn virtual_service(check: &mut Check, service: &VirtualService) {
+    if service.is_delegate() {
+        delegate::validate(check, service);
+    } else {
+        check.hosts("spec.hosts", &service.hosts);
+    }
+    check.export_to("spec.exportTo", &service.export_to);
+    if service.http.is_empty() && service.tcp.is_empty() && service.tls.is_empty() {
+        check.issue("spec", "a VirtualService needs an http, tls or tcp entry", "");
+    }
+    claims::validate_gateways(check, service);
+    subnets_at_gateways(check, service);
+    for (index, route) in service.http.iter().enumerate() {
+        http_route(check, &format!("spec.http[{index}]"), route);
+    }
+    for (index, route) in service.tcp.iter().enumerate() {
+        tcp_route(check, &format!("spec.tcp[{index}]"), route);
+    }
+    for (index, route) in service.tls.iter().enumerate() {
+        tls_route(check, &format!("spec.tls[{index}]"), route, service);
+    }
+}
+
+/// Warns of `destinationSubnets` in matches that a gateway follows.
+fn subnets_at_gateways(check: &mut Check, service: &VirtualService) {
+    let mut warn = |field: String, subnets: &[String], gateways: &[String]| {
+        let gateways = if gateways.is_empty() { &service.gateways } else { gateways };
+        if !subnets.is_empty() && gateways.iter().any(|name| name != MESH) {
+            let message = "as in Istio, a gateway ignores this: its clients connect to the gateway's own address";
+            check.warn(format_args!("{field}.destinationSubnets"), message, "match the port instead");
+        }
+    };
+    for (index, route) in service.tcp.iter().enumerate() {
+        for (at, matched) in route.r#match.iter().enumerate() {
+            warn(format!("spec.tcp[{index}].match[{at}]"), &matched.destination_subnets, &matched.gateways);
+        }
+    }
+    for (index, route) in service.tls.iter().enumerate() {
+        for (at, matched) in route.r#match.iter().enumerate() {
+            warn(format!("spec.tls[{index}].match[{at}]"), &matched.destination_subnets, &matched.gateways);
+        }
+    }
+}
+
+fn tls_route(check: &mut Check, field: &str, route: &TlsRoute, service: &VirtualService) {
+    if route.r#match.is_empty() {
+        check.issue(format_args!("{field}.match"), "a tls entry needs a match with sniHosts", "");
+    }
+    for (index, matched) in route.r#match.iter().enumerate() {
+        let field = format!("{field}.match[{index}]");
+        if matched.port != 0 {
+            check.port(format_args!("{field}.port"), matched.port);
+        }
+        check.labels(format_args!("{field}.sourceLabels"), &matched.source_labels);
+        check.subnets(format_args!("{field}.destinationSubnets"), &matched.destination_subnets);
+        check.hosts(&format!("{field}.sniHosts"), &matched.sni_hosts);
+        for (at, name) in matched.sni_hosts.iter().enumerate() {
+            if !service.hosts.iter().any(|host| covers(host, name)) {
+                let message = format!("no host of spec.hosts covers {name:?}");
+                check.issue(format_args!("{field}.sniHosts[{at}]"), message, format!("add {name:?} to spec.hosts"));
+            }
+        }
+    }
+    tcp_destinations(check, field, &route.route);
+}
+
+fn http_route(check: &mut Check, field: &str, route: &HttpRoute) {
+    for (index, matched) in route.r#match.iter().enumerate() {
+        http_match(check, &format!("{field}.match[{index}]"), matched);
+    }
+    action(check, field, route);
+    weights(check, field, &route.route.iter().map(|to| to.weight).collect::<Vec<_>>());
+    for (index, to) in route.route.iter().enumerate() {
+        destination(check, &format!("{field}.route[{index}].destination"), to.destination.as_ref());
+        headers(check, &format!("{field}.route[{index}].headers"), to.headers.as_ref());
+    }
+    headers(check, &format!("{field}.headers"), route.headers.as_ref());
+    check.span_or_zero(format_args!("{field}.timeout"), route.timeout);
+    retries(check, &format!("{field}.retries"), route.retries.as_ref());
+    fault(check, &format!("{field}.fault"), route.fault.as_ref());
+    rewrite(check, field, route);
+    mirror::validate(check, field, route);
+    if let Some(cors) = &route.cors_policy {
+        cors.validate(check, &format!("{field}.corsPolicy"));
+    }
+}
+
+/// An entry either routes, redirects, answers or delegates requests.
+fn action(check: &mut Check, field: &str, route: &HttpRoute) {
+    let actions =
+        [!route.route.is_empty(), route.redirect.is_some(), route.direct_response.is_some(), route.delegate.is_some()];
+    if actions.into_iter().filter(|set| *set).count() != 1 {
+        check.issue(field, "an entry needs exactly one of route, redirect, directResponse and delegate", "");
+    }
+    if route.delegate.as_ref().is_some_and(|delegate| delegate.name.is_empty()) {
+        check.issue(format_args!("{field}.delegate.name"), "the name of a VirtualService is required", "");
+    }
+    if route.route.is_empty() && route.delegate.is_none() {
+        let misplaced = [("rewrite", route.rewrite.is_some()), ("fault", route.fault.is_some())];
+        for (name, _) in misplaced.iter().filter(|(_, set)| *set) {
+            check.issue(format_args!("{field}.{name}"), format!("{name} works only together with route"), "remove it");
+        }
+        // Istio accepts these.
+        let unused = [
+            ("timeout", route.timeout.is_some()),
+            ("retries", route.retries.is_some()),
+            ("mirror", route.mirror.is_some()),
+            ("mirrors", !route.mirrors.is_empty()),
+        ];
+        for (name, _) in unused.iter().filter(|(_, set)| *set) {
+            check.warn(format_args!("{field}.{name}"), format!("{name} has no effect without route"), "remove it");
+        }
+    }
+    if let Some(to) = &route.redirect {
+        redirect(check, &format!("{field}.redirect"), to);
+    }
+    if let Some(response) = &route.direct_response {
+        direct_response(check, &format!("{field}.directResponse"), response);
+    }
+}
+
+fn redirect(check: &mut Check, field: &str, redirect: &HttpRedirect) {
+    if !matches!(redirect.redirect_code, 0 | 301 | 302 | 303 | 307 | 308) {
+        check.issue(format_args!("{field}.redirectCode"), "the code must be 301, 302, 303, 307 or 308", "");
+    }
+    if !redirect.uri.is_empty() && !redirect.prefix_rewrite.is_empty() {
+        check.issue(field, "uri and prefixRewrite exclude each other", "keep one");
+    }
+    if !matches!(redirect.scheme.as_str(), "" | "http" | "https") {
+        check.issue(format_args!("{field}.scheme"), "the scheme must be http or https", "");
+    }
+    let parts =
+        [("uri", &redirect.uri), ("prefixRewrite", &redirect.prefix_rewrite), ("authority", &redirect.authority)];
+    for (name, part) in parts {
+        check.header_text(format_args!("{field}.{name}"), part);
+    }
+    if redirect.port != 0 {
+        check.port(format_args!("{field}.port"), redirect.port);
+    }
+    if redirect.port != 0 && redirect.derive_port.is_some() {
+        check.issue(field, "port and derivePort exclude each other", "keep one");
+    }
+}
+
+fn direct_response(check: &mut Check, field: &str, response: &HttpDirectResponse) {
+    if !(200..=599).contains(&response.status) {
+        check.issue(format_args!("{field}.status"), "the status must be from 200 to 599", "");
+    }
+    let Some(body) = &response.body else { return };
+    if body.string.is_some() && body.bytes.is_some() {
+        check.issue(format_args!("{field}.body"), "string and bytes exclude each other", "keep one");
+    }
+    let Some(bytes) = body.content().as_ref().map(Vec::len) else {
+        return check.issue(format_args!("{field}.body.bytes"), "the value is not Base64", "write text into string");
+    };
+    if bytes > DIRECT_BODY_BYTES_MAX as usize {
+        let message = format!("the body has {bytes} bytes, but the limit is {DIRECT_BODY_BYTES_MAX}");
+        let name = if body.bytes.is_some() { "bytes" } else { "string" };
+        check.issue(format_args!("{field}.body.{name}"), message, "serve it from a workload");
+    }
+}
+
+fn http_match(check: &mut Check, field: &str, matched: &HttpMatch) {
+    let parts = [
+        ("uri", &matched.uri),
+        ("scheme", &matched.scheme),
+        ("method", &matched.method),
+        ("authority", &matched.authority),
+    ];
+    for (name, part) in parts {
+        if let Some(part) = part {
+            check.string_match(format_args!("{field}.{name}"), part, false);
+        }
+    }
+    // The expression is larger if it ignores case.
+    if let Some(regex) = matched.uri.as_ref().and_then(|uri| uri.regex.as_ref())
+        && matched.ignore_uri_case
+        && types::whole_regex(regex).is_ok()
+        && let Err(error) = types::whole_regex(&ignoring_case(regex))
+    {
+        let message = format!("{regex:?} is not valid together with ignoreUriCase: {error}");
+        check.issue(format_args!("{field}.uri.regex"), message, "");
+    }
+    let maps = [("headers", &matched.headers), ("withoutHeaders", &matched.without_headers)];
+    for (name, map) in maps {
+        for header in map.keys() {
+            let field = format!("{field}.{name}.{header}");
+            if claims::is_claim(header) {
+                claims::validate(check, &field, header);
+            } else {
+                check.header_name(field, header);
+            }
+        }
+        string_matches(check, &format!("{field}.{name}"), map);
+    }
+    string_matches(check, &format!("{field}.queryParams"), &matched.query_params);
+    if matched.query_params.contains_key("") {
+        check.issue(format_args!("{field}.queryParams"), "a query parameter needs a name", "");
+    }
+    check.labels(format_args!("{field}.sourceLabels"), &matched.source_labels);
+    if !matched.stat_prefix.is_empty() {
+        let message = "only an Envoy keeps statistics of single routes";
+        check.warn(format_args!("{field}.statPrefix"), message, "the built-in proxy logs a route's name");
+    }
+    if matched.port != 0 {
+        check.port(format_args!("{field}.port"), matched.port);
+    }
+}
+
+fn string_matches(check: &mut Check, field: &str, matches: &BTreeMap<String, StringMatch>) {
+    for (name, value) in matches {
+        check.string_match(format_args!("{field}.{name}"), value, true);
+    }
+}
+
+/// A single destination gets all requests. Of several, at least one needs a weight.
+fn weights(check: &mut Check, field: &str, weights: &[u32]) {
+    let sum: u64 = weights.iter().copied().map(u64::from).sum();
+    if weights.len() > 1 && sum == 0 {
+        check.issue(format_args!("{field}.route"), "at least one destination needs a weight above 0", "");
+    }
+    if sum > u64::from(u32::MAX) {
+        check.issue(format_args!("{field}.route"), "the sum of the weights is too large", "use percentages");
+    }
+}
+
+pub(super) fn destination(check: &mut Check, field: &str, destination: Option<&Destination>) {
+    let Some(destination) = destination else { return check.issue(field, "the entry needs a destination", "") };
+    if destination.host == "*" {
+        check.issue(
+            format_args!("{field}.host"),
+            "a destination cannot be all hosts",
+            "name the host of a Service or ServiceEntry",
+        );
+    } else {
+        check.host(format_args!("{field}.host"), &destination.host);
+    }
+    if let Some(port) = &destination.port {
+        check.port(format_args!("{field}.port.number"), port.number);
+    }
+}
+
+fn headers(check: &mut Check, field: &str, headers: Option<&Headers>) {
+    let Some(Headers { request, response }) = headers else { return };
+    operations(check, &format!("{field}.request"), request.as_ref(), true);
+    operations(check, &format!("{field}.response"), response.as_ref(), false);
+}
+
+fn operations(check: &mut Check, field: &str, operations: Option<&HeaderOperations>, is_request: bool) {
+    let Some(HeaderOperations { set, add, remove }) = operations else { return };
+    for (name, value) in set {
+        let field = format!("{field}.set.{name}");
+        if is_request && is_authority(name) {
+            authority(check, &field, value);
+        } else {
+            header(check, &field, name);
+            check.header_value(field, value);
+        }
+    }
+    for (name, value) in add {
+        let field = format!("{field}.add.{name}");
+        header(check, &field, name);
+        check.header_value(field, value);
+    }
+    for (index, name) in remove.iter().enumerate() {
+        header(check, &format!("{field}.remove[{index}]"), name);
+    }
+}
+
+fn authority(check: &mut Check, field: &str, host: &str) {
+    if host.contains('%') {
+        check.issue(field, "a host cannot have variables: it is sent as it is written", "remove the %");
+    }
+    check.header_text(field, host);
+}
+
+fn header(check: &mut Check, field: &str, name: &str) {
+    if is_authority(name) {
+        check.issue(field, format!("{name} can only be set, and only on requests"), "use rewrite.authority");
+    } else {
+        check.header_name(field, name);
+    }
+}
+
+/// Checks the retry policy of a route or of the mesh.
+pub(crate) fn retries(check: &mut Check, field: &str, retries: Option<&HttpRetry>) {
+    let Some(retries) = retries else { return };
+    if retries.attempts > ATTEMPTS_MAX {
+        check.issue(format_args!("{field}.attempts"), format!("at most {ATTEMPTS_MAX} attempts are allowed"), "");
+    }
+    check.span_or_zero(format_args!("{field}.perTryTimeout"), retries.per_try_timeout);
+    check.span(format_args!("{field}.backoff"), retries.backoff);
+    for condition in retries.retry_on.split(',').map(str::trim).filter(|condition| !condition.is_empty()) {
+        let status = condition.parse().is_ok_and(|status: u32| (100..=599).contains(&status));
+        if !status && !RETRY_CONDITIONS.contains(&condition) {
+            let suggestion = did_you_mean(condition, RETRY_CONDITIONS.iter().copied());
+            check.issue(format_args!("{field}.retryOn"), format!("unknown condition {condition:?}"), suggestion);
+        }
+    }
+}
+
+fn fault(check: &mut Check, field: &str, fault: Option<&HttpFault>) {
+    let Some(fault) = fault else { return };
+    if fault.delay.is_none() && fault.abort.is_none() {
+        check.issue(field, "a fault needs a delay or an abort", "");
+    }
+    if let Some(delay) = &fault.delay {
+        let field = format!("{field}.delay");
+        check.percentage(format_args!("{field}.percentage.value"), delay.percentage.as_ref());
+        if delay.percent > 100 {
+            let message = format!("{} is not a percentage: use 0 to 100", delay.percent);
+            check.issue(format_args!("{field}.percent"), message, "");
+        }
+        match delay.fixed_delay {
+            Some(span) => check.span(format_args!("{field}.fixedDelay"), Some(span)),
+            None => check.issue(&field, "a delay needs a fixedDelay", ""),
+        }
+    }
+    if let Some(abort) = &fault.abort {
+        let field = format!("{field}.abort");
+        check.percentage(format_args!("{field}.percentage.value"), abort.percentage.as_ref());
+        match (&abort.http_status, &abort.grpc_status) {
+            (Some(status), None) if (200..=599).contains(status) => {}
+            (Some(_), None) => {
+                check.issue(format_args!("{field}.httpStatus"), "the status must be from 200 to 599", "");
+            }
+            (None, Some(status)) if grpc_status(status).is_some() => {}
+            (None, Some(status)) => {
+                check.issue(format_args!("{field}.grpcStatus"), format!("{status:?} is not a gRPC status"), "");
+            }
+            _ => check.issue(field, "an abort needs exactly one of httpStatus and grpcStatus", ""),
+        }
+    }
+}
+
+fn rewrite(check: &mut Check, field: &str, route: &HttpRoute) {
+    let Some(rewrite) = &route.rewrite else { return };
+    let field = format!("{field}.rewrite");
+    if rewrite.uri.is_empty() && rewrite.authority.is_empty() && rewrite.uri_regex_rewrite.is_none() {
+        check.issue(&field, "a rewrite needs one of uri, authority and uriRegexRewrite", "");
+    }
+    if !rewrite.uri.is_empty() && !rewrite.uri.starts_with('/') {
+        check.issue(
+            format_args!("{field}.uri"),
+            "a path must start with /",
+            format!("use {:?}", format!("/{}", rewrite.uri)),
+        );
+    }
+    check.header_text(format_args!("{field}.uri"), &rewrite.uri);
+    if let Some(regex) = &rewrite.uri_regex_rewrite {
+        check.regex_rewrite(&format!("{field}.uriRegexRewrite"), &regex.r#match, &regex.rewrite);
+        if !rewrite.uri.is_empty() {
+            check.issue(&field, "uri and uriRegexRewrite exclude each other", "keep one");
+        }
+    }
+    if !rewrite.authority.is_empty() {
+        authority(check, &format!("{field}.authority"), &rewrite.authority);
+    }
+}
+
+fn tcp_route(check: &mut Check, field: &str, route: &TcpRoute) {
+    for (index, matched) in route.r#match.iter().enumerate() {
+        if matched.port != 0 {
+            check.port(format_args!("{field}.match[{index}].port"), matched.port);
+        }
+        check.subnets(format_args!("{field}.match[{index}].destinationSubnets"), &matched.destination_subnets);
+        check.labels(format_args!("{field}.match[{index}].sourceLabels"), &matched.source_labels);
+    }
+    tcp_destinations(check, field, &route.route);
+}
+
+fn tcp_destinations(check: &mut Check, field: &str, route: &[TcpDestination]) {
+    if route.is_empty() {
+        check.issue(format_args!("{field}.route"), "the entry needs a destination", "");
+    }
+    weights(check, field, &route.iter().map(|to| to.weight).collect::<Vec<_>>());
+    for (index, to) in route.iter().enumerate() {
+        destination(check, &format!("{field}.route[{index}].destination"), to.destination.as_ref());
+    }
+}
+
+/// The regular expression that ignores case.
+pub fn ignoring_case(regex: &str) -> String {
+    format!("(?i){regex}")
+}

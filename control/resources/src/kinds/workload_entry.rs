@@ -1,0 +1,118 @@
+//! Istio's `WorkloadEntry`.
+
+use std::{collections::BTreeMap, net::IpAddr};
+
+use super::{
+    ConfigKind, Names,
+    check::{Check, is_dns_name},
+    destination_rule::{LOCALITY_LABELS, Locality},
+    names::{NETWORKING, NETWORKING_VERSIONS},
+};
+use crate::document::field::message;
+
+message! {
+    /// One instance of a workload.
+    WorkloadEntry {
+        /// An IP address. For a `ServiceEntry` with DNS resolution it may be a DNS name.
+        address: String,
+        /// The number of each port, by its name.
+        ports: BTreeMap<String, u32>,
+        labels: BTreeMap<String, String>,
+        /// `REGION/ZONE/SUBZONE`.
+        locality: String,
+        /// The workload's share of the traffic, relative to others; 0 means 1.
+        weight: u32,
+        service_account: String,
+        /// For `failoverPriority`. Callers of all networks connect to `address` directly.
+        network: String,
+    }
+}
+
+/// The label with the network of a workload.
+pub(super) const NETWORK_LABEL: &str = "topology.istio.io/network";
+
+impl ConfigKind for WorkloadEntry {
+    const NAMES: Names = Names {
+        kind: "WorkloadEntry",
+        group: NETWORKING,
+        versions: NETWORKING_VERSIONS,
+        plural: "workloadentries",
+        short: &["we"],
+    };
+
+    const HAS_REFERENCES: bool = false;
+
+    fn validate(&self, check: &mut Check) {
+        check_workload(check, "spec", self, true);
+        if !self.has_ip() && is_dns_name(&self.address) {
+            let message = "only a ServiceEntry with resolution DNS uses a workload whose address is a name";
+            check.warn("spec.address", message, "for a Service, write the IP address");
+        }
+    }
+}
+
+impl WorkloadEntry {
+    /// Whether its address needs no DNS.
+    pub fn has_ip(&self) -> bool {
+        self.address.parse::<IpAddr>().is_ok()
+    }
+
+    /// The port of its proxy in front of the application's port `number`.
+    pub fn proxy_port(&self, number: u32) -> Option<u32> {
+        let (name, _) = app_ports(&self.labels).find(|(_, port)| u32::from(*port) == number)?;
+        self.ports.get(name).copied()
+    }
+
+    /// Where it runs: as its field says, else as its labels say.
+    pub fn locality(&self) -> Locality<'_> {
+        if self.locality.is_empty() { Locality::of_labels(&self.labels) } else { Locality::parse(&self.locality) }
+    }
+
+    /// The value of a label; empty without one. Locality and network count as labels.
+    pub fn label(&self, name: &str) -> &str {
+        match LOCALITY_LABELS.iter().position(|label| *label == name) {
+            Some(part) => self.locality().0[part],
+            None if name == NETWORK_LABEL && !self.network.is_empty() => &self.network,
+            None => self.labels.get(name).map_or("", String::as_str),
+        }
+    }
+}
+
+/// The names and numbers of the application's own ports. A proxy registers them as labels.
+pub fn app_ports(labels: &BTreeMap<String, String>) -> impl Iterator<Item = (&str, u16)> {
+    labels.iter().filter_map(|(label, port)| Some((label.strip_prefix("app-port.meshstore.io/")?, port.parse().ok()?)))
+}
+
+/// Checks a workload at `field`. `allows_dns`: whether its address may be a DNS name.
+pub(super) fn check_workload(check: &mut Check, field: &str, entry: &WorkloadEntry, allows_dns: bool) {
+    let address = format!("{field}.address");
+    if entry.address.starts_with("unix://") {
+        let message = "a Unix socket cannot be an endpoint: callers on other hosts would not reach it";
+        check.issue(address, message, "let the workload listen on a TCP port");
+    } else if entry.address.is_empty() && !entry.network.is_empty() {
+        check.issue(address, "the address is missing, and the mesh has no gateways between networks", "");
+    } else if allows_dns && !entry.has_ip() {
+        if !is_dns_name(&entry.address) {
+            check.issue(address, format!("{:?} is neither an IP address nor a DNS name", entry.address), "");
+        }
+    } else {
+        check.ip(address, &entry.address);
+    }
+    check_template(check, field, entry);
+}
+
+/// Checks all fields but the address.
+pub(super) fn check_template(check: &mut Check, field: &str, entry: &WorkloadEntry) {
+    check.labels(format_args!("{field}.labels"), &entry.labels);
+    for (name, port) in &entry.ports {
+        check.port_name(format_args!("{field}.ports.{name}"), name);
+        check.port(format_args!("{field}.ports.{name}"), *port);
+    }
+    if entry.locality.split('/').count() > 3 {
+        check.issue(format_args!("{field}.locality"), "a locality has at most three parts: REGION/ZONE/SUBZONE", "");
+    }
+    if !entry.service_account.is_empty() && types::ServiceAccount::parse(&entry.service_account).is_err() {
+        let message = format!("{:?} is not a valid service account", entry.service_account);
+        check.issue(format_args!("{field}.serviceAccount"), message, "");
+    }
+}

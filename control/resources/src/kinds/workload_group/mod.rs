@@ -1,0 +1,100 @@
+//! Istio's `WorkloadGroup`: what the workloads that register themselves have in common.
+//!
+//! - A workload belongs to the group of its namespace whose labels it has. Of several, the one with most labels counts.
+//! - A workload of the group's service account may name the group instead, by a label. It then gets the group's labels, for its
+//!   entry and for its proxy alike. So a policy that selects the entry is never missing in the proxy.
+//! - What a workload says itself has precedence. A group never changes an identity.
+
+mod probe;
+
+use std::collections::BTreeMap;
+
+use super::{
+    ConfigKind, Names,
+    check::Check,
+    destination_rule::Locality,
+    names::{NETWORKING, NETWORKING_VERSIONS},
+    workload_entry::{NETWORK_LABEL, WorkloadEntry, check_template},
+};
+use crate::document::{Unsupported, field::message};
+use probe::ReadinessProbe;
+
+pub use probe::ip;
+
+/// Labels by their names.
+pub type Labels = BTreeMap<String, String>;
+
+message! {
+    /// A template for the entries of workloads, and their readiness probe.
+    WorkloadGroup {
+        metadata: GroupMetadata,
+        /// Without an address.
+        template: WorkloadEntry,
+        probe: Option<Box<ReadinessProbe>>,
+    }
+}
+
+message! {
+    GroupMetadata {
+        labels: BTreeMap<String, String>,
+        annotations: BTreeMap<String, String>,
+    }
+}
+
+impl ConfigKind for WorkloadGroup {
+    const NAMES: Names = Names {
+        kind: "WorkloadGroup",
+        group: NETWORKING,
+        versions: NETWORKING_VERSIONS,
+        plural: "workloadgroups",
+        short: &["wg"],
+    };
+
+    const UNSUPPORTED: &'static [Unsupported] = &[Unsupported::refused(
+        "ReadinessProbe",
+        &["exec"],
+        "configuration must not run programs on the hosts of workloads: use httpGet, tcpSocket or grpc",
+    )];
+
+    const HAS_REFERENCES: bool = false;
+
+    fn validate(&self, check: &mut Check) {
+        check.labels("spec.metadata.labels", &self.metadata.labels);
+        check_template(check, "spec.template", &self.template);
+        if !self.template.address.is_empty() {
+            check.warn("spec.template.address", "this has no effect: each workload registers its own address", "");
+        }
+        if let Some(probe) = &self.probe {
+            probe.validate(check);
+        }
+    }
+}
+
+impl WorkloadGroup {
+    /// The service account of its workloads.
+    pub fn account(&self) -> &str {
+        if self.template.service_account.is_empty() { "default" } else { &self.template.service_account }
+    }
+
+    /// The labels that it gives its workloads.
+    pub fn labels(&self) -> Labels {
+        self.template.labels.clone().into_iter().chain(self.metadata.labels.clone()).collect()
+    }
+
+    /// Adds the labels that a member lacks. Locality and network are labels, too.
+    pub fn complete(&self, labels: &mut Labels) {
+        let WorkloadEntry { locality, network, .. } = &self.template;
+        if Locality::of_labels(labels) == Locality::default() {
+            labels.extend(Locality::parse(locality).labels());
+        }
+        add_missing(labels, self.labels());
+        add_missing(labels, (!network.is_empty()).then(|| (NETWORK_LABEL.to_owned(), network.clone())));
+    }
+}
+
+/// Adds the defaults whose names `own` lacks.
+pub fn add_missing<V>(own: &mut BTreeMap<String, V>, defaults: impl IntoIterator<Item = (String, V)>) {
+    for (name, value) in defaults {
+        own.entry(name).or_insert(value);
+    }
+}

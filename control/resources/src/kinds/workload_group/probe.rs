@@ -1,0 +1,111 @@
+//! The readiness probe of a group. Each member's proxy runs it, and registers the workload only while it passes.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use proto::mesh::HttpProbe;
+
+use crate::{
+    document::field::{choice, message},
+    kinds::{check::Check, health_check::check_path},
+};
+
+message! {
+    /// As in Kubernetes. Exactly one of `httpGet`, `tcpSocket` and `grpc` is set.
+    ReadinessProbe {
+        initial_delay_seconds: u32,
+        timeout_seconds: u32,
+        period_seconds: u32,
+        success_threshold: u32,
+        failure_threshold: u32,
+        http_get: Option<HttpGet>,
+        tcp_socket: Option<TcpSocket>,
+        grpc: Option<GrpcProbe>,
+    }
+}
+
+message! {
+    /// Passes with a status from 200 to 399.
+    HttpGet {
+        path: String,
+        port: u32,
+        /// An IP address. By default the loopback.
+        host: String,
+        scheme: ProbeScheme,
+        http_headers: Vec<ProbeHeader>,
+    }
+}
+
+choice! {
+    ProbeScheme { Http = "HTTP", Https = "HTTPS", }
+}
+
+message! {
+    ProbeHeader {
+        name: String,
+        value: String,
+    }
+}
+
+message! {
+    TcpSocket {
+        host: String,
+        port: u32,
+    }
+}
+
+message! {
+    GrpcProbe {
+        port: u32,
+        service: String,
+    }
+}
+
+/// The address that a probe's `host` means. `None` if it is not an IP address.
+pub fn ip(host: &str) -> Option<IpAddr> {
+    if matches!(host, "" | "localhost") { Some(Ipv4Addr::LOCALHOST.into()) } else { host.parse().ok() }
+}
+
+impl ReadinessProbe {
+    /// The field that says how to probe, with its host and port. `None` unless there is exactly one.
+    pub fn target(&self) -> Option<(&'static str, &str, u32)> {
+        match (&self.http_get, &self.tcp_socket, &self.grpc) {
+            (Some(http), None, None) => Some(("httpGet", &http.host, http.port)),
+            (None, Some(tcp), None) => Some(("tcpSocket", &tcp.host, tcp.port)),
+            (None, None, Some(grpc)) => Some(("grpc", "", grpc.port)),
+            _ => None,
+        }
+    }
+
+    pub(super) fn validate(&self, check: &mut Check) {
+        let Some((method, host, port)) = self.target() else {
+            return check.issue("spec.probe", "exactly one of httpGet, tcpSocket and grpc is required", "");
+        };
+        check.port(format_args!("spec.probe.{method}.port"), port);
+        if ip(host).is_none() {
+            let message = format!("{host:?} is not an IP address: a proxy probes its own workload");
+            check.issue(
+                format_args!("spec.probe.{method}.host"),
+                message,
+                "for a virtual host, set Host in httpHeaders",
+            );
+        }
+        let Some(get) = &self.http_get else { return };
+        check_path(check, "spec.probe.httpGet.path", &get.compile().path);
+        for (index, header) in get.http_headers.iter().enumerate() {
+            check.header_name(format_args!("spec.probe.httpGet.httpHeaders[{index}].name"), &header.name);
+            check.header_text(format_args!("spec.probe.httpGet.httpHeaders[{index}].value"), &header.value);
+        }
+    }
+}
+
+impl HttpGet {
+    pub fn compile(&self) -> HttpProbe {
+        let path = format!("/{}", self.path.trim_start_matches('/'));
+        let mut probe = HttpProbe { path, tls: self.scheme == ProbeScheme::Https, ..HttpProbe::default() };
+        for ProbeHeader { name, value } in &self.http_headers {
+            let entry = probe.headers.entry(name.to_ascii_lowercase());
+            entry.and_modify(|values| *values = format!("{values}, {value}")).or_insert_with(|| value.clone());
+        }
+        probe
+    }
+}

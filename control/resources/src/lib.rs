@@ -1,0 +1,30 @@
+//! The kinds of configuration as Rust types: Istio's, the Gateway API's, Kubernetes' and our own.
+//!
+//! Owns: the schema of each kind, reading it from YAML, its canonical JSON, and the validation of one resource by itself.
+//! In:   YAML or JSON that people wrote; values of the store.
+//! Out:  typed [`Resource`]s, and [`Problem`]s with file, line and field.
+//!
+//! - Nothing here knows of more than one resource. References between resources are the subject of the crate `config`.
+//! - Canonical JSON of equal resources is equal, byte for byte.
+//! - Nothing here does IO, and outside input never causes a panic.
+
+mod document;
+mod host;
+pub mod kinds;
+mod parse;
+#[cfg(test)]
+mod testing;
+
+pub use document::{
+    Code, Problem, closest, did_you_mean,
+    field::{GoDuration, Percent, StringMatch},
+};
+pub use host::{
+    DOMAIN, MESH, Protocol, ROOT_NAMESPACE, Resolution, Subnet, covers, full_name, more_specific, narrower, selects,
+    visible,
+};
+pub use kinds::{
+    Check, CipherError, Id, Issue, KEY_PREFIX, Kind, KindFilter, Metadata, Resource, Spec, Stored, Typed,
+    UnreadableResource, is_dns_name, is_label,
+};
+pub use parse::{Documents, Origin, Parsed, SourceText, parse};

@@ -1,0 +1,230 @@
+//! Reads resources from YAML sources.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use crate::{
+    document::{self, Finding, Node, Problem, Value},
+    kinds::{Id, Kind, Resource, other_kind},
+};
+
+/// The text of a file, and its name for error messages.
+#[derive(Clone, Debug)]
+pub struct SourceText {
+    /// The name of the file.
+    pub name: String,
+    /// YAML or JSON documents.
+    pub text: String,
+}
+
+/// The document that a resource was read from. It gives problems that are found later their lines.
+#[derive(Clone, Debug)]
+pub struct Origin {
+    source: Arc<SourceText>,
+    document: Arc<Node>,
+}
+
+impl Origin {
+    /// A problem with a field of the document.
+    pub fn problem(&self, id: &Id, field: &str, message: String, suggestion: String) -> Problem {
+        Problem {
+            source: self.source.name.clone(),
+            line: document::line_of(&self.document, field, &self.source.text),
+            field: field.to_owned(),
+            message,
+            suggestion,
+            resource: id.to_string(),
+            code: None,
+        }
+    }
+
+    /// The `resourceVersion` that the stored resource must still have. A document with a `uid` comes from Kubernetes, whose
+    /// versions mean nothing here.
+    pub fn expected_version(&self) -> Option<String> {
+        let metadata = &self.document.get("metadata")?.node;
+        match &metadata.get("resourceVersion").filter(|_| metadata.get("uid").is_none())?.node.value {
+            Value::Text(version) if !version.is_empty() => Some(version.clone()),
+            Value::Integer(version) => Some(version.to_string()),
+            _ => None,
+        }
+    }
+}
+
+/// A resource with the document that it was read from.
+#[derive(Clone, Debug)]
+pub struct Parsed {
+    /// What the document declares.
+    pub resource: Resource,
+    /// Where it was read.
+    pub origin: Origin,
+    /// About fields of the document that the resource lacks, since they have no effect.
+    pub warnings: Vec<Problem>,
+}
+
+/// The documents of some sources.
+#[derive(Debug, Default)]
+pub struct Documents {
+    /// The resources that could be read.
+    pub parsed: Vec<Parsed>,
+    /// Those with Kustomize's `$patch: delete`. They need no more than a name.
+    pub deleted: Vec<Parsed>,
+    /// A warning for each document of a kind that the mesh does not need.
+    pub passed_over: Vec<Problem>,
+    /// Why documents could not be read.
+    pub problems: Vec<Problem>,
+}
+
+impl Documents {
+    /// Reads all documents of all sources.
+    pub fn read(sources: &[SourceText], default_namespace: &str) -> Self {
+        let mut reader = Reader { default_namespace, found: Self::default() };
+        for source in sources {
+            reader.source(source);
+        }
+        reader.refuse_duplicates();
+        reader.found
+    }
+}
+
+/// The resources of all sources that could be read, and all problems.
+pub fn parse(sources: &[SourceText], default_namespace: &str) -> (Vec<Parsed>, Vec<Problem>) {
+    let Documents { parsed, problems, .. } = Documents::read(sources, default_namespace);
+    (parsed, problems)
+}
+
+struct Reader<'a> {
+    default_namespace: &'a str,
+    found: Documents,
+}
+
+impl Reader<'_> {
+    fn source(&mut self, source: &SourceText) {
+        match Node::documents(&source.text) {
+            Ok(documents) => {
+                let source = Arc::new(source.clone());
+                for document in documents {
+                    self.document(&source, document);
+                }
+            }
+            Err(error) => {
+                let (line, message) = (error.line, format!("the file {}", error.message));
+                self.found.problems.push(Problem { source: source.name.clone(), line, message, ..Problem::default() });
+            }
+        }
+    }
+
+    fn document(&mut self, source: &Arc<SourceText>, document: Node) {
+        if document.value == Value::Null {
+            return;
+        }
+        let text = |field| document.get(field).and_then(|entry| entry.node.text()).unwrap_or_default();
+        if text("kind") == "List" {
+            return self.list(source, &document);
+        }
+        if let Some(other) = other_kind(text("apiVersion"), text("kind")) {
+            let label = label(text("kind"), &document, self.default_namespace);
+            let (line, message) = (document.line_of("kind"), other.message(&label));
+            let finding = Finding { line, field: "kind".to_owned(), message, ..Finding::default() };
+            let list = if other.is_ignored { &mut self.found.passed_over } else { &mut self.found.problems };
+            return list.push(problem(source, &label, finding));
+        }
+        match kind_of(&document) {
+            Ok(kind) => self.resource(source, kind, document),
+            Err(finding) => self.refuse(source, "", finding),
+        }
+    }
+
+    /// Reads the items of Kubernetes' `v1 List`.
+    fn list(&mut self, source: &Arc<SourceText>, list: &Node) {
+        let Some(items) = list.get("items") else { return };
+        if let Value::List(documents) = &items.node.value {
+            return documents.iter().for_each(|document| self.document(source, document.clone()));
+        }
+        let message = format!("expected a list, found {}", items.node.describe());
+        let finding = Finding { line: items.line, field: "items".to_owned(), message, ..Finding::default() };
+        self.refuse(source, "", finding);
+    }
+
+    fn resource(&mut self, source: &Arc<SourceText>, kind: Kind, mut document: Node) {
+        let is_deleted = take_deletion(&mut document);
+        let mut findings = Vec::new();
+        let resource = Resource::decode(kind, &document, self.default_namespace, &mut findings);
+        let label = label(kind.name(), &document, self.default_namespace);
+        let (warnings, mistakes): (Vec<_>, Vec<_>) = findings.into_iter().partition(|finding| finding.is_warning);
+        for finding in mistakes {
+            self.refuse(source, &label, finding);
+        }
+        if let Some(resource) = resource {
+            let origin = Origin { source: source.clone(), document: Arc::new(document) };
+            let warnings = warnings.into_iter().map(|finding| problem(source, &label, finding)).collect();
+            let list = if is_deleted { &mut self.found.deleted } else { &mut self.found.parsed };
+            list.push(Parsed { resource, origin, warnings });
+        }
+    }
+
+    fn refuse(&mut self, source: &SourceText, resource: &str, finding: Finding) {
+        self.found.problems.push(problem(source, resource, finding));
+    }
+
+    /// A call must not contain the same resource twice.
+    fn refuse_duplicates(&mut self) {
+        let mut first = BTreeMap::<&Id, &Origin>::new();
+        for Parsed { resource, origin, .. } in self.found.parsed.iter().chain(&self.found.deleted) {
+            let Some(earlier) = first.insert(&resource.id, origin) else { continue };
+            let at = format!("{}, line {}", earlier.source.name, earlier.document.line);
+            let message = format!("{} is also in {at}", resource.id);
+            let suggestion = "keep one of them".to_owned();
+            self.found.problems.push(origin.problem(&resource.id, "metadata.name", message, suggestion));
+        }
+    }
+}
+
+/// Removes `$patch: delete`. Returns whether the document had it.
+fn take_deletion(document: &mut Node) -> bool {
+    let Value::Map(entries) = &mut document.value else { return false };
+    let found = entries.iter().position(|entry| entry.key == "$patch" && entry.node.text() == Some("delete"));
+    found.map(|index| entries.remove(index)).is_some()
+}
+
+fn problem(source: &SourceText, resource: &str, finding: Finding) -> Problem {
+    let Finding { line, field, message, suggestion, .. } = finding;
+    Problem { source: source.name.clone(), line, field, message, suggestion, resource: resource.to_owned(), code: None }
+}
+
+/// The kind and name of a document for error messages. The name may be missing.
+fn label(kind: &str, document: &Node, default_namespace: &str) -> String {
+    let metadata = document.get("metadata");
+    let field = |name| metadata.and_then(|metadata| metadata.node.get(name)).and_then(|entry| entry.node.text());
+    match field("name") {
+        Some(name) if Kind::named(kind).any(|kind| !kind.is_namespaced()) => format!("{kind} {name}"),
+        Some(name) => format!("{kind} {}/{name}", field("namespace").unwrap_or(default_namespace)),
+        None => kind.to_owned(),
+    }
+}
+
+fn kind_of(document: &Node) -> Result<Kind, Finding> {
+    if !matches!(document.value, Value::Map(_)) {
+        let message = format!("expected a resource, found {}", document.describe());
+        return Err(Finding { line: document.line, message, ..Finding::default() });
+    }
+    let text = |field: &str| {
+        let (line, message) = match document.get(field) {
+            None => (document.line, format!("a resource needs the field {field:?}")),
+            Some(entry) => match entry.node.text() {
+                Some(text) => return Ok(text),
+                None => (entry.line, format!("expected text, found {}", entry.node.describe())),
+            },
+        };
+        Err(Finding { line, field: field.to_owned(), message, ..Finding::default() })
+    };
+    let (api_version, kind) = (text("apiVersion")?, text("kind")?);
+    Kind::of_document(api_version, kind).map_err(|unknown| Finding {
+        line: document.line_of(unknown.field),
+        field: unknown.field.to_owned(),
+        message: unknown.message,
+        suggestion: unknown.suggestion,
+        is_warning: false,
+    })
+}
+
+#[cfg(test)]
+mod tests;
