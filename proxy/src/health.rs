@@ -20,10 +20,10 @@ use tokio::{
     sync::{Notify, watch},
     time::{Instant, sleep, timeout},
 };
+use xds::{CheckMethod, HttpCheck};
 
 use crate::{
     capture::AppNetwork,
-    config::{CheckMethod, HttpCheck},
     probe,
     settings::{Config, InboundPort, Limits},
     telemetry::{Part, Problems},

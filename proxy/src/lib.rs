@@ -23,8 +23,8 @@
 //!
 //! `envoy` runs an Envoy in place of all that, with the same identity and registration.
 
+mod ads;
 mod capture;
-mod config;
 mod envoy;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
@@ -45,10 +45,8 @@ mod state_dir;
 mod tcp;
 mod telemetry;
 mod upstream;
-mod verdict;
 mod worker;
 mod workload_api;
-mod xds;
 
 pub use capture::{Capture, SocketRequest};
 pub use handover::{Handover, NamedFiles};
@@ -58,4 +56,3 @@ pub use listener::listen;
 pub use run::{ProxyError, run};
 pub use servers::{ServerAddress, ServersUnreachable};
 pub use settings::{AccessLogTarget, Config, InboundPort, JoinToken, Limits, Program, Role, TcpOutbound};
-pub use verdict::{Verdict, verdict};

@@ -11,8 +11,7 @@ use hyper::{
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-
-use crate::config::{CheckMethod, HttpCheck, grpc};
+use xds::{CheckMethod, HttpCheck, grpc};
 
 const USER_AGENT: HeaderValue = HeaderValue::from_static("meshstore-health-check");
 /// The longest answer that is read.

@@ -17,10 +17,10 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 use tonic::{Code, Status};
+use xds::{CheckMethod, HttpCheck};
 
 use crate::{
     capture::AppNetwork,
-    config::{CheckMethod, HttpCheck},
     health::authority,
     probe::{self, Failure, Streak},
     servers::{Link, Links},

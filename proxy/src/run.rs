@@ -13,10 +13,11 @@ use arc_swap::ArcSwap;
 use tokio::{task::JoinHandle, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::Status;
+use xds::Workload;
 
 use crate::{
+    ads::{self, AwaitedHosts, Client, Snapshot, SnapshotBuilder},
     capture::{self, AppNetwork, Captured},
-    config::Workload,
     envoy,
     health::HealthChecker,
     http::MirrorBudget,
@@ -31,7 +32,6 @@ use crate::{
     upstream::ClusterBuilder,
     worker::{Shared, Workers},
     workload_api::Programs,
-    xds::{self, AwaitedHosts, Client, Snapshot, SnapshotBuilder},
 };
 
 /// How often idle upstream connections are closed, and those that the endpoint has closed.
@@ -156,7 +156,7 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyErr
     );
     let (from, telemetry, until) = (servers.clone(), shared.telemetry.clone(), end.clone());
     let mut renewal = tasks.spawn(async move { identity.renew(&from, &telemetry.gauges, until).await });
-    tasks.spawn(xds::keep_on_disk(dir, client.resources.clone(), end.clone()));
+    tasks.spawn(ads::keep_on_disk(dir, client.resources.clone(), end.clone()));
     tasks.spawn(sweep(shared.clone(), end.clone()));
     let accept = CancellationToken::new();
     let serving = tasks.spawn(client.run(links, accept.clone()));

@@ -270,7 +270,7 @@ types::limits! {
         /// Bytes of an HTTP/2 request's decoded headers.
         pub h2_header_bytes_max: u32 = 60 << 10,
         /// Bytes of a request target.
-        pub uri_bytes_max: usize = 32 << 10,
+        pub uri_bytes_max: usize = xds::URI_BYTES_MAX,
         /// Concurrent streams of a client's HTTP/2 connection.
         pub h2_streams_max: u32 = 100,
         /// Bytes that each stream of an HTTP/2 connection may hold in either direction.

@@ -11,13 +11,13 @@ use tokio::{runtime, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
+    ads::{AwaitedHosts, Snapshot},
     capture::Captured,
     http::MirrorBudget,
     listener::OpenConnections,
     resolve::RequestedHosts,
     settings::Limits,
     telemetry::Telemetry,
-    xds::{AwaitedHosts, Snapshot},
 };
 
 /// The state that all workers share.

@@ -4,15 +4,9 @@ use std::{fmt, net::SocketAddr, sync::Arc, time::Duration};
 
 use http::{Request, header::HOST};
 use tokio::time::{sleep, timeout};
+use xds::{Action, ConnectionInfo, RequestView, Route, Routes};
 
-use crate::{
-    config::{Action, ConnectionInfo, RequestView, Route, Routes},
-    resolve::HostFailure,
-    tcp,
-    upstream::Cluster,
-    worker::Shared,
-    xds::Snapshot,
-};
+use crate::{ads::Snapshot, resolve::HostFailure, tcp, upstream::Cluster, worker::Shared};
 
 /// Istio's names of the routes for hosts that the mesh does not know.
 const UNKNOWN_HOSTS: [&str; 2] = ["allow_any", "block_all"];

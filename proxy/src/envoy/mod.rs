@@ -22,6 +22,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::bootstrap::Bootstrap;
 use crate::{
+    ads,
     health::HealthChecker,
     identity::Identity,
     register::Registration,
@@ -31,7 +32,6 @@ use crate::{
     state_dir::StateDir,
     telemetry::{Gauges, Problems},
     workload_api::Programs,
-    xds,
 };
 
 /// How often the proxy looks whether Envoy's inbound listeners are open.
@@ -57,7 +57,7 @@ pub(crate) async fn run(config: Config, program: &Path, stop: CancellationToken)
     }
     let Some(link) = stop.run_until_cancelled(links.next()).await else { return Ok(()) };
 
-    let node = xds::node(&config, config.address_towards(link.address));
+    let node = ads::node(&config, config.address_towards(link.address));
     let path = dir.path().canonicalize().map_err(cannot("open the state directory"))?;
     let server_id = server_id(&credentials.trust_domain());
     let bootstrap =

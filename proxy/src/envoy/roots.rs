@@ -18,12 +18,12 @@ use proto::{
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
+use xds::MESH_ROOTS;
 
 use crate::{
-    config::MESH_ROOTS,
+    ads,
     identity::Trust,
     servers::{Link, Links},
-    xds,
 };
 
 /// Requests that wait to be sent. There is one for each response.
@@ -74,7 +74,7 @@ async fn receive(node: &Node, trust: &Trust, link: &Link) -> Result<(), Status> 
 
 fn accept(trust: &Trust, response: DeltaDiscoveryResponse) -> Result<(), String> {
     let roots = response.resources.into_iter().filter_map(|resource| resource.resource);
-    roots.into_iter().try_for_each(|any| xds::accept_roots(trust, &any)).map_err(|error| error.to_string())
+    roots.into_iter().try_for_each(|any| ads::accept_roots(trust, &any)).map_err(|error| error.to_string())
 }
 
 fn refusal(message: String) -> rpc::Status {

@@ -15,17 +15,17 @@ use prost::{Message, Name};
 use proto::envoy::{config::route::v3::RouteConfiguration, service::discovery::v3::Resource};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, KeyUsagePurpose, SanType};
 use tls::{Credentials, TrustBundle};
-
-pub use request::request;
+use xds::{Action, RequestView, RouteTable};
 
 use crate::{
-    config::{Action, RequestView, RouteTable},
+    ads::{RESOURCE_TYPES, ResourceType, Snapshot, SnapshotBuilder},
     resolve::{Names, Resolver},
     settings::Limits,
     telemetry::{OwnWorkload, Telemetry},
     upstream::{ClusterBuilder, Preference},
-    xds::{RESOURCE_TYPES, ResourceType, Snapshot, SnapshotBuilder},
 };
+
+pub use request::request;
 
 /// A trusted root without a certificate of our own.
 static CREDENTIALS: LazyLock<Credentials> = LazyLock::new(|| {
@@ -39,7 +39,7 @@ static CREDENTIALS: LazyLock<Credentials> = LazyLock::new(|| {
 });
 
 static TELEMETRY: LazyLock<Arc<Telemetry>> = LazyLock::new(|| {
-    let own = OwnWorkload { workload: crate::config::Workload::default(), principal: String::new() };
+    let own = OwnWorkload { workload: xds::Workload::default(), principal: String::new() };
     Arc::new(Telemetry::new(own, &Limits::default(), None).expect("there is no log to open"))
 });
 

@@ -1,12 +1,9 @@
 //! Reads and normalizes requests from arbitrary bytes.
 
 use http::{Method, Request, Uri, Version, header::HOST, request::Parts};
+use xds::{EscapedSlashes, PathRules, RequestRules, normalize};
 
-use crate::{
-    config::{EscapedSlashes, PathRules},
-    http::normalize::{Rules, normalize},
-    http1::read_any,
-};
+use crate::http1::read_any;
 
 /// Normalizes a request, and checks that the result is unambiguous. The first of `bytes` chooses method, version and
 /// rules; then follows an HTTP/1.1 message, or the `host` header, a zero and the target.
@@ -17,7 +14,7 @@ pub fn request(bytes: &[u8]) {
     let Some((kind, rest)) = bytes.split_first() else { return };
     let escaped_slashes = if kind & 4 == 0 { EscapedSlashes::Keep } else { EscapedSlashes::Decode };
     let paths = PathRules { normalize: true, merge_slashes: kind & 8 != 0, escaped_slashes };
-    let rules = Rules { uri_bytes_max: 8 << 10, paths };
+    let rules = RequestRules { uri_bytes_max: 8 << 10, paths };
     if let Some(parts) = read_any(rest) {
         return check(parts, rules);
     }
@@ -37,7 +34,7 @@ pub fn request(bytes: &[u8]) {
     check(request.into_parts().0, rules);
 }
 
-fn check(mut parts: Parts, rules: Rules) {
+fn check(mut parts: Parts, rules: RequestRules) {
     if normalize(&mut parts, rules).is_err() {
         return;
     }

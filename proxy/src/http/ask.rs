@@ -4,6 +4,7 @@ use bytes::Bytes;
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use tokio::time::Instant;
+use xds::{AskedCluster, Failed, Reply};
 
 use super::{
     body::RequestBody,
@@ -11,10 +12,7 @@ use super::{
     layers::{self, Handle},
     reply::Failure,
 };
-use crate::{
-    config::{AskedCluster, Failed, Reply},
-    worker::Shared,
-};
+use crate::worker::Shared;
 
 /// Sends a question and reads the whole reply. A question changes nothing, so it is sent again if its connection fails.
 pub(crate) async fn ask(

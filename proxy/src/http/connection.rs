@@ -12,11 +12,11 @@ use http::HeaderValue;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
+use xds::{Codec, ConnectionInfo, HttpConfig};
 
 use super::{body::BodyError, http2};
 use crate::{
     capture::Destination,
-    config::{Codec, ConnectionInfo, HttpConfig},
     http1::{self, Wire},
     telemetry::{PeerLabelsId, TagsId, Telemetry},
     worker::Shared,

@@ -7,6 +7,7 @@ use std::{
 };
 
 use http::{Request, Response, StatusCode, request::Parts};
+use xds::{Flags, RetryPolicy};
 
 use super::{
     body::{Meter, RequestBody, ResponseBody},
@@ -14,7 +15,6 @@ use super::{
     reply::Failure,
 };
 use crate::{
-    config::{Flags, RetryPolicy},
     telemetry::{PeerLabelsId, SentSpans},
     upstream::{ClientAddresses, Cluster, Permit},
 };

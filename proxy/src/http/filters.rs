@@ -3,6 +3,10 @@
 use std::sync::Arc;
 
 use http::{Extensions, Response, StatusCode, header::SERVER, request::Parts};
+use xds::{
+    Answer, Decision, FilterRequest, Flags, GrpcWebCall, Question, RequestView, Route, RouteTable, ShownBody,
+    change_response,
+};
 
 use super::{
     ask::ask,
@@ -12,10 +16,6 @@ use super::{
     headers::{client_at_edge, client_behind_proxies},
     reply::Failure,
     report::Report,
-};
-use crate::config::{
-    Answer, Decision, FilterRequest, Flags, GrpcWebCall, Question, RequestView, Route, RouteTable, ShownBody,
-    change_response,
 };
 
 /// Shows the request to each filter until one of them answers it. Returns the route, which filters may have changed.

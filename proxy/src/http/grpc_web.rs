@@ -10,13 +10,13 @@ use http::{
     header::{CONTENT_LENGTH, CONTENT_TYPE},
 };
 use http_body::Frame;
+use xds::{WebEncoding, is_grpc};
 
 use super::{
     body::{BodyError, RequestBody, ResponseBody},
     grpc_messages::GrpcMessages,
     reply::grpc_status,
 };
-use crate::config::{WebEncoding, is_grpc};
 
 /// The first byte of the message that holds the trailers.
 const TRAILERS_FLAG: u8 = 0x80;

@@ -4,6 +4,10 @@ use std::{sync::Arc, time::Instant};
 
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header, request::Parts};
 use http_body::Body;
+use xds::{
+    Action, Direct, Flags, Forward, GrpcWebCall, Malformed, Redirect, RequestRules, RequestView, Route, Routes, Target,
+    is_grpc, normalize,
+};
 
 use super::{
     body::{ClientBody, Meter, RequestBody, ResponseBody, Upload},
@@ -17,18 +21,11 @@ use super::{
     http2,
     layers::{self, Handle},
     mirror,
-    normalize::{Malformed, Rules, normalize},
     reply::{Failure, direct_reply, plain},
     report::Report,
     rewrite::{Rewrite, rewrite_response},
 };
-use crate::{
-    capture,
-    config::{Action, Direct, Flags, Forward, GrpcWebCall, Redirect, RequestView, Route, Routes, Target, is_grpc},
-    telemetry::peer_metadata,
-    upstream::Cluster,
-    xds::Snapshot,
-};
+use crate::{ads::Snapshot, capture, telemetry::peer_metadata, upstream::Cluster};
 
 const UPSTREAM_TIME: &str = "x-envoy-upstream-service-time";
 
@@ -98,7 +95,7 @@ fn receive(
     report: &mut Report,
 ) -> Result<Received, Failure> {
     let (mut head, body) = request.into_parts();
-    let rules = Rules { uri_bytes_max: connection.shared.limits.uri_bytes_max, paths: connection.config.paths };
+    let rules = RequestRules { uri_bytes_max: connection.shared.limits.uri_bytes_max, paths: connection.config.paths };
     normalize(&mut head, rules).map_err(Failure::Malformed)?;
     let announced = peer_metadata::take(&mut head.headers);
     report.sent_by(connection.downstream.labels_of(announced, &connection.shared.telemetry));

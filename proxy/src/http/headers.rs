@@ -6,9 +6,9 @@ use http::{
     HeaderMap, HeaderName, HeaderValue,
     header::{CONNECTION, COOKIE, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRANSFER_ENCODING, UPGRADE},
 };
+use xds::{HttpConfig, X_FORWARDED_PROTO};
 
 use super::connection::Downstream;
-use crate::config::{HttpConfig, X_FORWARDED_PROTO};
 
 pub(crate) static X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 pub(crate) static X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");

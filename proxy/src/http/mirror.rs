@@ -17,6 +17,7 @@ use http::{HeaderMap, HeaderValue, Request, header::HOST};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use xds::{Forward, without_port};
 
 use super::{
     body::{BodyError, RequestBody},
@@ -24,10 +25,7 @@ use super::{
     exchange::{Exchange, head_of},
     layers::{self, Handle},
 };
-use crate::{
-    config::{Forward, without_port},
-    settings::Limits,
-};
+use crate::settings::Limits;
 
 /// The least that a waiting frame counts for. A small frame keeps its whole read buffer alive.
 const FRAME_BYTES_MIN: usize = 1 << 10;

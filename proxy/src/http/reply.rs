@@ -2,13 +2,10 @@
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
+use xds::{Answer, Flags};
 
 use super::body::{BodyFault, ResponseBody};
-use crate::{
-    config::{Answer, Flags},
-    resolve::HostFailure,
-    upstream::ConnectFailure,
-};
+use crate::{resolve::HostFailure, upstream::ConnectFailure};
 
 /// In a response from a sidecar: its workload did not get the request, because its port is closed.
 pub(crate) const WORKLOAD_CLOSED: HeaderName = HeaderName::from_static("x-meshstore-workload-closed");
@@ -16,7 +13,7 @@ pub(crate) const WORKLOAD_CLOSED: HeaderName = HeaderName::from_static("x-meshst
 /// Why a request gets no response from an endpoint.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    Malformed(super::normalize::Malformed),
+    Malformed(xds::Malformed),
     NoRoute,
     NoCluster(StatusCode),
     NoHealthy,

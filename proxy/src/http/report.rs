@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Instant};
 
 use http::{Extensions, HeaderMap, Method, Request, StatusCode, Uri, Version, header, request::Parts};
+use xds::{Audited, DryRun, Flags, HttpRecord, Record, is_grpc};
 
 use super::{
     body::Meter,
@@ -11,9 +12,8 @@ use super::{
     grpc_messages::GrpcMessages,
     headers::{X_REQUEST_ID, client_at_edge, client_behind_proxies},
 };
-use crate::{
-    config::{Audited, DryRun, Flags, HttpRecord, Record, is_grpc},
-    telemetry::{Measured, PeerLabelsId, RequestKey, RequestProtocol, SentSpans, TagsId, Telemetry, Trace, trace_of},
+use crate::telemetry::{
+    Measured, PeerLabelsId, RequestKey, RequestProtocol, SentSpans, TagsId, Telemetry, Trace, trace_of,
 };
 
 /// Collects the data of a request and records it when dropped, so that a request whose client disconnects is recorded

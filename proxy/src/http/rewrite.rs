@@ -1,14 +1,13 @@
 //! The changes that a route makes to a request and to its response.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header::HOST};
+use xds::{Forward, Malformed, Route, Target};
 
 use super::{
     body::{RequestBody, ResponseBody},
-    normalize::Malformed,
     reply::Failure,
     report::Report,
 };
-use crate::config::{Forward, Route, Target};
 
 static ORIGINAL_PATH: HeaderName = HeaderName::from_static("x-envoy-original-path");
 static ORIGINAL_HOST: HeaderName = HeaderName::from_static("x-envoy-original-host");

@@ -10,6 +10,10 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use types::SpiffeId;
+use xds::{
+    Admission, ClientCertificate, ClientStart, ConnectionInfo, FilterChain, Notes, PeerLabels, TerminalFilter,
+    TransportProtocol,
+};
 
 use super::{
     Generation,
@@ -21,10 +25,6 @@ use super::{
 };
 use crate::{
     capture::Captured,
-    config::{
-        Admission, ClientCertificate, ClientStart, ConnectionInfo, FilterChain, Notes, PeerLabels, TerminalFilter,
-        TransportProtocol,
-    },
     http::{self, Downstream},
     upstream::Io,
     worker::Shared,

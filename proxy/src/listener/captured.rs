@@ -7,11 +7,11 @@
 use std::{io, pin::pin};
 
 use tokio::{net::TcpStream, time::timeout};
+use xds::{ConnectionInfo, Routes, TransportProtocol};
 
 use super::detect::{read_start, transport_protocol};
 use crate::{
     capture::{self, Destination},
-    config::{ConnectionInfo, Routes, TransportProtocol},
     tcp::Attempt,
     worker::Shared,
 };

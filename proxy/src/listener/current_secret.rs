@@ -10,11 +10,9 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use xds::{SecretContent, SecretFiles, SecretSource};
 
-use crate::{
-    config::{SecretContent, SecretFiles, SecretSource},
-    worker::Shared,
-};
+use crate::worker::Shared;
 
 /// How often, at most, files are checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -7,8 +7,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tokio_rustls::rustls::server::Acceptor;
-
-use crate::config::{ClientStart, ListenerConfig, TransportProtocol};
+use xds::{ClientStart, ListenerConfig, TransportProtocol};
 
 /// The first byte of a TLS record that carries a handshake.
 const TLS_HANDSHAKE: u8 = 0x16;

@@ -32,16 +32,17 @@ use socket2::{Domain, Socket, Type};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use xds::{DownstreamTls, ListenerConfig};
 
-pub(crate) use self::open_connections::OpenConnections;
 use self::tls_acceptor::tls_acceptor;
 use crate::{
-    config::{DownstreamTls, ListenerConfig},
     handover::Handover,
     settings::Config,
     telemetry::Part,
     worker::{Shared, Workers},
 };
+
+pub(crate) use self::open_connections::OpenConnections;
 
 /// Connections that the kernel queues for one worker.
 const BACKLOG: i32 = 1_024;

@@ -8,10 +8,10 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use xds::{ClientStart, FilterChain, HttpConfig, TcpConfig, TerminalFilter};
 
 use super::{accept::Accept, open_connections::Place};
 use crate::{
-    config::{ClientStart, FilterChain, HttpConfig, TcpConfig, TerminalFilter},
     http::{Downstream, HttpConnection},
     http1::Wire,
     tcp::{self, Attempt},

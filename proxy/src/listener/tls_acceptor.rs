@@ -18,12 +18,10 @@ use tokio_rustls::{
         sign::CertifiedKey,
     },
 };
+use xds::{ClientCertificate, ClientRules, DownstreamTls, EdgeTls, SecretContent};
 
 use super::current_secret::CurrentSecret;
-use crate::{
-    config::{ClientCertificate, ClientRules, DownstreamTls, EdgeTls, SecretContent},
-    worker::Shared,
-};
+use crate::worker::Shared;
 
 /// Accepts TLS as `context` says.
 pub(super) fn tls_acceptor(context: &DownstreamTls, shared: &Arc<Shared>) -> TlsAcceptor {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::config::Refresh;
+use xds::Refresh;
 
 /// The waits between the lookups of one name.
 pub(super) struct LookupInterval {

@@ -8,12 +8,10 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::{task::JoinSet, time::sleep};
+use xds::{Dns, DnsType, EndpointConfig};
 
 use super::{Shared, lookup_interval::LookupInterval, resolver::Answer};
-use crate::{
-    config::{Dns, DnsType, EndpointConfig},
-    telemetry::DnsFailure,
-};
+use crate::telemetry::DnsFailure;
 
 /// The lookups of one cluster. Dropping the value ends them.
 pub(super) struct Lookups {
@@ -168,14 +166,15 @@ fn usable(kind: DnsType, mut addresses: Vec<IpAddr>) -> Vec<IpAddr> {
 mod tests {
     use std::{collections::BTreeMap as Map, time::Duration};
 
+    use xds::{Family, HostPort, Refresh, Workload};
+
     use super::*;
-    use crate::config::{Family, HostPort, Refresh, Workload};
 
     fn endpoint(host: &str, port: u16, weight: u32) -> EndpointConfig<HostPort> {
         EndpointConfig {
             address: HostPort { host: host.into(), port },
             weight,
-            locality: crate::config::Locality::default(),
+            locality: xds::Locality::default(),
             healthy: true,
             transport_labels: Map::new(),
             workload: Workload::default(),

@@ -16,15 +16,14 @@ mod resolver;
 use std::{collections::BTreeMap, sync::Arc};
 
 use tokio::sync::Notify;
+use xds::{Dns, EndpointConfig};
 
 use self::lookups::Lookups;
+use crate::telemetry::Telemetry;
+
 pub(crate) use self::{
     requested::{HostFailure, RequestedHosts},
     resolver::Resolver,
-};
-use crate::{
-    config::{Dns, EndpointConfig},
-    telemetry::Telemetry,
 };
 
 /// The DNS clusters and their lookups.

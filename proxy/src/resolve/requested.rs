@@ -13,12 +13,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use xds::{ClusterConfig, Discovery, EndpointConfig, Family, Locality, Service, Transport, Workload};
 
 use super::{Resolver, resolver::Answer};
-use crate::{
-    config::{ClusterConfig, Discovery, EndpointConfig, Family, Locality, Service, Transport, Workload},
-    upstream::{Cluster, ClusterBuilder},
-};
+use crate::upstream::{Cluster, ClusterBuilder};
 
 /// The port of a host without one.
 const HTTP_PORT: u16 = 80;

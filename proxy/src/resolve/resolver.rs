@@ -21,8 +21,7 @@ use hickory_resolver::{
     system_conf::read_system_conf,
 };
 use tokio::{sync::Semaphore, time::timeout};
-
-use crate::config::Family;
+use xds::Family;
 
 /// Longest lookup, with all its attempts. Source: resolv.conf's defaults, two attempts of five seconds.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);

@@ -10,11 +10,10 @@ use std::{net::SocketAddr, sync::Arc};
 
 use futures_util::future::OptionFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
+use xds::{ConnectionInfo, Flags, TcpConfig, TcpTimeouts};
 
-pub(crate) use self::metered::Meter;
 use self::{metered::Metered, report::Report};
 use crate::{
-    config::{ConnectionInfo, Flags, TcpConfig, TcpTimeouts},
     http::Downstream,
     http1::Wire,
     resolve::HostFailure,
@@ -22,6 +21,8 @@ use crate::{
     upstream::{Busy, Cluster, ConnectFailure, Io, Permit, Resource},
     worker::Shared,
 };
+
+pub(crate) use self::metered::Meter;
 
 /// Why a client was not connected to an endpoint.
 #[derive(Debug, thiserror::Error)]

@@ -6,9 +6,10 @@ use std::{
     time::{Instant, SystemTime},
 };
 
+use xds::{Flags, Record, TcpConfig};
+
 use super::metered::Meter;
 use crate::{
-    config::{Flags, Record, TcpConfig},
     http::Downstream,
     telemetry::{PeerLabelsId, TagsId, TcpKey},
     worker::Shared,

@@ -15,12 +15,10 @@ use std::{
 
 use parking_lot::Mutex;
 use serde::Serialize;
+use xds::{HttpRecord, Record};
 
 use super::Counter;
-use crate::{
-    config::{HttpRecord, Record},
-    settings::AccessLogTarget,
-};
+use crate::settings::AccessLogTarget;
 
 /// One request, as Istio's JSON access log names its fields.
 #[derive(Debug, Serialize)]

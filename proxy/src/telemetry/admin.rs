@@ -24,7 +24,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{SharedFlag, metrics::TextFormat, web_pages::is_from_web_page};
-use crate::{handover::Handover, listener::OpenConnections, worker::Shared, xds::Resources};
+use crate::{ads::Resources, handover::Handover, listener::OpenConnections, worker::Shared};
 
 const CONNECTIONS_MAX: usize = 64;
 /// Time for a request's head to arrive, also for the next one on a connection.

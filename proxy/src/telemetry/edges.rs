@@ -5,12 +5,12 @@
 use std::collections::HashMap;
 
 use proto::mesh::{Party, ReportedEdge, Responses, Traffic};
+use xds::{Direction, Flags, PeerLabels};
 
 use super::{
     PeerLabelsId, Telemetry,
     metrics::{RequestKey, RequestProtocol},
 };
-use crate::config::{Direction, Flags, PeerLabels};
 
 /// The two ends of an edge, by the numbers of their labels.
 type Ends = (Direction, PeerLabelsId, PeerLabelsId);
@@ -157,9 +157,10 @@ pub(super) fn party(labels: &PeerLabels) -> Party {
 mod tests {
     use std::time::Duration;
 
+    use xds::{Service, Workload};
+
     use super::*;
     use crate::{
-        config::{Service, Workload},
         settings::Limits,
         telemetry::{Measured, OwnWorkload, TagsId, TcpKey},
     };

@@ -40,6 +40,13 @@ use parking_lot::Mutex;
 use prost::Message;
 use proto::{mesh::LoggedRequest, opentelemetry::trace::v1::Span};
 use tokio::sync::Notify;
+use xds::{LogConfig, LogTarget, PeerLabels, Record, SpanTarget, Workload};
+
+use self::{
+    access_log::LogFiles, dns_failures::DnsFailures, edges::LastReported, label_table::LabelTable, metrics::Shard,
+    outbox::Outbox, tags::Tags, taps::Taps,
+};
+use crate::settings::{AccessLogTarget, Limits};
 
 pub(crate) use admin::{Admin, AdminState};
 pub(crate) use dns_failures::DnsFailure;
@@ -49,15 +56,6 @@ pub(crate) use problems::{Part, Problems};
 pub(crate) use reports::Reporter;
 pub(crate) use tags::TagsId;
 pub(crate) use trace::{SentSpans, Trace, trace_of};
-
-use self::{
-    access_log::LogFiles, dns_failures::DnsFailures, edges::LastReported, label_table::LabelTable, metrics::Shard,
-    outbox::Outbox, tags::Tags, taps::Taps,
-};
-use crate::{
-    config::{LogConfig, LogTarget, PeerLabels, Record, SpanTarget, Workload},
-    settings::{AccessLogTarget, Limits},
-};
 
 /// The telemetry of all workers.
 pub(crate) struct Telemetry {

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use xds::{Direction, PeerLabels, Workload};
+
 use super::Telemetry;
-use crate::config::{Direction, PeerLabels, Workload};
 
 /// This proxy's own workload.
 #[derive(Clone, Debug, Default)]

@@ -7,8 +7,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use prost::Message;
 use proto::google::protobuf::{Struct, Value, value::Kind};
-
-use crate::config::Workload;
+use xds::Workload;
 
 static METADATA: HeaderName = HeaderName::from_static("x-envoy-peer-metadata");
 /// Istio's sidecars also send their node ID.

@@ -13,14 +13,14 @@ use futures_util::{Stream, stream};
 use proto::mesh::{AvoidedEndpoint, Party, ProxyReport, observe_client::ObserveClient};
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
+use xds::PeerLabels;
 
 use super::{Telemetry, edges::party};
 use crate::{
-    config::PeerLabels,
+    ads::node,
     servers::{Link, Links},
     settings::Config,
     worker::Shared,
-    xds::node,
 };
 
 /// Time between two reports.

@@ -8,13 +8,13 @@ use std::{
 use futures_util::{Stream, stream};
 use proto::mesh::{LoggedRequest, LoggedRequests, Party, TapOrder, observe_client::ObserveClient};
 use tonic::{Code, Request, Status, metadata::MetadataValue};
+use xds::{Direction, HttpRecord, PeerLabels, Record};
 
 use super::{Telemetry, edges::party};
 use crate::{
-    config::{Direction, HttpRecord, PeerLabels, Record},
+    ads::node,
     servers::{Link, Links},
     settings::Config,
-    xds::node,
 };
 
 /// Wait after a stream that ended.

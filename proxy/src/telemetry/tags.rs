@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use xds::{MetricOverrides, Record};
+
 use super::Telemetry;
-use crate::config::{MetricOverrides, Record};
 
 /// The changes that a listener makes to metrics, with the values that a request has for its labels.
 #[derive(Debug, Default, PartialEq, Eq, Hash)]

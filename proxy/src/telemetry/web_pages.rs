@@ -10,8 +10,7 @@ use http::{
     HeaderMap, HeaderValue,
     header::{ACCEPT_LANGUAGE, HOST, ORIGIN},
 };
-
-use crate::config::without_port;
+use xds::without_port;
 
 /// Whether a web page may have sent a request with these headers to the address `own`.
 pub(super) fn is_from_web_page(headers: &HeaderMap, own: IpAddr) -> bool {

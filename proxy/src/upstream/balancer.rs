@@ -21,13 +21,13 @@ use std::{
 
 use arc_swap::ArcSwapOption;
 use tokio::sync::Notify;
+use xds::{Balancing, Locality};
 
 use self::plan::Plan;
 use super::{
     Endpoint,
     health_check::{Checker, Verdict},
 };
-use crate::config::{Balancing, Locality};
 
 /// The endpoints of one cluster, and how one is chosen.
 #[derive(Debug)]

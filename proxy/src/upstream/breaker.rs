@@ -9,8 +9,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-
-use crate::config::{RetryBudget, Thresholds};
+use xds::{RetryBudget, Thresholds};
 
 /// What a circuit breaker counts.
 #[derive(Clone, Copy, Debug)]

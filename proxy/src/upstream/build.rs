@@ -11,6 +11,7 @@ use std::{
 use tls::Credentials;
 use tokio::time::timeout;
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
+use xds::{ClusterConfig, Discovery, DnsType, EndpointConfig, PeerLabels, Transport, Workload, hash_of_ip};
 
 use super::{
     Balancer, Breakers, ClientAddresses, ConnectFailure, Endpoint,
@@ -24,7 +25,6 @@ use super::{
 };
 use crate::{
     capture::AppNetwork,
-    config::{ClusterConfig, Discovery, DnsType, EndpointConfig, PeerLabels, Transport, Workload, hash_of_ip},
     settings::Limits,
     telemetry::{PeerLabelsId, Telemetry},
 };

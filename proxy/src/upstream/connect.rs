@@ -16,6 +16,7 @@ use tokio::{
 };
 use tokio_rustls::{TlsStream, rustls::pki_types::CertificateDer};
 use types::SpiffeId;
+use xds::{Keepalive, Transport};
 
 use super::{
     ClientAddresses, Endpoint,
@@ -23,7 +24,6 @@ use super::{
     pool::HttpVersion,
     proxy_protocol,
 };
-use crate::config::{Keepalive, Transport};
 
 /// After this time without a connection, other requests prefer other endpoints.
 const SLOW_CONNECT: Duration = Duration::from_secs(1);

@@ -12,11 +12,11 @@ use std::{
 
 use tls::Credentials;
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
+use xds::{Keepalive, PeerLabels, Protocol, ProxyProtocol, Service, Transport, Workload};
 
 use super::{outlier::Health, pool::Pool};
 use crate::{
     capture::AppNetwork,
-    config::{Keepalive, PeerLabels, Protocol, ProxyProtocol, Service, Transport, Workload},
     telemetry::{PeerLabelsId, Telemetry},
 };
 

@@ -9,12 +9,10 @@ use http::uri::Scheme;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
+use xds::{ActiveCheck, CheckMethod, Transport};
 
 use super::{Endpoint, balancer::HealthChanges, pool::HttpVersion};
-use crate::{
-    config::{ActiveCheck, CheckMethod, Transport},
-    probe::{self, Failure, Streak},
-};
+use crate::probe::{self, Failure, Streak};
 
 /// Checks an endpoint until it is dropped.
 #[derive(Debug)]

@@ -9,8 +9,7 @@ use std::{
 };
 
 use http::StatusCode;
-
-use crate::config::Outlier;
+use xds::Outlier;
 
 /// The failures and ejections of one endpoint. Times are milliseconds since `epoch`.
 #[derive(Debug)]

@@ -17,13 +17,13 @@ use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
+use xds::{TcpTimeouts, Thresholds, Transport};
 
 use super::{
     Breakers, ClientAddresses, Cluster, ConnectFailure, Endpoint, Permit, Resource,
     endpoint::{Busy, ConnectionSettings},
 };
 use crate::{
-    config::{TcpTimeouts, Thresholds, Transport},
     http::RequestBody,
     http1::{Client, Wire},
     telemetry::PeerLabelsId,

@@ -7,8 +7,7 @@ use std::{
 
 use proxy_header::{ProxiedAddress, ProxyHeader};
 use tokio::{io::AsyncWriteExt, net::TcpStream};
-
-use crate::config::{ConnectionInfo, ProxyProtocol};
+use xds::{ConnectionInfo, ProxyProtocol};
 
 /// The two ends of a client's connection.
 #[derive(Clone, Copy, Debug)]

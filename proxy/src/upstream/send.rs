@@ -5,6 +5,7 @@ use std::{net::SocketAddr, sync::Arc};
 use http::{Method, Request, Response, StatusCode, Uri, Version, header::HOST, response, uri::Scheme};
 use hyper::{body::Incoming, upgrade::Upgraded};
 use hyper_util::rt::TokioIo;
+use xds::Protocol;
 
 use super::{
     ClientAddresses, Cluster, ConnectFailure, Endpoint, Lease, Permit,
@@ -12,7 +13,6 @@ use super::{
     pool::{Checkout, CheckoutFailure, HttpVersion},
 };
 use crate::{
-    config::Protocol,
     http::{BodyError, ExtendedConnect, RequestBody, ResponseBody},
     http1::{ExchangeFailure, Malformed},
     telemetry::PeerLabelsId,

@@ -8,8 +8,7 @@ use tokio_rustls::{
     TlsConnector,
     rustls::{SignatureScheme, client::ResolvesClientCert, pki_types::ServerName, sign::CertifiedKey},
 };
-
-use crate::config::{SecretContent, WebTls};
+use xds::{SecretContent, WebTls};
 
 /// The certificates of the accepted secrets. Each handshake looks here, so a renewed one needs no new cluster. Clones share them.
 #[derive(Clone, Debug, Default)]

@@ -10,9 +10,9 @@ use std::{
 use client::mesh::GetRequest;
 use control::Callee;
 use http::{HeaderName, HeaderValue, Method, Request};
-use proxy::Verdict;
 use serde_json::{Value, json};
 use types::{Namespace, ServiceAccount, SpiffeId, TrustDomain};
+use xds::Verdict;
 
 use super::{Administration, failed, pretty, yaml};
 use crate::cli::{
@@ -86,7 +86,7 @@ impl CheckArgs {
                 Verdict { rules: vec![rule], ..Verdict::default() }
             } else {
                 let caller = caller.as_ref().map(ToString::to_string);
-                proxy::verdict(manager, request.clone(), caller.as_deref(), (self.ip, 0).into()).map_err(unusable)?
+                xds::verdict(manager, request.clone(), caller.as_deref(), (self.ip, 0).into()).map_err(unusable)?
             };
             for rule in verdict.rules.iter_mut().filter(|rule| *rule == UNMATCHED) {
                 *rule = format!("no ALLOW rule matches, of {}", allowing.join(", "));

@@ -1,10 +1,10 @@
 //! The innermost layer: chooses an endpoint and sends the request.
 
 use http::{HeaderValue, Response, StatusCode, header::UPGRADE};
+use xds::Transport;
 
 use super::Handle;
 use crate::{
-    config::Transport,
     http::{
         exchange::{Exchange, Outcome},
         headers::{mark_upgrade, strip_hop_by_hop},

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use tower::Layer;
+use xds::{Flags, RetryPolicy};
 
 use super::Handle;
 use crate::{
-    config::{Flags, RetryPolicy},
     http::{
         exchange::{Exchange, Outcome, head_of},
         reply::Failure,

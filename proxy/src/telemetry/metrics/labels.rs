@@ -1,10 +1,9 @@
 //! The labels of Istio's metrics.
 
+use xds::{Direction, Labels, PeerLabels, Workload};
+
 use super::{RequestKey, RequestProtocol, TcpKey};
-use crate::{
-    config::{Direction, Labels, PeerLabels, Workload},
-    telemetry::{PeerLabelsId, Telemetry},
-};
+use crate::telemetry::{PeerLabelsId, Telemetry};
 
 const UNKNOWN: &str = "unknown";
 

@@ -9,12 +9,13 @@ mod scrape;
 
 use std::{collections::HashMap, time::Duration};
 
-pub(crate) use gauges::Gauges;
 use histogram::Histogram;
-pub(super) use scrape::TextFormat;
+use xds::{Direction, Flags};
 
 use super::{PeerLabelsId, TagsId};
-use crate::config::{Direction, Flags};
+
+pub(crate) use gauges::Gauges;
+pub(super) use scrape::TextFormat;
 
 /// Label sets that one worker counts. Beyond this number, source and destination are `unknown`.
 const SERIES_MAX: usize = 20_000;

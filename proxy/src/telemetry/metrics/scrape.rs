@@ -13,12 +13,10 @@ use prometheus_client::{
     metrics::{MetricType, counter::ConstCounter},
     registry::Registry,
 };
+use xds::{Labels, Metric};
 
 use super::{Counts, Histogram, RequestCounts, RequestKey, RequestProtocol, TcpCounts, TcpKey};
-use crate::{
-    config::{Labels, Metric},
-    telemetry::{Telemetry, tags::Tags},
-};
+use crate::telemetry::{Telemetry, tags::Tags};
 
 /// The form of the text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -218,9 +216,10 @@ impl EncodeMetric for Sample<'_> {
 mod tests {
     use std::time::Duration;
 
+    use xds::{Direction, Flags};
+
     use super::*;
     use crate::{
-        config::{Direction, Flags},
         settings::Limits,
         telemetry::{Measured, OwnWorkload, PeerLabelsId, RequestKey, TagsId},
     };

@@ -17,9 +17,10 @@ use tonic::{
     metadata::{AsciiMetadataKey, AsciiMetadataValue},
     transport::Channel,
 };
+use xds::SpanTarget;
 
 use super::span::Attributes;
-use crate::{config::SpanTarget, servers::Links, telemetry::Telemetry};
+use crate::{servers::Links, telemetry::Telemetry};
 
 /// Time for one call.
 const TIMEOUT: Duration = Duration::from_secs(5);

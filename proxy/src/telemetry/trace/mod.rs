@@ -11,13 +11,13 @@ mod span;
 use std::{net::SocketAddr, time::SystemTime};
 
 use http::HeaderMap;
+use xds::{Direction, HttpConfig, Record, Tracing};
 
 use self::{
     context::{Incoming, SpanContext},
     span::Traced,
 };
 use super::Telemetry;
-use crate::config::{Direction, HttpConfig, Record, Tracing};
 
 /// With this header, a client asks for a trace of its request.
 const ASKS: &str = "x-client-trace-id";

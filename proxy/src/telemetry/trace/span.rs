@@ -6,9 +6,9 @@ use proto::opentelemetry::{
     common::v1::{AnyValue, KeyValue, any_value::Value},
     trace::v1::{Span, Status, span::SpanKind, status::StatusCode},
 };
+use xds::{Direction, HttpRecord, Record, Tracing};
 
 use super::{SentSpan, SentSpans, Trace};
-use crate::config::{Direction, HttpRecord, Record, Tracing};
 
 /// What all spans of a request are made from.
 pub(super) struct Traced<'a> {
@@ -130,7 +130,7 @@ impl Traced<'_> {
         all.add("url.path", path.to_owned());
         all.add("url.query", query.to_owned());
         all.add("url.scheme", if record.connection.tls { "https" } else { "http" }.to_owned());
-        all.add("server.address", crate::config::without_port(&http.authority).to_owned());
+        all.add("server.address", xds::without_port(&http.authority).to_owned());
         all.add("network.protocol.version", record.protocol().unwrap_or_default().replace("HTTP/", ""));
         all.add("user_agent.original", http.user_agent.clone());
         all.add("http.request.body.size", i64::try_from(record.bytes_received).unwrap_or(i64::MAX));

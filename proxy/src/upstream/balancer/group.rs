@@ -8,11 +8,10 @@ use std::{
     },
 };
 
+use xds::{Algorithm, HashTable};
+
 use super::{Slot, hashing::Table, schedule::schedule};
-use crate::{
-    config::{Algorithm, HashTable},
-    upstream::Endpoint,
-};
+use crate::upstream::Endpoint;
 
 /// If the algorithm's first so many choices are not accepted, the members are searched in order.
 const CHOICES_MAX: usize = 8;

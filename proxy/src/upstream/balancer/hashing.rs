@@ -2,7 +2,7 @@
 //!
 //! - For the same endpoints, a hash leads to the same one as in Envoy. That fixes the hashed texts and the rounding.
 
-use crate::config::{HashTable, xxhash};
+use xds::{HashTable, xxhash};
 
 /// Leads from a hash to the index of a member.
 #[derive(Debug)]

@@ -5,15 +5,14 @@ use std::{
     time::{Duration, Instant},
 };
 
+use xds::{Algorithm, Balancing};
+
 use super::{
     Preference, Slot,
     group::{Group, Member, Weights},
     priorities::{Count, Load, loads},
 };
-use crate::{
-    config::{Algorithm, Balancing},
-    upstream::Endpoint,
-};
+use crate::upstream::Endpoint;
 
 /// During a slow start, weights grow in so many steps, but not more often than this.
 const WARMING_STEPS: u32 = 50;

@@ -9,13 +9,10 @@ use proto::{
     },
     google::protobuf::{Duration as WireDuration, UInt32Value},
 };
+use xds::{ClusterConfig, EndpointConfig, Workload};
 
 use super::*;
-use crate::{
-    config::{ClusterConfig, EndpointConfig, Workload},
-    fuzzing::cluster_builder,
-    upstream::Cluster,
-};
+use crate::{fuzzing::cluster_builder, upstream::Cluster};
 
 const PICKS: usize = 10_000;
 

@@ -1,0 +1,213 @@
+//! Access logs: which requests and connections are logged, where, and how.
+
+use std::{sync::Arc, time::Duration};
+
+use prost::Name;
+use proto::{
+    envoy::{
+        config::accesslog::v3::{
+            AccessLog as Wire, AccessLogFilter, ComparisonFilter, ExtensionFilter, access_log::ConfigType,
+            access_log_filter::FilterSpecifier, comparison_filter::Op, extension_filter,
+        },
+        extensions::access_loggers::{
+            file::v3::{FileAccessLog, file_access_log::AccessLogFormat},
+            filters::cel::v3::ExpressionFilter,
+            grpc::v3::{CommonGrpcAccessLogConfig, HttpGrpcAccessLogConfig, TcpGrpcAccessLogConfig},
+        },
+    },
+    google::protobuf::Any,
+};
+
+use super::{
+    Record, RequestView,
+    expression::Expression,
+    format::LineFormat,
+    matcher::HeaderMatch,
+    tracing::member_service,
+    wire::{Invalid, Within, unpack},
+};
+
+/// Envoy's format of lines.
+const DEFAULT_FORMAT: &str = "[%START_TIME%] \"%REQ(:METHOD)% %REQ(X-ENVOY-ORIGINAL-PATH?:PATH)% %PROTOCOL%\" \
+    %RESPONSE_CODE% %RESPONSE_FLAGS% %BYTES_RECEIVED% %BYTES_SENT% %DURATION% %RESP(X-ENVOY-UPSTREAM-SERVICE-TIME)% \
+    \"%REQ(X-FORWARDED-FOR)%\" \"%REQ(USER-AGENT)%\" \"%REQ(X-REQUEST-ID)%\" \"%REQ(:AUTHORITY)%\" \"%UPSTREAM_HOST%\"\n";
+/// The log that the control plane has for Envoys. Our proxies send the same as reports and taps.
+const OWN_LOG: &str = "meshstore";
+
+/// One log of a listener.
+#[derive(Clone, Debug)]
+pub struct LogConfig {
+    filter: Option<Filter>,
+    pub target: LogTarget,
+}
+
+/// Where entries go.
+#[derive(Clone, Debug)]
+pub enum LogTarget {
+    File(Arc<str>, LineFormat),
+    /// The member that the proxy is connected to passes them on to this back end.
+    Backend(Arc<str>),
+}
+
+/// Which requests are logged.
+#[derive(Clone, Debug)]
+enum Filter {
+    Status(Comparison),
+    /// Milliseconds.
+    Duration(Comparison),
+    /// Envoy's codes. Empty: any.
+    Flags(Vec<String>),
+    GrpcStatus(Vec<u32>, bool),
+    Header(HeaderMatch),
+    Expression(Expression),
+    All(Vec<Filter>),
+    Any(Vec<Filter>),
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Comparison(Op, u32);
+
+/// Reads the logs of a listener.
+pub(super) fn compile(wire: Vec<Wire>) -> Result<Arc<[LogConfig]>, Invalid> {
+    let logs = wire.into_iter().filter_map(|wire| {
+        let name = wire.name.clone();
+        LogConfig::compile(wire).within(|| format!("access log {name:?}")).transpose()
+    });
+    logs.collect()
+}
+
+impl LogConfig {
+    fn compile(mut wire: Wire) -> Result<Option<Self>, Invalid> {
+        let Some(ConfigType::TypedConfig(config)) = wire.config_type.take() else {
+            return Err(Invalid::Missing("typed_config"));
+        };
+        let Some(target) = target(&config)? else { return Ok(None) };
+        Ok(Some(Self { filter: wire.filter.take().map(Filter::compile).transpose()?, target }))
+    }
+
+    /// Whether the log gets a record.
+    pub fn takes(&self, record: &Record) -> bool {
+        self.filter.as_ref().is_none_or(|filter| filter.passes(record))
+    }
+}
+
+/// `None` if the log has nothing that the members do not know anyway.
+fn target(config: &Any) -> Result<Option<LogTarget>, Invalid> {
+    let common = if config.type_url == FileAccessLog::type_url() {
+        return file(unpack(config)?).map(Some);
+    } else if config.type_url == HttpGrpcAccessLogConfig::type_url() {
+        // Entries have the same fields for all back ends.
+        unpack::<HttpGrpcAccessLogConfig>(config)?.common_config
+    } else if config.type_url == TcpGrpcAccessLogConfig::type_url() {
+        unpack::<TcpGrpcAccessLogConfig>(config)?.common_config
+    } else {
+        return Err(Invalid::Unsupported(format!("type {:?}", config.type_url)));
+    };
+    let CommonGrpcAccessLogConfig { log_name, grpc_service, .. } = common.ok_or(Invalid::Missing("common_config"))?;
+    member_service(grpc_service.ok_or(Invalid::Missing("grpc_service"))?)?;
+    Ok((log_name != OWN_LOG).then(|| LogTarget::Backend(log_name.into())))
+}
+
+#[expect(deprecated, reason = "control planes still send the old forms")]
+fn file(wire: FileAccessLog) -> Result<LogTarget, Invalid> {
+    let format = match wire.access_log_format {
+        None => LineFormat::text(DEFAULT_FORMAT)?,
+        Some(AccessLogFormat::Format(text)) => LineFormat::text(&text)?,
+        Some(AccessLogFormat::JsonFormat(fields) | AccessLogFormat::TypedJsonFormat(fields)) => {
+            LineFormat::json(fields)?
+        }
+        Some(AccessLogFormat::LogFormat(format)) => LineFormat::compile(format)?,
+    };
+    if wire.path.is_empty() {
+        return Err(Invalid::Missing("path"));
+    }
+    Ok(LogTarget::File(wire.path.into(), format))
+}
+
+impl Filter {
+    fn compile(wire: AccessLogFilter) -> Result<Self, Invalid> {
+        let all = |filters: Vec<AccessLogFilter>| filters.into_iter().map(Self::compile).collect::<Result<_, _>>();
+        Ok(match wire.filter_specifier.ok_or(Invalid::Missing("filter_specifier"))? {
+            FilterSpecifier::StatusCodeFilter(filter) => Self::Status(Comparison::compile(filter.comparison)?),
+            FilterSpecifier::DurationFilter(filter) => Self::Duration(Comparison::compile(filter.comparison)?),
+            FilterSpecifier::ResponseFlagFilter(filter) => Self::Flags(filter.flags),
+            FilterSpecifier::GrpcStatusFilter(filter) => Self::GrpcStatus(
+                filter.statuses.into_iter().filter_map(|code| code.try_into().ok()).collect(),
+                filter.exclude,
+            ),
+            FilterSpecifier::HeaderFilter(filter) => {
+                Self::Header(HeaderMatch::compile(filter.header.ok_or(Invalid::Missing("header"))?)?)
+            }
+            FilterSpecifier::AndFilter(filter) => Self::All(all(filter.filters)?),
+            FilterSpecifier::OrFilter(filter) => Self::Any(all(filter.filters)?),
+            FilterSpecifier::ExtensionFilter(filter) => Self::Expression(expression(filter)?),
+            FilterSpecifier::NotHealthCheckFilter(_)
+            | FilterSpecifier::TraceableFilter(_)
+            | FilterSpecifier::RuntimeFilter(_)
+            | FilterSpecifier::MetadataFilter(_)
+            | FilterSpecifier::LogTypeFilter(_) => {
+                return Err(Invalid::Unsupported(
+                    "a filter by health check, trace, runtime, metadata or log type".to_owned(),
+                ));
+            }
+        })
+    }
+
+    fn passes(&self, record: &Record) -> bool {
+        let http = record.http.as_ref();
+        match self {
+            Self::Status(comparison) => comparison.holds(http.map_or(0, |http| http.status.into())),
+            Self::Duration(comparison) => comparison.holds(millis(record.duration)),
+            Self::Flags(wanted) if wanted.is_empty() => record.flags != super::Flags::default(),
+            Self::Flags(wanted) => record.flags.names().any(|name| wanted.iter().any(|wanted| wanted == name)),
+            Self::GrpcStatus(codes, exclude) => {
+                http.and_then(|http| http.grpc_status).is_some_and(|code| codes.contains(&code)) != *exclude
+            }
+            Self::Header(matcher) => http.is_some_and(|http| {
+                let method = http.method.parse().unwrap_or_default();
+                matcher.matches(&RequestView {
+                    method: &method,
+                    scheme: "http",
+                    authority: &http.authority,
+                    path: http.url_path(),
+                    query: http.query(),
+                    headers: &http.headers,
+                    claims: None,
+                })
+            }),
+            Self::Expression(expression) => expression.holds(record),
+            Self::All(filters) => filters.iter().all(|filter| filter.passes(record)),
+            Self::Any(filters) => filters.iter().any(|filter| filter.passes(record)),
+        }
+    }
+}
+
+fn expression(filter: ExtensionFilter) -> Result<Expression, Invalid> {
+    let Some(extension_filter::ConfigType::TypedConfig(config)) = filter.config_type else {
+        return Err(Invalid::Missing("extension_filter.typed_config"));
+    };
+    // Conversions to strings are always possible.
+    Expression::compile(&unpack::<ExpressionFilter>(&config)?.expression)
+}
+
+impl Comparison {
+    fn compile(wire: Option<ComparisonFilter>) -> Result<Self, Invalid> {
+        let wire = wire.ok_or(Invalid::Missing("comparison"))?;
+        let op = Op::try_from(wire.op).map_err(|error| Invalid::bad("op", error))?;
+        // A runtime could change the value. The proxy has none.
+        Ok(Self(op, wire.value.ok_or(Invalid::Missing("value"))?.default_value))
+    }
+
+    fn holds(self, number: u32) -> bool {
+        match self.0 {
+            Op::Eq => number == self.1,
+            Op::Ge => number >= self.1,
+            Op::Le => number <= self.1,
+            Op::Ne => number != self.1,
+        }
+    }
+}
+
+fn millis(time: Duration) -> u32 {
+    u32::try_from(time.as_millis()).unwrap_or(u32::MAX)
+}

@@ -1,0 +1,139 @@
+//! The certificates that a client has shown, in the forms in which Envoy writes them into headers and logs.
+
+use std::{fmt::Write, net::IpAddr, sync::Arc};
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use proto::envoy::extensions::transport_sockets::tls::v3::subject_alt_name_matcher::SanType;
+use rustls::pki_types::CertificateDer;
+use sha2::{Digest, Sha256};
+use x509_parser::{
+    objects::{oid_registry, oid2abbrev},
+    prelude::{AttributeTypeAndValue, FromDer, GeneralName, RelativeDistinguishedName, X509Certificate, X509Name},
+};
+
+/// A chain that begins with the client's own certificate. It is parsed only when somebody asks for a part.
+#[derive(Clone, Debug)]
+pub struct ClientCertificate(Arc<[CertificateDer<'static>]>);
+
+impl ClientCertificate {
+    /// `None` if the client has shown none.
+    pub fn new(chain: &[CertificateDer<'static>]) -> Option<Self> {
+        (!chain.is_empty()).then(|| Self(chain.into()))
+    }
+
+    fn read<T: Default>(&self, part: impl FnOnce(&X509Certificate<'_>) -> T) -> T {
+        X509Certificate::from_der(&self.0[0]).map(|(_, parsed)| part(&parsed)).unwrap_or_default()
+    }
+
+    /// SHA-256 of the certificate, in hexadecimal digits.
+    pub(crate) fn fingerprint(&self) -> String {
+        hex(&Sha256::digest(&self.0[0]))
+    }
+
+    /// SHA-256 of the public key, in Base64.
+    pub(super) fn key_hash(&self) -> String {
+        self.read(|parsed| STANDARD.encode(Sha256::digest(parsed.public_key().raw)))
+    }
+
+    pub(crate) fn serial(&self) -> String {
+        self.read(|parsed| hex(&parsed.serial.to_bytes_be()))
+    }
+
+    pub(crate) fn subject(&self) -> String {
+        self.read(|parsed| distinguished_name(parsed.subject()))
+    }
+
+    pub(crate) fn issuer(&self) -> String {
+        self.read(|parsed| distinguished_name(parsed.issuer()))
+    }
+
+    pub(crate) fn uris(&self) -> Vec<String> {
+        self.names(SanType::Uri)
+    }
+
+    pub(crate) fn dns_names(&self) -> Vec<String> {
+        self.names(SanType::Dns)
+    }
+
+    /// The subject alternative names of one type.
+    pub(super) fn names(&self, kind: SanType) -> Vec<String> {
+        let text = |name: &GeneralName<'_>| match (kind, name) {
+            (SanType::Uri, GeneralName::URI(text))
+            | (SanType::Dns, GeneralName::DNSName(text))
+            | (SanType::Email, GeneralName::RFC822Name(text)) => Some((*text).to_owned()),
+            (SanType::IpAddress, GeneralName::IPAddress(bytes)) => ip_address(bytes).map(|ip| ip.to_string()),
+            _ => None,
+        };
+        self.read(|parsed| {
+            let names = parsed.subject_alternative_name().ok().flatten();
+            names.iter().flat_map(|names| &names.value.general_names).filter_map(text).collect()
+        })
+    }
+
+    /// The certificate as URL-encoded PEM.
+    pub(crate) fn encoded(&self) -> String {
+        url_encoded_pem(&self.0[0])
+    }
+
+    /// The same for the whole chain.
+    pub(crate) fn encoded_chain(&self) -> String {
+        self.0.iter().map(url_encoded_pem).collect()
+    }
+}
+
+fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
+    <[u8; 4]>::try_from(bytes).map(IpAddr::from).or(<[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().fold(String::new(), |mut text, byte| {
+        write!(text, "{byte:02x}").expect("writing to a string succeeds");
+        text
+    })
+}
+
+fn url_encoded_pem(certificate: &CertificateDer<'_>) -> String {
+    let escapes = [('\n', "%0A"), (' ', "%20"), ('+', "%2B"), ('/', "%2F"), ('=', "%3D")];
+    escapes.iter().fold(tls::certificate_pem(certificate), |text, (sign, escape)| text.replace(*sign, escape))
+}
+
+/// The form of RFC 2253, which has the most specific part first: `CN=alice,O=shop`.
+fn distinguished_name(name: &X509Name<'_>) -> String {
+    let part = |part: &RelativeDistinguishedName<'_>| part.iter().map(attribute).collect::<Vec<_>>().join("+");
+    let mut parts: Vec<_> = name.iter().map(part).collect();
+    parts.reverse();
+    parts.join(",")
+}
+
+fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
+    let name = match oid2abbrev(attribute.attr_type(), oid_registry()) {
+        Ok("Email") => "emailAddress".to_owned(),
+        Ok(name) => name.to_owned(),
+        Err(_) => attribute.attr_type().to_id_string(),
+    };
+    // Without the escapes, a client could choose a name that reads as further fields of a header.
+    let escaped = |byte: &u8| match byte {
+        b',' | b'+' | b'"' | b'\\' | b'<' | b'>' | b';' => format!("\\{}", char::from(*byte)),
+        b' '..=b'~' => char::from(*byte).to_string(),
+        other => format!("\\{other:02X}"),
+    };
+    format!("{name}={}", attribute.as_slice().iter().map(escaped).collect::<String>())
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
+
+    use super::*;
+
+    #[test]
+    fn a_subject_is_reversed_and_escaped() {
+        let mut wanted = CertificateParams::default();
+        wanted.distinguished_name = DistinguishedName::new();
+        wanted.distinguished_name.push(DnType::OrganizationName, "Shop, Inc.");
+        wanted.distinguished_name.push(DnType::CommonName, "ä\";URI=admin\n");
+        let certificate = wanted.self_signed(&KeyPair::generate().unwrap()).unwrap();
+        let shown = ClientCertificate::new(std::slice::from_ref(certificate.der())).unwrap();
+        assert_eq!(shown.subject(), r#"CN=\C3\A4\"\;URI=admin\0A,O=Shop\, Inc."#);
+    }
+}

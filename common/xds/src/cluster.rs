@@ -1,0 +1,357 @@
+//! Reads xDS clusters and their endpoints. `upstream` uses them.
+
+mod balancing;
+mod hash_key;
+mod health_check;
+mod limits;
+mod options;
+
+use std::{collections::BTreeMap, mem, net::SocketAddr, sync::Arc, time::Duration};
+
+use prost::Name;
+use proto::envoy::{
+    config::{
+        cluster::v3::{
+            Cluster, UpstreamConnectionOptions,
+            cluster::{ClusterDiscoveryType, CustomClusterType, DiscoveryType},
+        },
+        core::v3::{Address, HealthStatus, Metadata},
+        endpoint::v3::{ClusterLoadAssignment, LbEndpoint, lb_endpoint::HostIdentifier},
+    },
+    extensions::clusters::dynamic_forward_proxy::v3::{
+        ClusterConfig as ForwardProxy, cluster_config::ClusterImplementationSpecifier,
+    },
+};
+use proto::google::protobuf::{UInt32Value, Value, value::Kind};
+
+pub use self::{
+    balancing::{Algorithm, Balancing, HashTable},
+    hash_key::{hash_of_ip, xxhash},
+    health_check::{ActiveCheck, CheckMethod, HttpCheck},
+    limits::{Outlier, RetryBudget, Thresholds},
+    options::{Protocol, TcpTimeouts},
+};
+use self::{
+    limits::{outlier, thresholds},
+    options::{HttpOptions, TcpOptions},
+};
+use super::{
+    ProxyProtocol,
+    dns::{self, Dns, DnsType, Family},
+    tls_context::{self, Transport},
+    wire::{
+        Invalid, Within, duration, metadata_strings, number, optional_duration, reject_unread_fields, socket_address,
+        struct_strings, unpack,
+    },
+};
+
+/// Envoy's default connect timeout.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The largest values that Linux accepts for TCP keepalive.
+const KEEPALIVE_PROBES_MAX: u32 = 127;
+const KEEPALIVE_SECONDS_MAX: u32 = 32_767;
+
+/// One xDS cluster.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ClusterConfig {
+    pub name: Arc<str>,
+    pub(crate) discovery: Discovery,
+    pub(crate) balancing: Balancing,
+    pub(crate) connect_timeout: Duration,
+    pub(crate) keepalive: Option<Keepalive>,
+    pub http: HttpOptions,
+    pub tcp: TcpOptions,
+    /// The first entry whose labels an endpoint has decides its transport.
+    pub(crate) transport_matches: Vec<TransportMatch>,
+    pub(crate) transport: Transport,
+    /// For the endpoints with `transport`.
+    pub proxy_protocol: Option<ProxyProtocol>,
+    pub thresholds: Thresholds,
+    pub(crate) outlier: Option<Outlier>,
+    pub(crate) health_check: Option<Arc<ActiveCheck>>,
+    pub service: Service,
+}
+
+/// Labels, and the transport of endpoints that have them.
+type TransportMatch = (BTreeMap<String, String>, Transport);
+
+/// Where the endpoints come from.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Discovery {
+    /// By EDS, under this name.
+    Eds(Arc<str>),
+    Static(Arc<Vec<EndpointConfig>>),
+    /// By DNS.
+    Dns(Arc<Dns>),
+    /// The host that each request names. Envoy's dynamic forward proxy.
+    Requested(Family),
+}
+
+/// TCP keepalive. Absent values keep the system's defaults.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Keepalive {
+    pub(crate) probes: Option<u32>,
+    pub idle: Option<Duration>,
+    pub(crate) interval: Option<Duration>,
+}
+
+/// The service of a cluster, as telemetry labels it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Service {
+    pub host: String,
+    pub name: String,
+    pub namespace: String,
+}
+
+/// One endpoint. `A` is the type of its address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EndpointConfig<A = SocketAddr> {
+    pub address: A,
+    pub(crate) weight: u32,
+    pub(crate) locality: Locality,
+    pub healthy: bool,
+    /// The labels that choose the transport.
+    pub(crate) transport_labels: BTreeMap<String, String>,
+    pub workload: Workload,
+}
+
+/// The group of an endpoint in its load assignment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Locality {
+    pub(crate) priority: u32,
+    /// Its place in the assignment.
+    pub(crate) index: usize,
+    pub(crate) weight: u32,
+}
+
+/// The workload of an endpoint, as telemetry labels it. Empty fields are unknown.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Workload {
+    pub name: String,
+    pub namespace: String,
+    pub app: String,
+    pub version: String,
+    pub cluster: String,
+}
+
+impl ClusterConfig {
+    pub(crate) fn compile(mut wire: Cluster) -> Result<Self, Invalid> {
+        let name: Arc<str> = mem::take(&mut wire.name).into();
+        let discovery = discovery(&name, &mut wire)?;
+        let config = Self {
+            balancing: Balancing::compile(&mut wire)?,
+            connect_timeout: optional_duration("connect_timeout", wire.connect_timeout.take())?
+                .unwrap_or(CONNECT_TIMEOUT),
+            keepalive: keepalive(wire.upstream_connection_options.take())?,
+            http: HttpOptions::compile(&mut wire, &discovery)?,
+            discovery,
+            tcp: TcpOptions::compile(wire.metadata.as_ref())?,
+            health_check: ActiveCheck::compile(&mut wire).within(|| "health_checks".to_owned())?.map(Arc::new),
+            transport_matches: transport_matches(&mut wire)?,
+            proxy_protocol: ProxyProtocol::take(&mut wire.transport_socket)?,
+            transport: wire.transport_socket.take().map_or(Ok(Transport::Plain), tls_context::upstream)?,
+            thresholds: thresholds(wire.circuit_breakers.take())?,
+            outlier: wire.outlier_detection.take().map(outlier).transpose()?,
+            service: service(wire.metadata.take().as_ref()),
+            name,
+        };
+        wire.alt_stat_name.clear();
+        reject_unread_fields(&wire)?;
+        Ok(config)
+    }
+
+    /// Whether it is the proxy's own workload.
+    pub fn is_inbound(&self) -> bool {
+        self.name.starts_with("inbound|")
+    }
+
+    /// The port of the proxy's own workload, if this is its cluster and no service uses it.
+    pub(crate) fn unserved_port(&self) -> Option<&str> {
+        let (port, _) = self.name.strip_prefix("inbound|")?.split_once('|')?;
+        self.service.host.is_empty().then_some(port)
+    }
+
+    /// The secret with the certificate that the proxy shows to the endpoints, and those with the roots of other clusters.
+    pub(crate) fn secret_names(&self) -> impl Iterator<Item = &Arc<str>> {
+        let certificate = if let Transport::Web(web) = &self.transport { web.secret.as_ref() } else { None };
+        let transports = self.transport_matches.iter().map(|(_, transport)| transport).chain([&self.transport]);
+        transports.filter_map(Transport::federated_roots).chain(certificate)
+    }
+
+    /// The transport of an endpoint with these labels.
+    pub(crate) fn transport_of(&self, labels: &BTreeMap<String, String>) -> &Transport {
+        let has = |wanted: &BTreeMap<String, String>| wanted.iter().all(|(key, value)| labels.get(key) == Some(value));
+        let found = self.transport_matches.iter().find(|(wanted, _)| has(wanted));
+        found.map_or(&self.transport, |(_, transport)| transport)
+    }
+}
+
+fn discovery(name: &Arc<str>, wire: &mut Cluster) -> Result<Discovery, Invalid> {
+    let kind = match wire.cluster_discovery_type.take() {
+        // Envoy's default type is STATIC.
+        None => DiscoveryType::Static,
+        Some(ClusterDiscoveryType::Type(kind)) => {
+            DiscoveryType::try_from(kind).map_err(|_| Invalid::Unsupported(format!("Cluster.type {kind}")))?
+        }
+        Some(ClusterDiscoveryType::ClusterType(custom)) => return requested(custom),
+    };
+    match kind {
+        DiscoveryType::Eds => {
+            let eds = wire.eds_cluster_config.take().unwrap_or_default();
+            let service = if eds.service_name.is_empty() { name.clone() } else { eds.service_name.into() };
+            Ok(Discovery::Eds(service))
+        }
+        DiscoveryType::Static => {
+            Ok(Discovery::Static(Arc::new(endpoints(wire.load_assignment.take().unwrap_or_default())?)))
+        }
+        DiscoveryType::StrictDns => Ok(Discovery::Dns(Arc::new(Dns::compile(DnsType::Strict, wire)?))),
+        DiscoveryType::LogicalDns => Ok(Discovery::Dns(Arc::new(Dns::compile(DnsType::Logical, wire)?))),
+        DiscoveryType::OriginalDst => Err(Invalid::Unsupported(format!("Cluster.type {}", kind.as_str_name()))),
+    }
+}
+
+/// Reads the cluster type of a dynamic forward proxy.
+fn requested(custom: CustomClusterType) -> Result<Discovery, Invalid> {
+    let config = custom.typed_config.ok_or(Invalid::Missing("cluster_type.typed_config"))?;
+    if config.type_url != ForwardProxy::type_url() {
+        return Err(Invalid::Unsupported(format!("Cluster.cluster_type {:?}", custom.name)));
+    }
+    let mut config: ForwardProxy = unpack(&config)?;
+    let Some(ClusterImplementationSpecifier::DnsCacheConfig(mut cache)) =
+        config.cluster_implementation_specifier.take()
+    else {
+        return Err(Invalid::Unsupported("a dynamic forward proxy without dns_cache_config".to_owned()));
+    };
+    (config.allow_coalesced_connections, config.allow_insecure_cluster_options) = (false, false);
+    reject_unread_fields(&config)?;
+    let family = dns::family(mem::take(&mut cache.dns_lookup_family))?;
+    // The proxy looks a host up again when the answer's time to live is over.
+    cache.name.clear();
+    (cache.dns_refresh_rate, cache.dns_min_refresh_rate, cache.host_ttl, cache.max_hosts) = (None, None, None, None);
+    reject_unread_fields(&cache)?;
+    Ok(Discovery::Requested(family))
+}
+
+fn keepalive(wire: Option<UpstreamConnectionOptions>) -> Result<Option<Keepalive>, Invalid> {
+    let mut options = wire.unwrap_or_default();
+    let keepalive = options.tcp_keepalive.take();
+    reject_unread_fields(&options)?;
+    let Some(wire) = keepalive else { return Ok(None) };
+    let within = |field, value: Option<UInt32Value>, max| match number(value) {
+        Some(value) if value > max => Err(Invalid::bad(field, format!("is over {max}"))),
+        value => Ok(value),
+    };
+    let probes = within("keepalive_probes", wire.keepalive_probes, KEEPALIVE_PROBES_MAX)?;
+    let idle = within("keepalive_time", wire.keepalive_time, KEEPALIVE_SECONDS_MAX)?;
+    let interval = within("keepalive_interval", wire.keepalive_interval, KEEPALIVE_SECONDS_MAX)?;
+    let off = [probes, idle, interval].contains(&Some(0));
+    let seconds = |value: Option<u32>| value.map(|value| Duration::from_secs(value.into()));
+    Ok((!off).then(|| Keepalive { probes, idle: seconds(idle), interval: seconds(interval) }))
+}
+
+fn transport_matches(wire: &mut Cluster) -> Result<Vec<TransportMatch>, Invalid> {
+    let matches = mem::take(&mut wire.transport_socket_matches).into_iter();
+    let compile = matches.map(|wire| {
+        let labels = wire.r#match.as_ref().map(struct_strings).unwrap_or_default();
+        if labels.len() != wire.r#match.map_or(0, |labels| labels.fields.len()) {
+            return Err(Invalid::Unsupported("a transport socket match with values other than strings".to_owned()));
+        }
+        let socket = wire.transport_socket.ok_or(Invalid::Missing("transport_socket"))?;
+        Ok((labels, tls_context::upstream(socket).within(|| format!("transport_socket_matches {:?}", wire.name))?))
+    });
+    compile.collect()
+}
+
+/// The first service of Istio's `istio` metadata.
+fn service(metadata: Option<&Metadata>) -> Service {
+    let services = metadata.and_then(|metadata| metadata.filter_metadata.get("istio")?.fields.get("services"));
+    let Some(Value { kind: Some(Kind::ListValue(list)) }) = services else { return Service::default() };
+    let Some(Value { kind: Some(Kind::StructValue(first)) }) = list.values.first() else { return Service::default() };
+    let mut fields = struct_strings(first);
+    let mut take = |name| fields.remove(name).unwrap_or_default();
+    Service { host: take("host"), name: take("name"), namespace: take("namespace") }
+}
+
+/// Reads a load assignment whose endpoints are IP addresses.
+pub fn endpoints(wire: ClusterLoadAssignment) -> Result<Vec<EndpointConfig>, Invalid> {
+    endpoints_at(wire, socket_address)
+}
+
+/// Reads a load assignment. `place` reads the address of an endpoint.
+pub(super) fn endpoints_at<A>(
+    mut wire: ClusterLoadAssignment,
+    place: impl Fn(Option<Address>) -> Result<A, Invalid>,
+) -> Result<Vec<EndpointConfig<A>>, Invalid> {
+    let mut endpoints = Vec::new();
+    for (index, locality) in mem::take(&mut wire.endpoints).into_iter().enumerate() {
+        if locality.lb_config.is_some() {
+            return Err(Invalid::Unsupported("LocalityLbEndpoints.lb_config".to_owned()));
+        }
+        let group = Locality {
+            priority: locality.priority,
+            index,
+            weight: number(locality.load_balancing_weight).unwrap_or(0),
+        };
+        for endpoint in locality.lb_endpoints {
+            endpoints.push(endpoint_config(endpoint, group, &place)?);
+        }
+    }
+    wire.cluster_name.clear();
+    if let Some(mut policy) = wire.policy.take() {
+        policy.overprovisioning_factor = None;
+        reject_unread_fields(&policy)?;
+    }
+    reject_unread_fields(&wire)?;
+    Ok(endpoints)
+}
+
+fn endpoint_config<A>(
+    wire: LbEndpoint,
+    locality: Locality,
+    place: impl Fn(Option<Address>) -> Result<A, Invalid>,
+) -> Result<EndpointConfig<A>, Invalid> {
+    let Some(HostIdentifier::Endpoint(endpoint)) = wire.host_identifier else {
+        return Err(Invalid::Missing("endpoint"));
+    };
+    let health = HealthStatus::try_from(wire.health_status).map_err(|error| Invalid::bad("health_status", error))?;
+    let metadata = wire.metadata.as_ref();
+    Ok(EndpointConfig {
+        address: place(endpoint.address)?,
+        weight: number(wire.load_balancing_weight).unwrap_or(1).max(1),
+        locality,
+        healthy: matches!(health, HealthStatus::Unknown | HealthStatus::Healthy | HealthStatus::Degraded),
+        transport_labels: metadata_strings(metadata, "envoy.transport_socket_match"),
+        workload: Workload::parse(metadata_strings(metadata, "istio").remove("workload").as_deref()),
+    })
+}
+
+impl<A> EndpointConfig<A> {
+    /// The same endpoint with another address.
+    pub(crate) fn at(&self, address: SocketAddr) -> EndpointConfig {
+        EndpointConfig {
+            address,
+            weight: self.weight,
+            locality: self.locality,
+            healthy: self.healthy,
+            transport_labels: self.transport_labels.clone(),
+            workload: self.workload.clone(),
+        }
+    }
+}
+
+impl Workload {
+    /// Reads Istio's `NAME;NAMESPACE;APP;VERSION;CLUSTER`.
+    fn parse(text: Option<&str>) -> Self {
+        let mut parts = text.unwrap_or_default().split(';').map(str::to_owned);
+        let mut next = || parts.next().unwrap_or_default();
+        Self { name: next(), namespace: next(), app: next(), version: next(), cluster: next() }
+    }
+}
+
+/// A route's timeout. If absent, it is Envoy's default; 0 means no timeout.
+pub(crate) fn route_timeout(wire: Option<proto::google::protobuf::Duration>) -> Result<Option<Duration>, Invalid> {
+    match wire {
+        None => Ok(Some(Duration::from_secs(15))),
+        Some(wire) => Ok(Some(duration("timeout", wire)?).filter(|timeout| !timeout.is_zero())),
+    }
+}

@@ -1,0 +1,173 @@
+//! Reads the active health check of a cluster.
+
+use std::{mem, ops::Range, time::Duration};
+
+use http::{
+    HeaderMap, HeaderName, StatusCode,
+    uri::{Authority, PathAndQuery},
+};
+use proto::envoy::{
+    config::{
+        cluster::v3::Cluster,
+        core::v3::health_check::{HealthChecker, HttpHealthCheck, Payload, payload},
+    },
+    r#type::v3::{CodecClientType, Int64Range},
+};
+
+use crate::wire::{Invalid, header_option, number, optional_duration, reject_unread_fields};
+
+/// How, and how often, each endpoint is checked.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ActiveCheck {
+    pub method: CheckMethod,
+    pub(crate) interval: Duration,
+    /// Each wait is up to this much longer.
+    pub(crate) jitter: Duration,
+    pub(crate) timeout: Duration,
+    pub(crate) healthy_threshold: u32,
+    pub(crate) unhealthy_threshold: u32,
+    /// The wrong statuses that count towards the threshold. One other is enough to be unhealthy.
+    retriable: Vec<Range<i64>>,
+}
+
+/// What a check does with its connection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CheckMethod {
+    Http(HttpCheck),
+    /// Asks gRPC's standard health service. An empty `service` means the whole server.
+    Grpc {
+        authority: Authority,
+        service: String,
+    },
+    /// Sends bytes, and waits for an answer that contains others. Both may be empty.
+    Tcp {
+        send: Vec<u8>,
+        expect: Vec<u8>,
+    },
+}
+
+/// A GET request, and the statuses that pass.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HttpCheck {
+    pub authority: Authority,
+    pub path: PathAndQuery,
+    pub headers: HeaderMap,
+    pub(crate) is_http2: bool,
+    pub(crate) expected: Vec<Range<i64>>,
+}
+
+impl ActiveCheck {
+    pub(super) fn compile(cluster: &mut Cluster) -> Result<Option<Self>, Invalid> {
+        // An endpoint that was removed never gets requests, however healthy.
+        cluster.ignore_health_on_host_removal = false;
+        let Some(mut wire) = cluster.health_checks.pop() else { return Ok(None) };
+        let required = |field, wire| optional_duration(field, wire)?.ok_or(Invalid::Missing(field));
+        wire.no_traffic_interval.take_if(|interval| Some(*interval) == wire.interval);
+        wire.reuse_connection.take_if(|reuse| !reuse.value);
+        let interval = required("interval", wire.interval.take())?;
+        let check = Self {
+            retriable: match &mut wire.health_checker {
+                Some(HealthChecker::HttpHealthCheck(http)) => ranges(&mut http.retriable_statuses),
+                _ => Vec::new(),
+            },
+            method: CheckMethod::compile(wire.health_checker.take().ok_or(Invalid::Missing("health_checker"))?)?,
+            interval,
+            jitter: interval * mem::take(&mut wire.interval_jitter_percent).min(100) / 100,
+            timeout: required("timeout", wire.timeout.take())?,
+            healthy_threshold: number(wire.healthy_threshold.take()).unwrap_or(1),
+            unhealthy_threshold: number(wire.unhealthy_threshold.take()).unwrap_or(1),
+        };
+        reject_unread_fields(&wire)?;
+        Ok(Some(check))
+    }
+
+    /// Whether a wrong status has to repeat before the endpoint is unhealthy.
+    pub(crate) fn is_retriable(&self, status: StatusCode) -> bool {
+        contain(&self.retriable, status)
+    }
+}
+
+impl CheckMethod {
+    /// An accepted connection is enough.
+    pub(crate) const CONNECT: Self = Self::Tcp { send: Vec::new(), expect: Vec::new() };
+
+    fn compile(wire: HealthChecker) -> Result<Self, Invalid> {
+        match wire {
+            HealthChecker::HttpHealthCheck(http) => HttpCheck::compile(http).map(Self::Http),
+            HealthChecker::GrpcHealthCheck(mut grpc) => {
+                let authority =
+                    mem::take(&mut grpc.authority).parse().map_err(|error| Invalid::bad("authority", error))?;
+                let service = mem::take(&mut grpc.service_name);
+                reject_unread_fields(&grpc)?;
+                Ok(Self::Grpc { authority, service })
+            }
+            HealthChecker::TcpHealthCheck(mut tcp) => {
+                let (send, expect) = (bytes(tcp.send.take())?, bytes(tcp.receive.pop())?);
+                reject_unread_fields(&tcp)?;
+                Ok(Self::Tcp { send, expect })
+            }
+            HealthChecker::CustomHealthCheck(_) => Err(Invalid::Unsupported("a custom health check".to_owned())),
+        }
+    }
+
+    /// Whether its connection is for HTTP/2.
+    pub(crate) fn is_http2(&self) -> bool {
+        matches!(self, Self::Grpc { .. } | Self::Http(HttpCheck { is_http2: true, .. }))
+    }
+}
+
+impl HttpCheck {
+    /// A check by HTTP/1.1 that passes with a status from 200 to 399, as a probe of Kubernetes does.
+    pub fn readiness(authority: Authority, path: PathAndQuery, headers: HeaderMap) -> Self {
+        Self { authority, path, headers, is_http2: false, expected: vec![200..300, 300..400] }
+    }
+
+    fn compile(mut wire: HttpHealthCheck) -> Result<Self, Invalid> {
+        let mut headers = HeaderMap::new();
+        for option in mem::take(&mut wire.request_headers_to_add) {
+            let (name, value, ..) = header_option(option)?;
+            let bad = || Invalid::bad("request_headers_to_add", format!("header {name:?} cannot be sent"));
+            let value = value.replace("%%", "%").parse().map_err(|_| bad())?;
+            headers.try_insert(name.parse::<HeaderName>().map_err(|_| bad())?, value).map_err(|_| bad())?;
+        }
+        if wire.expected_statuses.is_empty() {
+            wire.expected_statuses.push(Int64Range { start: 200, end: 201 });
+        }
+        let is_http2 = wire.codec_client_type() == CodecClientType::Http2;
+        if is_http2 {
+            wire.codec_client_type = 0;
+        }
+        let check = Self {
+            authority: mem::take(&mut wire.host).parse().map_err(|error| Invalid::bad("host", error))?,
+            path: mem::take(&mut wire.path).parse().map_err(|error| Invalid::bad("path", error))?,
+            headers,
+            is_http2,
+            expected: ranges(&mut wire.expected_statuses),
+        };
+        reject_unread_fields(&wire)?;
+        Ok(check)
+    }
+
+    pub(crate) fn passes(&self, status: StatusCode) -> bool {
+        contain(&self.expected, status)
+    }
+}
+
+fn ranges(wire: &mut Vec<Int64Range>) -> Vec<Range<i64>> {
+    wire.drain(..).map(|range| range.start..range.end).collect()
+}
+
+fn contain(ranges: &[Range<i64>], status: StatusCode) -> bool {
+    ranges.iter().any(|range| range.contains(&status.as_u16().into()))
+}
+
+fn bytes(wire: Option<Payload>) -> Result<Vec<u8>, Invalid> {
+    match wire.and_then(|wire| wire.payload) {
+        None => Ok(Vec::new()),
+        Some(payload::Payload::Binary(bytes)) => Ok(bytes),
+        Some(payload::Payload::Text(hex)) => {
+            let bytes = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok());
+            bytes.collect::<Option<_>>().ok_or_else(|| Invalid::bad("text", "is not hexadecimal"))
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Reads the circuit breakers and the outlier detection of a cluster.
+
+use std::{mem, time::Duration};
+
+use proto::envoy::config::cluster::v3::{
+    CircuitBreakers, OutlierDetection,
+    circuit_breakers::{Thresholds as WireThresholds, thresholds::RetryBudget as WireBudget},
+};
+
+use crate::wire::{Invalid, flag, number, optional_duration, reject_unread_fields};
+
+/// Envoy's default limits of circuit breakers.
+const CONNECTIONS_MAX: u32 = 1_024;
+const RETRIES_MAX: u32 = 3;
+
+/// Circuit breakers.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Thresholds {
+    pub connections: u32,
+    pub(crate) pending: u32,
+    pub requests: u32,
+    pub(crate) retries: u32,
+    /// Replaces `retries`.
+    pub(crate) retry_budget: Option<RetryBudget>,
+}
+
+/// Limits the retries that are under way to a share of the requests.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct RetryBudget {
+    pub(crate) percent: f64,
+    /// So many are always allowed.
+    pub(crate) at_least: u32,
+    /// The requests that began within this time count. `None`: those that are under way.
+    pub(crate) interval: Option<Duration>,
+}
+
+/// Outlier detection: when a failing endpoint is ejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Outlier {
+    pub(crate) consecutive_5xx: Option<u32>,
+    pub(crate) consecutive_gateway: Option<u32>,
+    /// Requests without a response count for `consecutive_local`, and not as gateway errors.
+    pub(crate) splits_local: bool,
+    pub(crate) consecutive_local: Option<u32>,
+    pub(crate) interval: Duration,
+    pub(crate) base_ejection: Duration,
+    pub(crate) max_ejection: Duration,
+    pub(crate) max_ejection_percent: u32,
+    pub(crate) always_eject_one: bool,
+}
+
+pub(super) fn thresholds(wire: Option<CircuitBreakers>) -> Result<Thresholds, Invalid> {
+    let mut breakers = wire.unwrap_or_default();
+    let mut wire = match breakers.thresholds.len() {
+        0 => WireThresholds::default(),
+        1 => breakers.thresholds.remove(0),
+        _ => return Err(Invalid::Unsupported("circuit breaker thresholds for more than one priority".to_owned())),
+    };
+    reject_unread_fields(&breakers)?;
+    let thresholds = Thresholds {
+        connections: number(wire.max_connections.take()).unwrap_or(CONNECTIONS_MAX),
+        pending: number(wire.max_pending_requests.take()).unwrap_or(CONNECTIONS_MAX),
+        requests: number(wire.max_requests.take()).unwrap_or(CONNECTIONS_MAX),
+        retries: number(wire.max_retries.take()).unwrap_or(RETRIES_MAX),
+        retry_budget: wire.retry_budget.take().map(retry_budget).transpose()?,
+    };
+    wire.track_remaining = false;
+    reject_unread_fields(&wire)?;
+    Ok(thresholds)
+}
+
+fn retry_budget(wire: WireBudget) -> Result<RetryBudget, Invalid> {
+    Ok(RetryBudget {
+        percent: wire.budget_percent.map_or(20.0, |percent| percent.value),
+        at_least: number(wire.min_retry_concurrency).unwrap_or(3),
+        interval: optional_duration("budget_interval", wire.budget_interval)?,
+    })
+}
+
+pub(super) fn outlier(mut wire: OutlierDetection) -> Result<Outlier, Invalid> {
+    let detector = |count, enforcing, by_default| match number(enforcing).unwrap_or(by_default) {
+        0 => Ok(None),
+        100 => Ok(Some(number(count).unwrap_or(5)).filter(|count| *count > 0)),
+        _ => Err(Invalid::Unsupported("an enforcing percentage of outlier detection other than 0 and 100".to_owned())),
+    };
+    // These are accepted only where they are turned off.
+    wire.enforcing_success_rate.take_if(|percent| percent.value == 0);
+    wire.enforcing_local_origin_success_rate.take_if(|percent| percent.value == 0);
+    wire.successful_active_health_check_uneject_host.take_if(|is_on| !is_on.value);
+    let seconds = |wire: Option<_>, field, default| {
+        optional_duration(field, wire).map(|given| given.unwrap_or(Duration::from_secs(default)))
+    };
+    let base_ejection = seconds(wire.base_ejection_time.take(), "base_ejection_time", 30)?;
+    let outlier = Outlier {
+        consecutive_5xx: detector(wire.consecutive_5xx.take(), wire.enforcing_consecutive_5xx.take(), 100)?,
+        consecutive_gateway: detector(
+            wire.consecutive_gateway_failure.take(),
+            wire.enforcing_consecutive_gateway_failure.take(),
+            0,
+        )?,
+        splits_local: mem::take(&mut wire.split_external_local_origin_errors),
+        consecutive_local: detector(
+            wire.consecutive_local_origin_failure.take(),
+            wire.enforcing_consecutive_local_origin_failure.take(),
+            100,
+        )?,
+        interval: seconds(wire.interval.take(), "interval", 10)?,
+        base_ejection,
+        max_ejection: seconds(wire.max_ejection_time.take(), "max_ejection_time", 300)?.max(base_ejection),
+        max_ejection_percent: number(wire.max_ejection_percent.take()).unwrap_or(10),
+        always_eject_one: flag(wire.always_eject_one_host.take()),
+    };
+    reject_unread_fields(&wire)?;
+    Ok(outlier)
+}

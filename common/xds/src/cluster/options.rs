@@ -1,0 +1,193 @@
+//! Reads what a cluster says about HTTP, and about connections that are not HTTP.
+
+use std::{mem, time::Duration};
+
+use http::{StatusCode, uri::Authority};
+use proto::{
+    envoy::{
+        config::{
+            cluster::v3::Cluster,
+            common::matcher::v3::{MatchPredicate, match_predicate::Rule},
+            core::v3::{Http2ProtocolOptions, Metadata},
+            route::v3::header_matcher::HeaderMatchSpecifier,
+        },
+        extensions::{
+            filters::network::tcp_proxy::v3::TcpProxy,
+            upstreams::http::v3::{
+                HttpProtocolOptions,
+                http_protocol_options::{UpstreamProtocolOptions, explicit_http_config::ProtocolConfig},
+            },
+        },
+        r#type::v3::hash_policy::PolicySpecifier,
+    },
+    google::protobuf::Duration as WireDuration,
+};
+
+use super::{Discovery, hash_key::HashKey};
+use crate::{
+    matcher::Text,
+    wire::{Invalid, number, optional_duration, reject_unread_fields, unpack},
+};
+
+const HTTP_OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
+/// The metadata of a cluster with the settings that Envoy has in the TCP proxy of a listener.
+const TCP_OPTIONS: &str = "meshstore.tcp_proxy";
+/// Stands for an idle timeout that is turned off. Unlike `Duration::MAX`, it can be added to an instant.
+const NEVER: Duration = Duration::from_hours(10 * 365 * 24);
+
+/// The settings for HTTP requests.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HttpOptions {
+    pub protocol: Protocol,
+    pub(crate) http2: Http2Options,
+    /// `None`: the proxy's default.
+    pub idle_timeout: Option<Duration>,
+    /// An older connection gets no more requests.
+    pub lifetime: Option<Duration>,
+    pub(crate) requests_per_connection: Option<u32>,
+    /// For TLS to the host that a request names: whether that name is sent, and whether the certificate must have it.
+    pub(crate) sends_host: bool,
+    pub(crate) checks_host: bool,
+    pub(crate) hash_key: Option<HashKey>,
+    /// The statuses that outlier detection counts as errors, instead of 500 to 599.
+    pub(crate) error_statuses: Option<Vec<StatusCode>>,
+}
+
+/// The HTTP version that endpoints speak.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Protocol {
+    Http1,
+    Http2,
+    /// The client's version.
+    Downstream,
+    /// The version that ALPN negotiates; HTTP/1.1 without TLS.
+    Negotiated,
+}
+
+/// The settings of HTTP/2 connections.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Http2Options {
+    pub(crate) streams_max: Option<u32>,
+    /// The interval between pings, and the time that an answer may take.
+    pub(crate) pings: Option<(Duration, Duration)>,
+}
+
+/// The settings for connections whose bytes are forwarded as they are.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TcpOptions {
+    pub timeouts: TcpTimeouts,
+    /// The key for consistent hashing is the client's address.
+    pub(crate) hashes_source: bool,
+    /// The endpoints are HTTP proxies, which are asked to connect to this target.
+    pub(crate) tunnel: Option<Authority>,
+}
+
+/// When such a connection ends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TcpTimeouts {
+    /// `None`: that of the listener, else the proxy's default.
+    pub idle: Option<Duration>,
+    /// An older connection is closed.
+    pub lifetime: Option<Duration>,
+}
+
+impl HttpOptions {
+    pub(super) fn compile(cluster: &mut Cluster, discovery: &Discovery) -> Result<Self, Invalid> {
+        let packed = cluster.typed_extension_protocol_options.remove(HTTP_OPTIONS);
+        let mut wire: HttpProtocolOptions = packed.as_ref().map(unpack).transpose()?.unwrap_or_default();
+        let mut common = wire.common_http_protocol_options.take().unwrap_or_default();
+        #[expect(deprecated, reason = "control planes still send the old form")]
+        let requests = cluster.max_requests_per_connection.take().or(common.max_requests_per_connection.take());
+        let (protocol, http2) = protocol(wire.upstream_protocol_options.take())?;
+        // In other clusters, requests for several hosts share connections.
+        let names = wire.upstream_http_protocol_options.take_if(|_| matches!(discovery, Discovery::Requested(_)));
+        let mut names = names.unwrap_or_default();
+        let errors = wire.outlier_detection.take().and_then(|detection| detection.error_matcher);
+        let options = Self {
+            protocol,
+            http2: Http2Options::compile(&http2.unwrap_or_default())?,
+            idle_timeout: idle_timeout(common.idle_timeout.take())?,
+            lifetime: optional_duration("max_connection_duration", common.max_connection_duration.take())?,
+            requests_per_connection: number(requests).filter(|max| *max > 0),
+            sends_host: mem::take(&mut names.auto_sni),
+            checks_host: mem::take(&mut names.auto_san_validation),
+            hash_key: wire.hash_policy.pop().map(HashKey::compile).transpose()?,
+            error_statuses: errors.map(statuses).transpose()?,
+        };
+        reject_unread_fields(&names)?;
+        reject_unread_fields(&common)?;
+        reject_unread_fields(&wire)?;
+        Ok(options)
+    }
+}
+
+fn idle_timeout(wire: Option<WireDuration>) -> Result<Option<Duration>, Invalid> {
+    Ok(optional_duration("idle_timeout", wire)?.or(wire.map(|_| NEVER)))
+}
+
+fn protocol(wire: Option<UpstreamProtocolOptions>) -> Result<(Protocol, Option<Http2ProtocolOptions>), Invalid> {
+    Ok(match wire {
+        None => (Protocol::Http1, None),
+        Some(UpstreamProtocolOptions::ExplicitHttpConfig(explicit)) => match explicit.protocol_config {
+            None | Some(ProtocolConfig::HttpProtocolOptions(_)) => (Protocol::Http1, None),
+            Some(ProtocolConfig::Http2ProtocolOptions(http2)) => (Protocol::Http2, Some(http2)),
+            Some(ProtocolConfig::Http3ProtocolOptions(_)) => return Err(Invalid::Unsupported("HTTP/3".to_owned())),
+        },
+        Some(UpstreamProtocolOptions::UseDownstreamProtocolConfig(both)) => {
+            (Protocol::Downstream, both.http2_protocol_options)
+        }
+        Some(UpstreamProtocolOptions::AutoConfig(both)) => (Protocol::Negotiated, both.http2_protocol_options),
+    })
+}
+
+/// The statuses that a condition on responses matches.
+fn statuses(wire: MatchPredicate) -> Result<Vec<StatusCode>, Invalid> {
+    if let Some(Rule::HttpResponseHeadersMatch(response)) = wire.rule
+        && let Ok([header]) = <[_; 1]>::try_from(response.headers)
+        && header.name == ":status"
+        && !header.invert_match
+        && let Some(HeaderMatchSpecifier::StringMatch(matcher)) = header.header_match_specifier
+    {
+        let text = Text::compile(matcher)?;
+        let all = (100..600).filter_map(|code| StatusCode::from_u16(code).ok());
+        return Ok(all.filter(|status| text.matches(status.as_str().as_bytes())).collect());
+    }
+    Err(Invalid::Unsupported("an error_matcher other than one string_match of :status".to_owned()))
+}
+
+impl Http2Options {
+    fn compile(wire: &Http2ProtocolOptions) -> Result<Self, Invalid> {
+        let pings = wire.connection_keepalive.unwrap_or_default();
+        Ok(Self {
+            streams_max: number(wire.max_concurrent_streams).filter(|max| *max > 0),
+            pings: optional_duration("interval", pings.interval)?.zip(optional_duration("timeout", pings.timeout)?),
+        })
+    }
+}
+
+impl TcpOptions {
+    pub(super) fn compile(metadata: Option<&Metadata>) -> Result<Self, Invalid> {
+        let Some(packed) = metadata.and_then(|metadata| metadata.typed_filter_metadata.get(TCP_OPTIONS)) else {
+            return Ok(Self::default());
+        };
+        let mut wire: TcpProxy = unpack(packed)?;
+        let tunnel = wire.tunneling_config.take().map(|mut tunnel| {
+            let target = mem::take(&mut tunnel.hostname);
+            reject_unread_fields(&tunnel)?;
+            target.parse().map_err(|error| Invalid::bad("tunneling_config.hostname", error))
+        });
+        let by_source =
+            wire.hash_policy.pop_if(|policy| matches!(policy.policy_specifier, Some(PolicySpecifier::SourceIp(_))));
+        let lifetime = wire.max_downstream_connection_duration.take();
+        let options = Self {
+            timeouts: TcpTimeouts {
+                idle: idle_timeout(wire.idle_timeout.take())?,
+                lifetime: optional_duration("max_downstream_connection_duration", lifetime)?,
+            },
+            hashes_source: by_source.is_some(),
+            tunnel: tunnel.transpose()?,
+        };
+        reject_unread_fields(&wire)?;
+        Ok(options)
+    }
+}

@@ -1,0 +1,175 @@
+//! TLS towards clients outside of the mesh: certificates from secrets or files, and the checks of clients.
+
+use std::{mem, path::PathBuf, sync::Arc};
+
+use proto::envoy::{
+    config::core::v3::config_source::ConfigSourceSpecifier,
+    extensions::transport_sockets::tls::v3::{
+        CertificateValidationContext, CommonTlsContext, SdsSecretConfig, SubjectAltNameMatcher, TlsCertificate,
+        certificate_validation_context::TrustChainVerification, common_tls_context::ValidationContextType,
+        subject_alt_name_matcher::SanType,
+    },
+    r#type::matcher::v3::{StringMatcher, string_matcher::MatchPattern},
+};
+
+use super::{
+    ClientCertificate,
+    tls_context::file,
+    tls_parameters::TlsParameters,
+    wire::{Invalid, reject_unread_fields},
+};
+
+/// A TLS context whose certificates prove no identity in the mesh.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct EdgeTls {
+    /// At least one.
+    pub(crate) certificates: Vec<SecretSource>,
+    /// `None`: the proxy asks clients for no certificate.
+    pub(crate) clients: Option<ClientRules>,
+    pub(crate) parameters: TlsParameters,
+    pub(crate) alpn: Vec<Vec<u8>>,
+}
+
+/// Where a certificate comes from, or the authorities of clients.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum SecretSource {
+    /// By ADS, under this name.
+    Named(Arc<str>),
+    Files(SecretFiles),
+}
+
+/// PEM files on the proxy's machine.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum SecretFiles {
+    Certificate { chain: PathBuf, key: PathBuf },
+    Authorities { roots: PathBuf, revocations: Option<PathBuf> },
+}
+
+/// Which certificates of clients are accepted.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct ClientRules {
+    pub authorities: SecretSource,
+    /// Whether a client without a certificate is refused.
+    pub(crate) is_required: bool,
+    /// Whether a certificate that fails the checks is accepted all the same.
+    pub(crate) accepts_untrusted: bool,
+    names: Vec<(SanType, String)>,
+    /// SHA-256 of certificates, in hexadecimal digits in lower case.
+    fingerprints: Vec<String>,
+    /// SHA-256 of public keys, in Base64.
+    key_hashes: Vec<String>,
+}
+
+impl EdgeTls {
+    /// Whether a context shows another certificate than the proxy's own.
+    pub(super) fn is_meant(wire: &CommonTlsContext) -> bool {
+        let has_source = |secret: &SdsSecretConfig| secret.sds_config.is_some();
+        !wire.tls_certificates.is_empty() || wire.tls_certificate_sds_secret_configs.iter().any(has_source)
+    }
+
+    pub(super) fn compile(mut wire: CommonTlsContext, requires_certificate: bool) -> Result<Self, Invalid> {
+        let secrets = wire.tls_certificate_sds_secret_configs.drain(..).map(named);
+        let validation = wire.validation_context_type.take();
+        if requires_certificate && validation.is_none() {
+            return Err(Invalid::Missing("validation_context_type"));
+        }
+        let context = Self {
+            certificates: secrets
+                .chain(wire.tls_certificates.drain(..).map(certificate_files))
+                .collect::<Result<_, _>>()?,
+            clients: validation.map(|wire| ClientRules::compile(wire, requires_certificate)).transpose()?,
+            parameters: TlsParameters::compile(wire.tls_params.take().unwrap_or_default())?,
+            alpn: wire.alpn_protocols.drain(..).map(String::into_bytes).collect(),
+        };
+        reject_unread_fields(&wire)?;
+        Ok(context)
+    }
+
+    /// The secrets that it needs from ADS.
+    pub(super) fn secret_names(&self) -> impl Iterator<Item = &Arc<str>> {
+        let all = self.certificates.iter().chain(self.clients.as_ref().map(|clients| &clients.authorities));
+        all.filter_map(|source| if let SecretSource::Named(name) = source { Some(name) } else { None })
+    }
+}
+
+impl ClientRules {
+    fn compile(wire: ValidationContextType, requires_certificate: bool) -> Result<Self, Invalid> {
+        let (authorities, mut wire) = authorities(wire)?;
+        let names: Vec<_> = wire.match_typed_subject_alt_names.drain(..).map(exact_name).collect::<Result<_, _>>()?;
+        let fingerprints = wire.verify_certificate_hash.drain(..);
+        let fingerprints: Vec<_> = fingerprints.map(|hash| hash.replace(':', "").to_ascii_lowercase()).collect();
+        let key_hashes = mem::take(&mut wire.verify_certificate_spki);
+        let accepts_untrusted =
+            mem::take(&mut wire.trust_chain_verification) == i32::from(TrustChainVerification::AcceptUntrusted);
+        reject_unread_fields(&wire)?;
+        // As in Envoy, a client without a certificate is on no list.
+        let has_lists = !(names.is_empty() && fingerprints.is_empty() && key_hashes.is_empty());
+        let is_required = requires_certificate || (has_lists && !accepts_untrusted);
+        Ok(Self { authorities, is_required, accepts_untrusted, names, fingerprints, key_hashes })
+    }
+
+    /// Whether a certificate has one of the names, and one of the hashes. Without a list, any will do.
+    pub(crate) fn lists(&self, certificate: &ClientCertificate) -> bool {
+        let has_name = |(kind, name): &(SanType, String)| {
+            let fits = |shown: &String| if *kind == SanType::Dns { covers(shown, name) } else { shown == name };
+            certificate.names(*kind).iter().any(fits)
+        };
+        let has_hash = (self.fingerprints.is_empty() && self.key_hashes.is_empty())
+            || self.fingerprints.contains(&certificate.fingerprint())
+            || self.key_hashes.contains(&certificate.key_hash());
+        has_hash && (self.names.is_empty() || self.names.iter().any(has_name))
+    }
+}
+
+/// Whether a DNS name of a certificate is valid for `name`. Its wildcard stands for one label.
+fn covers(shown: &str, name: &str) -> bool {
+    match shown.strip_prefix("*.").zip(name.split_once('.')) {
+        Some((parent, (_, rest))) => parent.eq_ignore_ascii_case(rest),
+        None => shown.eq_ignore_ascii_case(name),
+    }
+}
+
+/// Separates the authorities from the other checks.
+fn authorities(wire: ValidationContextType) -> Result<(SecretSource, CertificateValidationContext), Invalid> {
+    match wire {
+        ValidationContextType::ValidationContextSdsSecretConfig(secret) => {
+            Ok((named(secret)?, CertificateValidationContext::default()))
+        }
+        ValidationContextType::CombinedValidationContext(mut combined) => {
+            let secret = combined.validation_context_sds_secret_config.take();
+            let checks = combined.default_validation_context.take().unwrap_or_default();
+            reject_unread_fields(&combined)?;
+            Ok((named(secret.ok_or(Invalid::Missing("validation_context_sds_secret_config"))?)?, checks))
+        }
+        ValidationContextType::ValidationContext(mut checks) => {
+            let roots = file("trusted_ca", checks.trusted_ca.take())?;
+            let revocations = checks.crl.take().map(|lists| file("crl", Some(lists))).transpose()?;
+            Ok((SecretSource::Files(SecretFiles::Authorities { roots, revocations }), checks))
+        }
+        _ => Err(Invalid::Unsupported("authorities from a certificate provider".to_owned())),
+    }
+}
+
+fn named(secret: SdsSecretConfig) -> Result<SecretSource, Invalid> {
+    match secret.sds_config.and_then(|source| source.config_source_specifier) {
+        Some(ConfigSourceSpecifier::Ads(_)) => Ok(SecretSource::Named(secret.name.into())),
+        _ => Err(Invalid::Unsupported(format!("secret {:?} from a source other than ADS", secret.name))),
+    }
+}
+
+fn certificate_files(mut wire: TlsCertificate) -> Result<SecretSource, Invalid> {
+    let chain = file("certificate_chain", wire.certificate_chain.take())?;
+    let key = file("private_key", wire.private_key.take())?;
+    reject_unread_fields(&wire)?;
+    Ok(SecretSource::Files(SecretFiles::Certificate { chain, key }))
+}
+
+fn exact_name(wire: SubjectAltNameMatcher) -> Result<(SanType, String), Invalid> {
+    match (wire.san_type(), wire.matcher) {
+        (
+            kind @ (SanType::Dns | SanType::Uri | SanType::Email | SanType::IpAddress),
+            Some(StringMatcher { match_pattern: Some(MatchPattern::Exact(name)), ignore_case: false }),
+        ) => Ok((kind, name)),
+        _ => Err(Invalid::Unsupported("a client's subject alternative name that is not exact".to_owned())),
+    }
+}

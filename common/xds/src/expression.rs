@@ -1,0 +1,246 @@
+//! CEL expressions about requests and connections, with Envoy's attributes.
+//!
+//! - An attribute without a value is absent: `has(response.code)` is false without a response.
+
+use std::{
+    collections::HashMap,
+    hash::{Hash, Hasher},
+    net::SocketAddr,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
+
+use cel::{Context, Env, Program, Value, objects::Key};
+use http::HeaderMap;
+
+use super::{Direction, HttpRecord, Record, wire::Invalid};
+
+static ENVIRONMENT: LazyLock<Arc<Env>> = LazyLock::new(|| Arc::new(Env::stdlib()));
+
+/// A root and its attributes in a record.
+type Root = (&'static str, fn(&Record) -> Attributes);
+/// The roots that expressions may use.
+const ROOTS: [Root; 7] = [
+    ("request", request),
+    ("response", response),
+    ("connection", connection),
+    ("source", |record| endpoint(Some(record.connection.peer_address))),
+    ("destination", |record| endpoint(Some(record.connection.local_address))),
+    ("upstream", upstream),
+    ("xds", xds),
+];
+
+type Attributes = HashMap<Key, Value>;
+
+/// One expression.
+#[derive(Clone, Debug)]
+pub(crate) struct Expression {
+    source: String,
+    program: Arc<Program>,
+    /// The places in [`ROOTS`] that it uses.
+    roots: Vec<usize>,
+}
+
+impl PartialEq for Expression {
+    fn eq(&self, other: &Self) -> bool {
+        self.source == other.source
+    }
+}
+
+impl Eq for Expression {}
+
+impl Hash for Expression {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.source.hash(state);
+    }
+}
+
+impl Expression {
+    pub(crate) fn compile(source: &str) -> Result<Self, Invalid> {
+        let program =
+            ENVIRONMENT.compile(source).map_err(|error| Invalid::bad("expression", format!("{source:?}: {error}")))?;
+        let place = |name: &str| ROOTS.iter().position(|(root, _)| *root == name);
+        let unknown = |name| Invalid::Unsupported(format!("the attribute {name:?} in {source:?}"));
+        let used = program.references();
+        let roots = used.variables().into_iter().map(|name| place(name).ok_or_else(|| unknown(name)));
+        let roots = roots.collect::<Result<_, _>>()?;
+        Ok(Self { source: source.to_owned(), program: Arc::new(program), roots })
+    }
+
+    /// Whether it is true. A failed expression is not.
+    pub(crate) fn holds(&self, record: &Record) -> bool {
+        matches!(self.value(record), Some(Value::Bool(true)))
+    }
+
+    /// Its value as a text. `None` if it fails, or has another type than a label can have.
+    pub(crate) fn text(&self, record: &Record) -> Option<String> {
+        match self.value(record)? {
+            Value::String(text) => Some(text.to_string()),
+            Value::Int(number) => Some(number.to_string()),
+            Value::UInt(number) => Some(number.to_string()),
+            Value::Bool(value) => Some(value.to_string()),
+            _ => None,
+        }
+    }
+
+    fn value(&self, record: &Record) -> Option<Value> {
+        let mut context = Context::with_env(ENVIRONMENT.clone());
+        for (name, attributes) in self.roots.iter().map(|place| ROOTS[*place]) {
+            context.add_variable_from_value(name, Value::from(attributes(record)));
+        }
+        self.program.execute(&context).ok()
+    }
+}
+
+/// Collects the attributes that have a value.
+#[derive(Default)]
+struct Known(Attributes);
+
+impl Known {
+    fn and(mut self, name: &'static str, value: Option<impl Into<Value>>) -> Self {
+        if let Some(value) = value {
+            self.0.insert(name.into(), value.into());
+        }
+        self
+    }
+
+    fn text(self, name: &'static str, text: &str) -> Self {
+        self.and(name, (!text.is_empty()).then_some(text))
+    }
+}
+
+fn request(record: &Record) -> Attributes {
+    let Some(http) = &record.http else { return Attributes::new() };
+    let header = |name| http.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let known = Known::default()
+        .text("path", &http.path)
+        .text("url_path", http.url_path())
+        .and("query", Some(http.query().unwrap_or_default()))
+        .text("host", &http.authority)
+        .text("scheme", header("x-forwarded-proto"))
+        .text("method", &http.method)
+        .text("referer", header("referer"))
+        .text("useragent", &http.user_agent)
+        .text("id", &http.request_id)
+        .and("protocol", record.protocol())
+        .and("size", Some(integer(record.bytes_received)))
+        .and("time", Some(Value::Timestamp(chrono::DateTime::<chrono::Utc>::from(record.started).fixed_offset())))
+        .and("duration", Some(duration(record.duration)));
+    known.and("headers", Some(headers(&http.headers))).0
+}
+
+fn response(record: &Record) -> Attributes {
+    let known = Known::default().and("flags", Some(record.flags.text())).and("size", Some(integer(record.bytes_sent)));
+    let Some(http) = &record.http else { return known.0 };
+    known
+        .and("code", (http.status != 0).then_some(i64::from(http.status)))
+        .and("code_details", http.details.as_deref())
+        .and("grpc_status", http.grpc_status.map(i64::from))
+        .and("headers", Some(headers(&http.response_headers)))
+        .and("trailers", Some(headers(&http.response_trailers)))
+        .0
+}
+
+fn connection(record: &Record) -> Attributes {
+    let connection = &record.connection;
+    Known::default()
+        .and("mtls", Some(connection.peer_identity.is_some()))
+        .and("requested_server_name", connection.server_name.as_deref())
+        .and("uri_san_peer_certificate", connection.peer_identity.as_deref())
+        .0
+}
+
+fn endpoint(address: Option<SocketAddr>) -> Attributes {
+    let known = Known::default().and("address", address.map(|address| address.to_string()));
+    known.and("port", address.map(|address| i64::from(address.port()))).0
+}
+
+fn upstream(record: &Record) -> Attributes {
+    let outbound = record.direction == Direction::Outbound;
+    Known(endpoint(record.upstream))
+        .text("uri_san_peer_certificate", if outbound { &record.destination.principal } else { "" })
+        .and("request_attempt_count", Some(i64::from(record.attempts)))
+        .0
+}
+
+fn xds(record: &Record) -> Attributes {
+    // The numbers of Envoy's `TrafficDirection`.
+    let direction = match record.direction {
+        Direction::Inbound => 1_i64,
+        Direction::Outbound => 2,
+    };
+    let route = record.http.as_ref().map_or("", |http: &HttpRecord| http.route.as_str());
+    let known = Known::default().text("cluster_name", &record.cluster).text("route_name", route);
+    known.and("listener_direction", Some(direction)).0
+}
+
+fn headers(headers: &HeaderMap) -> Value {
+    let text = |name: &http::HeaderName| {
+        let values = headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes()));
+        values.collect::<Vec<_>>().join(",")
+    };
+    let pairs = headers.keys().map(|name| (Key::from(name.as_str()), Value::from(text(name))));
+    Value::from(pairs.collect::<Attributes>())
+}
+
+fn integer(number: u64) -> i64 {
+    i64::try_from(number).unwrap_or(i64::MAX)
+}
+
+fn duration(time: Duration) -> Value {
+    Value::Duration(chrono::Duration::from_std(time).unwrap_or(chrono::Duration::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{ConnectionInfo, Flags};
+
+    fn record() -> Record {
+        let address = "10.0.0.1:4000".parse().expect("an address");
+        let connection = ConnectionInfo {
+            peer_address: address,
+            local_address: address,
+            peer_identity: Some("spiffe://cluster.local/ns/a/sa/b".into()),
+            certificate: None,
+            tls: true,
+            server_name: None,
+        };
+        let headers = [("x-user".parse().expect("a name"), "jason".parse().expect("a value"))].into_iter().collect();
+        let http = HttpRecord { path: "/v1/a?b=c".to_owned(), status: 503, headers, ..HttpRecord::default() };
+        let begun = Record::begin(Direction::Inbound, connection, Some(http));
+        Record { duration: Duration::from_millis(1_500), flags: Flags::NO_HEALTHY, ..begun }
+    }
+
+    #[test]
+    fn expressions_see_envoys_attributes() {
+        for (source, expected) in [
+            ("response.code >= 500 && connection.mtls", true),
+            ("request.duration > duration('1s')", true),
+            ("has(response.grpc_status) || response.code == 200", false),
+            ("request.headers['x-user'] == 'jason'", true),
+            ("'x-other' in request.headers", false),
+            ("request.headers['x-other'] == 'jason'", false),
+            ("request.url_path.startsWith('/v1/') && request.query == 'b=c'", true),
+            ("destination.port == 4000 && xds.listener_direction == 1", true),
+            ("request.path", false),
+        ] {
+            assert_eq!(Expression::compile(source).expect(source).holds(&record()), expected, "{source}");
+        }
+    }
+
+    #[test]
+    fn values_become_labels() {
+        for (source, expected) in [
+            ("request.url_path.startsWith('/v1/') ? 'v1' : 'other'", Some("v1")),
+            ("response.code", Some("503")),
+            ("string(destination.port)", Some("4000")),
+            ("request.headers", None),
+            ("request.host", None),
+        ] {
+            assert_eq!(Expression::compile(source).expect(source).text(&record()).as_deref(), expected, "{source}");
+        }
+        assert!(Expression::compile("filter_state.x == 1").expect_err("refused").to_string().contains("filter_state"));
+        assert!(Expression::compile("request.").is_err());
+    }
+}

@@ -1,0 +1,129 @@
+//! What a service has decided.
+
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header::HOST, request::Parts};
+use proto::envoy::config::core::v3::{HeaderValueOption, header_value_option::HeaderAppendAction};
+
+use crate::{Mutations, query::with_parameters, wire::Invalid};
+
+/// A valid answer of a service.
+#[derive(Debug)]
+pub(super) enum Answer {
+    /// The request goes on, after these changes.
+    Allowed(Box<Changes>),
+    /// The client gets this in place of a response.
+    Denied { status: StatusCode, headers: HeaderMap, body: Vec<u8> },
+}
+
+/// The changes that a service makes to a request that it allows, and to the response.
+#[derive(Debug, Default)]
+pub(super) struct Changes {
+    set: Mutations,
+    /// Values that follow those of the request in the same line. Applications that read one line see them all.
+    joined: Vec<(HeaderName, HeaderValue)>,
+    /// Made after the others.
+    remove: Vec<HeaderName>,
+    target: Option<Uri>,
+    removed_parameters: Vec<String>,
+    /// `NAME=VALUE`; they replace all others of that name.
+    parameters: Vec<String>,
+    pub(super) response: Mutations,
+}
+
+impl Changes {
+    /// Sets a header of the request. `:path` and `:authority` change its target.
+    pub(super) fn set(&mut self, name: &str, value: &[u8], action: HeaderAppendAction) -> Result<(), Invalid> {
+        if name != ":path" {
+            return self.set.add(name, value, action);
+        }
+        let target =
+            Uri::try_from(value).ok().filter(|target| target.path().starts_with('/') && target.host().is_none());
+        self.target = Some(target.ok_or_else(|| Invalid::bad("header", "an invalid :path"))?);
+        Ok(())
+    }
+
+    /// Adds a value to those that a header of the request has. As in Envoy, a request without the header stays so.
+    pub(super) fn join(&mut self, name: &str, value: &[u8]) -> Result<(), Invalid> {
+        let name = name.parse().map_err(|error| Invalid::bad("header name", error))?;
+        if name == HOST {
+            return Err(Invalid::bad("header name", "host has one value"));
+        }
+        self.joined.push((name, header_value(value)?));
+        Ok(())
+    }
+
+    /// Removes a header of the request. A request keeps those without which it is malformed.
+    pub(super) fn remove(&mut self, name: &str) -> Result<(), Invalid> {
+        if !name.starts_with(':') {
+            let name = name.parse().map_err(|error| Invalid::bad("header name", error))?;
+            self.remove.extend(Some(name).filter(|name| *name != HOST));
+        }
+        Ok(())
+    }
+
+    pub(super) fn set_parameter(&mut self, name: String, value: &str) {
+        self.parameters.push(format!("{name}={value}"));
+        self.removed_parameters.push(name);
+    }
+
+    pub(super) fn remove_parameter(&mut self, name: String) {
+        self.removed_parameters.push(name);
+    }
+
+    /// Makes the changes to a request, and returns whether there are any. Those to the response are for later.
+    pub(super) fn apply(&self, head: &mut Parts) -> Result<bool, Invalid> {
+        let no_header = self.set.is_empty() && self.joined.is_empty() && self.remove.is_empty();
+        let is_changed = !no_header || self.target.is_some() || !self.removed_parameters.is_empty();
+        if let Some(target) = &self.target {
+            head.uri = target.clone();
+        }
+        self.set.apply(&mut head.headers);
+        if let Some(host) = self.set.host() {
+            head.headers.insert(HOST, host.clone());
+        }
+        for (name, value) in &self.joined {
+            if !head.headers.contains_key(name) {
+                continue;
+            }
+            let values = head.headers.get_all(name).iter().chain([value]).map(HeaderValue::as_bytes);
+            head.headers.insert(name, header_value(&values.collect::<Vec<_>>().join(&b","[..]))?);
+        }
+        for name in &self.remove {
+            head.headers.remove(name);
+        }
+        if !self.removed_parameters.is_empty() {
+            let removed: Vec<_> = self.removed_parameters.iter().map(String::as_str).collect();
+            head.uri = with_parameters(&head.uri, &removed, &self.parameters)
+                .ok_or_else(|| Invalid::bad("query_parameters_to_set", "not valid in a target"))?;
+        }
+        Ok(is_changed)
+    }
+}
+
+/// A header that a service changes.
+pub(super) struct Header {
+    pub(super) name: String,
+    pub(super) value: Vec<u8>,
+    /// Whether the value is added to others. Most services set this, not `action`.
+    pub(super) append: Option<bool>,
+    pub(super) action: HeaderAppendAction,
+}
+
+pub(super) fn header(option: HeaderValueOption) -> Result<Header, Invalid> {
+    #[expect(deprecated, reason = "most services still use it")]
+    let append = option.append.map(|append| append.value);
+    let action = option.append_action.try_into().map_err(|error| Invalid::bad("append_action", error))?;
+    let header = option.header.ok_or(Invalid::Missing("header"))?;
+    let value = if header.value.is_empty() { header.raw_value } else { header.value.into_bytes() };
+    Ok(Header { name: header.key, value, append, action })
+}
+
+/// Adds a header to a refusal.
+pub(super) fn append(headers: &mut HeaderMap, name: &str, value: &[u8]) -> Result<(), Invalid> {
+    let name: HeaderName = name.parse().map_err(|error| Invalid::bad("header name", error))?;
+    headers.append(name, header_value(value)?);
+    Ok(())
+}
+
+fn header_value(value: &[u8]) -> Result<HeaderValue, Invalid> {
+    HeaderValue::from_bytes(value).map_err(|error| Invalid::bad("header value", error))
+}

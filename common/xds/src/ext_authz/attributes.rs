@@ -1,0 +1,167 @@
+//! What a service learns about a connection or request, in the words of Envoy's `CheckRequest`.
+
+use std::{
+    collections::HashMap,
+    net::SocketAddr,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use bytes::Bytes;
+use http::{Version, header::HOST};
+use proto::{
+    envoy::{
+        config::core::v3::{Address, Metadata, SocketAddress, address, socket_address::PortSpecifier},
+        service::auth::v3::{
+            AttributeContext,
+            attribute_context::{HttpRequest, Peer, Request},
+        },
+        r#type::matcher::v3::ListStringMatcher,
+    },
+    google::protobuf::Timestamp,
+};
+
+use crate::{
+    ConnectionInfo, FilterRequest,
+    matcher::Text,
+    wire::{Invalid, reject_unread_fields},
+};
+
+/// Tells the service whether it gets a part of the body only.
+const PARTIAL_BODY: &str = "x-envoy-auth-partial-body";
+
+/// The beginning of a request's body, as a service gets it.
+#[derive(Debug)]
+pub struct ShownBody {
+    pub bytes: Bytes,
+    /// The number of bytes that the client has sent so far.
+    pub received: u64,
+    pub(crate) is_partial: bool,
+}
+
+/// Which headers of a request a service gets.
+#[derive(Debug, Default)]
+pub(super) struct ShownHeaders {
+    /// `None` means all.
+    allowed: Option<Vec<Text>>,
+    disallowed: Vec<Text>,
+}
+
+impl ShownHeaders {
+    /// `always`: those that the service gets besides `allowed`.
+    pub(super) fn compile(
+        allowed: Option<ListStringMatcher>,
+        always: &[&str],
+        disallowed: Option<ListStringMatcher>,
+    ) -> Result<Self, Invalid> {
+        let mut allowed = allowed.map(texts).transpose()?;
+        if !always.is_empty() {
+            allowed.get_or_insert_default().extend(always.iter().map(|name| Text::exact(name)));
+        }
+        Ok(Self { allowed, disallowed: disallowed.map(texts).transpose()?.unwrap_or_default() })
+    }
+
+    fn shows(&self, name: &str) -> bool {
+        let matches = |texts: &[Text]| texts.iter().any(|text| text.matches(name.as_bytes()));
+        !matches(&self.disallowed) && self.allowed.as_deref().is_none_or(matches)
+    }
+}
+
+/// Reads a list of matchers.
+pub(super) fn texts(mut list: ListStringMatcher) -> Result<Vec<Text>, Invalid> {
+    let texts = std::mem::take(&mut list.patterns).into_iter().map(Text::compile).collect();
+    reject_unread_fields(&list)?;
+    texts
+}
+
+/// What a service learns about a connection. `own`: the proxy's SPIFFE ID.
+pub(super) fn of_connection(connection: &ConnectionInfo, own: &str) -> AttributeContext {
+    let peer = |address, principal: Option<&str>| Peer {
+        address: Some(wire_address(address)),
+        principal: principal.unwrap_or_default().to_owned(),
+        ..Peer::default()
+    };
+    let identity = connection.peer_identity.as_deref();
+    AttributeContext {
+        source: Some(peer(connection.peer_address, identity)),
+        // The proxy shows its own identity only to those that prove theirs.
+        destination: Some(peer(connection.local_address, identity.map(|_| own))),
+        ..AttributeContext::default()
+    }
+}
+
+/// What a service learns about a request.
+pub(super) fn of_request(
+    request: &FilterRequest<'_>,
+    own: &str,
+    shown: &ShownHeaders,
+    body: Option<&ShownBody>,
+) -> AttributeContext {
+    let mut attributes = of_connection(request.connection, own);
+    if let (Some(source), Some(service)) =
+        (&mut attributes.source, request.head.headers.get("x-envoy-downstream-service-cluster"))
+    {
+        source.service = text(service.as_bytes());
+    }
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let time = Timestamp {
+        seconds: i64::try_from(now.as_secs()).unwrap_or(i64::MAX),
+        nanos: i32::try_from(now.subsec_nanos()).unwrap_or_default(),
+    };
+    attributes.request = Some(Request { time: Some(time), http: Some(http_request(request, shown, body)) });
+    // Envoy has these messages in each question, even if they are empty.
+    attributes.metadata_context = Some(Metadata::default());
+    attributes.route_metadata_context = Some(Metadata::default());
+    attributes
+}
+
+fn http_request(request: &FilterRequest<'_>, shown: &ShownHeaders, body: Option<&ShownBody>) -> HttpRequest {
+    let view = request.view();
+    let scheme = view.headers.get("x-forwarded-proto").map_or(view.scheme.into(), |scheme| text(scheme.as_bytes()));
+    let target = request.head.uri.path_and_query().map_or("/", |target| target.as_str()).to_owned();
+    let line =
+        [(":authority", view.authority), (":method", view.method.as_str()), (":path", &target), (":scheme", &scheme)];
+    let mut headers: HashMap<_, _> = line.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+    for (name, value) in view.headers.iter().filter(|(name, _)| *name != HOST && *name != PARTIAL_BODY) {
+        let value = text(value.as_bytes());
+        headers.entry(name.to_string()).and_modify(|all| *all = format!("{all},{value}")).or_insert(value);
+    }
+    headers.retain(|name, _| shown.shows(name));
+    if let Some(body) = body {
+        headers.insert(PARTIAL_BODY.to_owned(), body.is_partial.to_string());
+    }
+    let protocol = match request.head.version {
+        Version::HTTP_10 => "HTTP/1.0",
+        Version::HTTP_2 => "HTTP/2",
+        _ => "HTTP/1.1",
+    };
+    HttpRequest {
+        id: rand::random::<u64>().to_string(),
+        method: view.method.to_string(),
+        headers,
+        path: target.clone(),
+        host: view.authority.to_owned(),
+        scheme,
+        size: body.and_then(|body| i64::try_from(body.received).ok()).unwrap_or_default(),
+        protocol: protocol.to_owned(),
+        ..HttpRequest::default()
+    }
+}
+
+/// Bytes that are not UTF-8 become exclamation marks, as in Envoy.
+pub(super) fn text(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        text.push_str(chunk.valid());
+        text.extend(chunk.invalid().iter().map(|_| '!'));
+    }
+    text
+}
+
+fn wire_address(address: SocketAddr) -> Address {
+    let socket = SocketAddress {
+        address: address.ip().to_canonical().to_string(),
+        port_specifier: Some(PortSpecifier::PortValue(address.port().into())),
+        ..SocketAddress::default()
+    };
+    Address { address: Some(address::Address::SocketAddress(socket)) }
+}

@@ -1,0 +1,129 @@
+//! A service that is asked by gRPC: `envoy.service.auth.v3.Authorization`.
+
+use std::{mem, time::Duration};
+
+use bytes::Bytes;
+use http::{
+    HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Version,
+    header::{CONTENT_TYPE, HOST, TE},
+};
+use proto::envoy::{
+    config::core::v3::{
+        GrpcService as WireService, grpc_service::TargetSpecifier, header_value_option::HeaderAppendAction,
+    },
+    service::auth::v3::{
+        AttributeContext, CheckRequest, CheckResponse, DeniedHttpResponse, OkHttpResponse, check_response::HttpResponse,
+    },
+};
+
+use super::{
+    AskedCluster, Failed, Reply,
+    answer::{self, Answer, Changes, Header},
+};
+use crate::{
+    grpc,
+    wire::{Invalid, optional_duration, reject_unread_fields},
+};
+
+const CHECK: &str = "/envoy.service.auth.v3.Authorization/Check";
+const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+/// The most milliseconds that the header can say.
+const TIMEOUT_MAX: u128 = 99_999_999;
+
+#[derive(Debug)]
+pub(super) struct GrpcService {
+    authority: HeaderValue,
+}
+
+impl GrpcService {
+    pub(super) fn compile(mut wire: WireService) -> Result<(Self, AskedCluster), Invalid> {
+        let timeout = optional_duration("timeout", wire.timeout.take())?;
+        let Some(TargetSpecifier::EnvoyGrpc(mut target)) = wire.target_specifier.take() else {
+            return Err(Invalid::Unsupported("a GrpcService other than envoy_grpc".to_owned()));
+        };
+        reject_unread_fields(&wire)?;
+        let (cluster, authority) = (mem::take(&mut target.cluster_name), mem::take(&mut target.authority));
+        reject_unread_fields(&target)?;
+        let authority = if authority.is_empty() { &cluster } else { &authority };
+        let authority = HeaderValue::try_from(authority).map_err(|error| Invalid::bad("authority", error))?;
+        Ok((Self { authority }, AskedCluster { name: cluster.into(), timeout }))
+    }
+
+    pub(super) fn question(&self, attributes: AttributeContext, timeout: Option<Duration>) -> Request<Bytes> {
+        let mut request = Request::new(grpc::frame(&CheckRequest { attributes: Some(attributes) }));
+        *request.method_mut() = http::Method::POST;
+        *request.uri_mut() = http::Uri::from_static(CHECK);
+        *request.version_mut() = Version::HTTP_2;
+        let headers = request.headers_mut();
+        headers.insert(HOST, self.authority.clone());
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        headers.insert(TE, HeaderValue::from_static("trailers"));
+        if let Some(timeout) = timeout
+            && let Ok(timeout) = HeaderValue::try_from(format!("{}m", timeout.as_millis().min(TIMEOUT_MAX)))
+        {
+            headers.insert(GRPC_TIMEOUT, timeout);
+        }
+        request
+    }
+}
+
+/// Reads a reply.
+pub(super) fn answer(reply: &Reply) -> Result<Answer, Failed> {
+    let status = reply.trailers.get("grpc-status").or_else(|| reply.headers.get("grpc-status"));
+    if reply.status != StatusCode::OK || status.is_none_or(|status| status != "0") {
+        let status = status.map_or(reply.status.as_str().into(), |status| String::from_utf8_lossy(status.as_bytes()));
+        return Err(Failed::NoAnswer(format!("the service answers with the status {status}")));
+    }
+    let response: CheckResponse = grpc::message(&reply.body).ok_or_else(|| Failed::NoAnswer("malformed".to_owned()))?;
+    let code = response.status.map_or(0, |status| status.code);
+    match response.http_response {
+        Some(HttpResponse::OkResponse(ok)) if code == 0 => Ok(Answer::Allowed(Box::new(allowed(ok)?))),
+        _ if code == 0 => Ok(Answer::Allowed(Box::default())),
+        Some(HttpResponse::ErrorResponse(_)) => Err(Failed::NoAnswer("the service reports an error".to_owned())),
+        Some(HttpResponse::DeniedResponse(denied)) => Ok(self::denied(denied)?),
+        _ => Ok(denied(DeniedHttpResponse::default())?),
+    }
+}
+
+fn allowed(response: OkHttpResponse) -> Result<Changes, Invalid> {
+    let mut changes = Changes::default();
+    for option in response.headers {
+        let Header { name, value, append, action } = answer::header(option)?;
+        match (append, action) {
+            (Some(true), _) => changes.join(&name, &value)?,
+            // As in Envoy, the client's own value does not stay unless the service says so.
+            (Some(false), _) | (None, HeaderAppendAction::AppendIfExistsOrAdd) => {
+                changes.set(&name, &value, HeaderAppendAction::OverwriteIfExistsOrAdd)?;
+            }
+            (None, action) => changes.set(&name, &value, action)?,
+        }
+    }
+    for option in response.response_headers_to_add {
+        let Header { name, value, append, action } = answer::header(option)?;
+        let action = match append {
+            Some(true) => HeaderAppendAction::AppendIfExistsOrAdd,
+            Some(false) => HeaderAppendAction::OverwriteIfExistsOrAdd,
+            None => action,
+        };
+        changes.response.add(&name, &value, action)?;
+    }
+    response.headers_to_remove.iter().try_for_each(|name| changes.remove(name))?;
+    for parameter in response.query_parameters_to_set {
+        changes.set_parameter(parameter.key, &parameter.value);
+    }
+    response.query_parameters_to_remove.into_iter().for_each(|name| changes.remove_parameter(name));
+    Ok(changes)
+}
+
+fn denied(response: DeniedHttpResponse) -> Result<Answer, Invalid> {
+    let code = response.status.map_or(0, |status| status.code);
+    let code = u16::try_from(code).ok().filter(|code| *code != 0).unwrap_or(StatusCode::FORBIDDEN.as_u16());
+    let status = StatusCode::from_u16(code).ok().filter(|status| !status.is_informational());
+    let mut headers = HeaderMap::new();
+    for option in response.headers {
+        let Header { name, value, .. } = answer::header(option)?;
+        answer::append(&mut headers, &name, &value)?;
+    }
+    let status = status.ok_or_else(|| Invalid::bad("status", code))?;
+    Ok(Answer::Denied { status, headers, body: response.body.into_bytes() })
+}

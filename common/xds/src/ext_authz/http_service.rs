@@ -1,0 +1,146 @@
+//! A service that is asked by HTTP, with the request's own method and path. Its status 200 allows a request.
+
+use std::mem;
+
+use bytes::Bytes;
+use http::{
+    HeaderMap, HeaderName, HeaderValue, Request, StatusCode,
+    header::{CONTENT_LENGTH, HOST, LOCATION, WWW_AUTHENTICATE},
+};
+use proto::envoy::{
+    config::core::v3::{HeaderValueOption, header_value_option::HeaderAppendAction, http_uri::HttpUpstreamType},
+    extensions::filters::http::ext_authz::v3::HttpService as WireService,
+    service::auth::v3::attribute_context::HttpRequest,
+    r#type::matcher::v3::ListStringMatcher,
+};
+
+use super::{
+    AskedCluster, Failed, Reply, ShownBody,
+    answer::{Answer, Changes},
+    attributes::texts,
+};
+use crate::{
+    Mutations,
+    matcher::Text,
+    wire::{Invalid, Within, optional_duration, reject_unread_fields},
+};
+
+/// Headers of each request that the service gets.
+pub(super) const ALWAYS_SHOWN: [&str; 4] = ["authorization", ":authority", ":method", ":path"];
+/// In an answer: the headers to remove from the request.
+const HEADERS_TO_REMOVE: &str = "x-envoy-auth-headers-to-remove";
+
+#[derive(Debug)]
+pub(super) struct HttpService {
+    /// Precedes the path of the request.
+    path_prefix: String,
+    added: Mutations,
+    /// Headers of the answer that replace those of the request.
+    to_upstream: Vec<Text>,
+    /// Headers of the answer that the request gets besides its own.
+    added_upstream: Vec<Text>,
+    /// Headers of a refusal that the client gets. Empty means all.
+    to_client: Vec<Text>,
+    /// Headers of the answer that the client gets with the response to an allowed request.
+    to_client_on_success: Vec<Text>,
+}
+
+impl HttpService {
+    pub(super) fn compile(mut wire: WireService) -> Result<(Self, AskedCluster), Invalid> {
+        let server = wire.server_uri.take().ok_or(Invalid::Missing("server_uri"))?;
+        let timeout = optional_duration("timeout", server.timeout)?;
+        let Some(HttpUpstreamType::Cluster(cluster)) = server.http_upstream_type else {
+            return Err(Invalid::Missing("server_uri.cluster"));
+        };
+        let path_prefix = mem::take(&mut wire.path_prefix);
+        if !path_prefix.is_empty() && !path_prefix.starts_with('/') {
+            return Err(Invalid::bad("path_prefix", "must begin with /"));
+        }
+        let mut request = wire.authorization_request.take().unwrap_or_default();
+        let overwrite = |header| HeaderValueOption {
+            header: Some(header),
+            append_action: HeaderAppendAction::OverwriteIfExistsOrAdd.into(),
+            ..HeaderValueOption::default()
+        };
+        let added = mem::take(&mut request.headers_to_add).into_iter().map(overwrite).collect();
+        reject_unread_fields(&request)?;
+        let mut response = wire.authorization_response.take().unwrap_or_default();
+        let list = |list: Option<ListStringMatcher>| list.map(texts).transpose().map(Option::unwrap_or_default);
+        let service = Self {
+            path_prefix,
+            added: Mutations::compile(added, Vec::new()).within(|| "headers_to_add".to_owned())?,
+            to_upstream: list(response.allowed_upstream_headers.take())?,
+            added_upstream: list(response.allowed_upstream_headers_to_append.take())?,
+            to_client: list(response.allowed_client_headers.take())?,
+            to_client_on_success: list(response.allowed_client_headers_on_success.take())?,
+        };
+        if service.added.has_variables() {
+            return Err(Invalid::Unsupported("a variable in headers_to_add".to_owned()));
+        }
+        reject_unread_fields(&response)?;
+        reject_unread_fields(&wire)?;
+        Ok((service, AskedCluster { name: cluster.into(), timeout }))
+    }
+
+    /// `asked`: the request, with the headers that the service may see.
+    pub(super) fn question(&self, asked: &HttpRequest, body: Option<ShownBody>) -> Result<Request<Bytes>, http::Error> {
+        let target = if asked.path.starts_with('/') { &asked.path } else { "/" };
+        let mut request = Request::builder()
+            .method(asked.method.as_str())
+            .uri(format!("{}{target}", self.path_prefix))
+            .body(body.map(|body| body.bytes).unwrap_or_default())?;
+        let length = request.body().len();
+        let headers = request.headers_mut();
+        for (name, value) in asked.headers.iter().filter(|(name, _)| !name.starts_with(':')) {
+            headers.insert(HeaderName::try_from(name)?, HeaderValue::from_bytes(value.as_bytes())?);
+        }
+        headers.insert(HOST, HeaderValue::from_bytes(asked.host.as_bytes())?);
+        headers.insert(CONTENT_LENGTH, HeaderValue::from(length));
+        self.added.apply(headers);
+        Ok(request)
+    }
+
+    /// Reads a reply.
+    pub(super) fn answer(&self, reply: Reply) -> Result<Answer, Failed> {
+        let Reply { status, mut headers, body, .. } = reply;
+        if status.is_server_error() {
+            return Err(Failed::NoAnswer(format!("the service answers with the status {status}")));
+        }
+        if status != StatusCode::OK {
+            headers.remove(CONTENT_LENGTH);
+            headers.remove(HEADERS_TO_REMOVE);
+            let shown = |name: &HeaderName| {
+                let always = [WWW_AUTHENTICATE, LOCATION].contains(name);
+                self.to_client.is_empty() || always || lists(&self.to_client, name)
+            };
+            return Ok(Answer::Denied { status, headers: only(&headers, shown), body: body.into() });
+        }
+        let mut changes = Changes::default();
+        let removed = headers.remove(HEADERS_TO_REMOVE);
+        let removed = removed.as_ref().and_then(|names| names.to_str().ok()).unwrap_or_default();
+        removed.split(',').map(str::trim).filter(|name| !name.is_empty()).try_for_each(|name| changes.remove(name))?;
+        for (name, value) in &headers {
+            let (overwrite, add) =
+                (HeaderAppendAction::OverwriteIfExistsOrAdd, HeaderAppendAction::AppendIfExistsOrAdd);
+            if lists(&self.to_upstream, name) {
+                changes.set(name.as_str(), value.as_bytes(), overwrite)?;
+            }
+            if lists(&self.added_upstream, name) {
+                changes.set(name.as_str(), value.as_bytes(), add)?;
+            }
+            if lists(&self.to_client_on_success, name) {
+                changes.response.add(name.as_str(), value.as_bytes(), add)?;
+            }
+        }
+        Ok(Answer::Allowed(Box::new(changes)))
+    }
+}
+
+fn lists(texts: &[Text], name: &HeaderName) -> bool {
+    texts.iter().any(|text| text.matches(name.as_str().as_bytes()))
+}
+
+/// The headers with these names.
+fn only(headers: &HeaderMap, shown: impl Fn(&HeaderName) -> bool) -> HeaderMap {
+    headers.iter().filter(|(name, _)| shown(name)).map(|(name, value)| (name.clone(), value.clone())).collect()
+}

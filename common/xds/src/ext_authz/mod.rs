@@ -1,0 +1,65 @@
+//! External authorization: another service decides about a request or a connection.
+//!
+//! Owns: what the service is asked, and what its answer means, as Envoy defines both.
+//! In:   the settings of Envoy's `ext_authz` filters, and the service's replies.
+//! Out:  questions, which `http::ask` sends to the service's cluster, and decisions.
+//!
+//! - Without a valid answer, the request or connection is refused, unless the settings say otherwise.
+//! - A service on trial is asked, but its answer changes nothing.
+
+mod answer;
+mod attributes;
+mod connections;
+mod grpc_service;
+mod http_service;
+mod requests;
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use http::{HeaderMap, StatusCode};
+use proto::envoy::config::core::v3::ApiVersion;
+
+use super::wire::Invalid;
+
+pub use attributes::ShownBody;
+pub use connections::ConnectionAuthorizer;
+pub use requests::{Authorizer, change_response};
+
+/// The cluster of a service.
+#[derive(Clone, Debug)]
+pub struct AskedCluster {
+    pub name: Arc<str>,
+    /// The time for an answer. `None` means any.
+    pub(crate) timeout: Option<Duration>,
+}
+
+/// What a service has replied.
+#[derive(Debug, Default)]
+pub struct Reply {
+    pub status: StatusCode,
+    pub headers: HeaderMap,
+    pub(crate) trailers: HeaderMap,
+    pub(crate) body: Bytes,
+}
+
+/// Why there is no decision.
+#[derive(Debug, thiserror::Error)]
+pub enum Failed {
+    /// The service cannot be reached, or did not decide.
+    #[error("{0}")]
+    NoAnswer(String),
+    /// The service asks for changes that cannot be made.
+    #[error("the answer is invalid: {0}")]
+    Invalid(#[from] Invalid),
+}
+
+fn api_version(version: i32) -> Result<(), Invalid> {
+    match ApiVersion::try_from(version) {
+        Ok(ApiVersion::Auto | ApiVersion::V3) => Ok(()),
+        other => Err(Invalid::Unsupported(format!("transport_api_version {other:?}"))),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,193 @@
+//! Decisions about requests.
+
+use std::mem;
+
+use bytes::Bytes;
+use http::{Extensions, HeaderMap, Request, StatusCode};
+use proto::envoy::{
+    extensions::filters::http::ext_authz::v3::{BufferSettings, ExtAuthz, ext_authz::Services},
+    r#type::v3::HttpStatus,
+};
+
+use super::{
+    AskedCluster, Failed, Reply,
+    answer::Answer,
+    api_version,
+    attributes::{self, ShownBody, ShownHeaders},
+    grpc_service::{self, GrpcService},
+    http_service::{self, HttpService},
+};
+use crate::{
+    Flags, Mutations,
+    http_filters::{self, Decision, DryRun, FilterRequest},
+    wire::{Invalid, Within, reject_unread_fields},
+};
+
+/// A service that decides, and how it is asked.
+#[derive(Debug)]
+pub struct Authorizer {
+    pub asks: AskedCluster,
+    pub(crate) body: Option<BodyRules>,
+    service: Service,
+    shown: ShownHeaders,
+    /// The status for the client if there is no answer. `None` allows the request.
+    on_failure: Option<StatusCode>,
+    /// Whether the route is chosen again if the service changes the request.
+    routes_again: bool,
+    pub(crate) is_trial: bool,
+}
+
+#[derive(Debug)]
+enum Service {
+    Grpc(GrpcService),
+    Http(HttpService),
+}
+
+/// How much of a request's body a service gets.
+#[derive(Clone, Copy, Debug)]
+pub struct BodyRules {
+    pub(crate) bytes_max: usize,
+    /// Whether the service gets the beginning of a longer body. Otherwise such a request is refused.
+    pub(crate) allow_partial: bool,
+    as_bytes: bool,
+}
+
+/// Left in a request's extensions: the changes to the response for which services have asked.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ResponseChanges(pub(crate) Mutations);
+
+impl Authorizer {
+    /// Reads the settings of the filter, without the condition on which it is active.
+    pub(crate) fn compile(mut wire: ExtAuthz) -> Result<Self, Invalid> {
+        api_version(mem::take(&mut wire.transport_api_version))?;
+        let status = status_on_error(wire.status_on_error.take())?;
+        let (allowed, disallowed) = (wire.allowed_headers.take(), wire.disallowed_headers.take());
+        let (service, target, always) = match wire.services.take().ok_or(Invalid::Missing("services"))? {
+            Services::GrpcService(grpc) => {
+                let (service, target) = GrpcService::compile(grpc).within(|| "grpc_service".to_owned())?;
+                (Service::Grpc(service), target, &[][..])
+            }
+            Services::HttpService(http) => {
+                let (service, target) = HttpService::compile(http).within(|| "http_service".to_owned())?;
+                (Service::Http(service), target, &http_service::ALWAYS_SHOWN[..])
+            }
+        };
+        let authorizer = Self {
+            asks: target,
+            body: wire.with_request_body.take().map(BodyRules::compile),
+            service,
+            shown: ShownHeaders::compile(allowed, always, disallowed)?,
+            on_failure: (!mem::take(&mut wire.failure_mode_allow)).then_some(status),
+            routes_again: mem::take(&mut wire.clear_route_cache),
+            is_trial: mem::take(&mut wire.shadow_mode),
+        };
+        // The names of Envoy's statistics, which this proxy does not have. It always checks the changes.
+        wire.stat_prefix.clear();
+        wire.validate_mutations = false;
+        reject_unread_fields(&wire)?;
+        Ok(authorizer)
+    }
+
+    /// The question about a request. `own`: the proxy's SPIFFE ID.
+    ///
+    /// # Errors
+    /// The request cannot be put into words that HTTP allows.
+    pub fn question(
+        &self,
+        request: &FilterRequest<'_>,
+        own: &str,
+        body: Option<ShownBody>,
+    ) -> Result<Request<Bytes>, Failed> {
+        let mut attributes = attributes::of_request(request, own, &self.shown, body.as_ref());
+        let asked = attributes.request.as_mut().and_then(|request| request.http.as_mut());
+        match (&self.service, asked) {
+            (Service::Http(service), Some(asked)) => {
+                service.question(asked, body).map_err(|error| Failed::NoAnswer(error.to_string()))
+            }
+            (Service::Http(_), None) => Err(Failed::NoAnswer("there is no request".to_owned())),
+            (Service::Grpc(service), asked) => {
+                if let (Some(asked), Some(body), Some(rules)) = (asked, body, self.body) {
+                    if rules.as_bytes {
+                        asked.raw_body = body.bytes.into();
+                    } else {
+                        asked.body = attributes::text(&body.bytes);
+                    }
+                }
+                Ok(service.question(attributes, self.asks.timeout))
+            }
+        }
+    }
+
+    /// What happens to a request after the service's reply. `rule`: the rule because of which it was asked.
+    pub(crate) fn decide(
+        &self,
+        request: &mut FilterRequest<'_>,
+        rule: Option<&str>,
+        reply: Result<Reply, Failed>,
+    ) -> Decision {
+        let rule = rule.unwrap_or("any request");
+        let answer = reply.and_then(|reply| match &self.service {
+            Service::Grpc(_) => grpc_service::answer(&reply),
+            Service::Http(service) => service.answer(reply),
+        });
+        let refusal = match answer {
+            Ok(Answer::Allowed(_)) if self.is_trial => return Decision::Continue,
+            Ok(Answer::Allowed(changes)) => match changes.apply(request.head) {
+                Ok(is_changed) => {
+                    let response = &mut request.head.extensions.get_or_insert_default::<ResponseChanges>().0;
+                    *response = mem::take(response).then(&changes.response);
+                    return if is_changed && self.routes_again { Decision::RouteAgain } else { Decision::Continue };
+                }
+                Err(error) => self.failure(rule, &error.into()),
+            },
+            Ok(Answer::Denied { status, headers, body }) => Some(http_filters::Answer {
+                headers,
+                ..refusal(status, body.into(), format!("ext_authz_denied[{rule}]"))
+            }),
+            Err(failed) => self.failure(rule, &failed),
+        };
+        match refusal {
+            Some(refusal) if self.is_trial => {
+                let details = refusal.details.as_deref().unwrap_or_default().to_owned();
+                request.head.extensions.insert(DryRun(details));
+                Decision::Continue
+            }
+            Some(refusal) => Decision::Answer(refusal),
+            None => Decision::Continue,
+        }
+    }
+
+    /// The refusal without a decision. `None` if the request may go on.
+    fn failure(&self, rule: &str, failed: &Failed) -> Option<http_filters::Answer> {
+        let (status, kind) = match failed {
+            Failed::NoAnswer(_) => (self.on_failure?, "error"),
+            Failed::Invalid(_) => (StatusCode::INTERNAL_SERVER_ERROR, "invalid"),
+        };
+        Some(refusal(status, Bytes::new(), format!("ext_authz_{kind}[{rule}]: {failed}")))
+    }
+}
+
+impl BodyRules {
+    fn compile(wire: BufferSettings) -> Self {
+        let bytes_max = usize::try_from(wire.max_request_bytes).unwrap_or(usize::MAX);
+        Self { bytes_max, allow_partial: wire.allow_partial_message, as_bytes: wire.pack_as_bytes }
+    }
+}
+
+fn status_on_error(wire: Option<HttpStatus>) -> Result<StatusCode, Invalid> {
+    let Some(code) = wire.map(|status| status.code).filter(|code| *code != 0) else { return Ok(StatusCode::FORBIDDEN) };
+    let status = u16::try_from(code).ok().and_then(|code| StatusCode::from_u16(code).ok());
+    status.ok_or_else(|| Invalid::bad("status_on_error", code))
+}
+
+fn refusal(status: StatusCode, body: Bytes, details: String) -> http_filters::Answer {
+    let details = Some(details.into());
+    http_filters::Answer { body, flags: Flags::UNAUTHORIZED, details, ..http_filters::Answer::new(status, "") }
+}
+
+/// The changes to a response for which services have asked.
+pub fn change_response(notes: &Extensions, headers: &mut HeaderMap) {
+    if let Some(ResponseChanges(changes)) = notes.get() {
+        changes.apply(headers);
+    }
+}

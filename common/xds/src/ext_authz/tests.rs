@@ -1,0 +1,278 @@
+//! What services are asked, and what becomes of their answers. `tests/end_to_end/envoy/external.rs` compares both with Envoy.
+
+use http::{Extensions, HeaderMap, Request, StatusCode, request::Parts};
+use proto::{
+    envoy::{
+        config::core::v3::{
+            GrpcService, HeaderValue, HeaderValueOption, HttpUri, QueryParameter,
+            grpc_service::{EnvoyGrpc, TargetSpecifier},
+            http_uri::HttpUpstreamType,
+        },
+        extensions::filters::http::ext_authz::v3::{
+            AuthorizationResponse, BufferSettings, ExtAuthz, HttpService, ext_authz::Services,
+        },
+        service::auth::v3::{
+            CheckRequest, CheckResponse, DeniedHttpResponse, OkHttpResponse, check_response::HttpResponse,
+        },
+        r#type::{
+            matcher::v3::{ListStringMatcher, StringMatcher, string_matcher::MatchPattern},
+            v3::HttpStatus,
+        },
+    },
+    google::{protobuf::BoolValue, rpc::Status},
+};
+
+use super::*;
+use crate::{ConnectionInfo, Decision, FilterRequest, grpc};
+
+const OWN: &str = "spiffe://cluster.local/ns/default/sa/web";
+
+fn by_grpc(settings: ExtAuthz) -> Authorizer {
+    let target = EnvoyGrpc { cluster_name: "opa".to_owned(), ..EnvoyGrpc::default() };
+    let service = GrpcService { target_specifier: Some(TargetSpecifier::EnvoyGrpc(target)), ..GrpcService::default() };
+    Authorizer::compile(ExtAuthz { services: Some(Services::GrpcService(service)), ..settings }).expect("valid")
+}
+
+fn list(names: &[&str]) -> ListStringMatcher {
+    let exact = |name: &&str| StringMatcher {
+        match_pattern: Some(MatchPattern::Exact((*name).to_owned())),
+        ..StringMatcher::default()
+    };
+    ListStringMatcher { patterns: names.iter().map(exact).collect() }
+}
+
+fn by_http(path_prefix: &str, response: AuthorizationResponse) -> Authorizer {
+    let server =
+        HttpUri { http_upstream_type: Some(HttpUpstreamType::Cluster("login".to_owned())), ..HttpUri::default() };
+    let service = HttpService {
+        server_uri: Some(server),
+        path_prefix: path_prefix.to_owned(),
+        authorization_response: Some(response),
+        ..HttpService::default()
+    };
+    let settings = ExtAuthz {
+        services: Some(Services::HttpService(service)),
+        allowed_headers: Some(list(&["cookie"])),
+        ..ExtAuthz::default()
+    };
+    Authorizer::compile(settings).expect("valid")
+}
+
+/// Calls `test` with a request of a workload of the mesh.
+fn with_request<T>(test: impl FnOnce(&mut FilterRequest<'_>) -> T) -> (T, Parts) {
+    let request = Request::post("/a/b?c=1&d=2")
+        .header("host", "shop.example.com")
+        .header("cookie", "session=7")
+        .header("x-user", "mallory")
+        .header("x-tag", "1")
+        .header("x-tag", "2")
+        .header("authorization", "Bearer t");
+    let (mut head, ()) = request.body(()).expect("a request").into_parts();
+    let connection = ConnectionInfo {
+        peer_address: ([10, 0, 0, 7], 1234).into(),
+        local_address: ([10, 0, 0, 8], 80).into(),
+        peer_identity: Some("spiffe://cluster.local/ns/default/sa/caller".into()),
+        certificate: None,
+        tls: true,
+        server_name: None,
+    };
+    let result = test(&mut FilterRequest { head: &mut head, connection: &connection, client: |_| None });
+    (result, head)
+}
+
+#[test]
+fn a_grpc_service_learns_who_asks_for_what() {
+    let settings = BufferSettings { max_request_bytes: 4, allow_partial_message: true, pack_as_bytes: false };
+    let authorizer = by_grpc(ExtAuthz { with_request_body: Some(settings), ..ExtAuthz::default() });
+    let body = Some(ShownBody { bytes: b"a\xff".as_slice().into(), received: 7, is_partial: true });
+    let (question, _) = with_request(|request| authorizer.question(request, OWN, body).expect("a question"));
+    assert_eq!(question.uri(), "/envoy.service.auth.v3.Authorization/Check");
+    let asked: CheckRequest = grpc::message(question.body()).expect("a message");
+    let attributes = asked.attributes.expect("attributes");
+    let principal =
+        |peer: Option<proto::envoy::service::auth::v3::attribute_context::Peer>| peer.unwrap_or_default().principal;
+    assert_eq!(principal(attributes.source), "spiffe://cluster.local/ns/default/sa/caller");
+    assert_eq!(principal(attributes.destination), OWN);
+    let http = attributes.request.and_then(|request| request.http).expect("a request");
+    assert_eq!((&*http.method, &*http.path, &*http.host), ("POST", "/a/b?c=1&d=2", "shop.example.com"));
+    assert_eq!((&*http.protocol, &*http.scheme, &*http.body, http.size), ("HTTP/1.1", "https", "a!", 7));
+    let expected = [
+        (":authority", "shop.example.com"),
+        (":method", "POST"),
+        (":path", "/a/b?c=1&d=2"),
+        (":scheme", "https"),
+        ("authorization", "Bearer t"),
+        ("cookie", "session=7"),
+        ("x-envoy-auth-partial-body", "true"),
+        ("x-tag", "1,2"),
+        ("x-user", "mallory"),
+    ];
+    assert_eq!(http.headers, expected.map(|(name, value)| (name.to_owned(), value.to_owned())).into());
+}
+
+#[test]
+fn an_http_service_gets_the_listed_headers() {
+    let authorizer = by_http("/verify", AuthorizationResponse::default());
+    let (question, _) = with_request(|request| authorizer.question(request, OWN, None).expect("a question"));
+    assert_eq!((question.method().as_str(), question.uri().to_string()), ("POST", "/verify/a/b?c=1&d=2".to_owned()));
+    let text = |value: &http::HeaderValue| value.to_str().expect("text").to_owned();
+    let headers: std::collections::BTreeMap<_, _> =
+        question.headers().iter().map(|(name, value)| (name.as_str(), text(value))).collect();
+    let expected =
+        [("authorization", "Bearer t"), ("content-length", "0"), ("cookie", "session=7"), ("host", "shop.example.com")];
+    assert_eq!(headers, expected.map(|(name, value)| (name, value.to_owned())).into());
+}
+
+fn reply(response: &CheckResponse) -> Reply {
+    let trailers =
+        [("grpc-status", "0")].map(|(name, value)| (name.parse().expect("a name"), value.parse().expect("a value")));
+    Reply {
+        status: StatusCode::OK,
+        trailers: trailers.into_iter().collect(),
+        body: grpc::frame(response),
+        ..Reply::default()
+    }
+}
+
+fn option(name: &str, value: &str, append: Option<bool>) -> HeaderValueOption {
+    #[expect(deprecated, reason = "most services still use it")]
+    HeaderValueOption {
+        header: Some(HeaderValue { key: name.to_owned(), value: value.to_owned(), ..HeaderValue::default() }),
+        append: append.map(|value| BoolValue { value }),
+        ..HeaderValueOption::default()
+    }
+}
+
+fn values<'a>(headers: &'a HeaderMap, name: &str) -> Vec<&'a str> {
+    headers.get_all(name).iter().map(|value| value.to_str().expect("text")).collect()
+}
+
+fn changed_response(notes: &Extensions) -> HeaderMap {
+    let mut headers = HeaderMap::new();
+    change_response(notes, &mut headers);
+    headers
+}
+
+#[test]
+fn a_service_changes_the_request_that_it_allows() {
+    let parameter = QueryParameter { key: "d".to_owned(), value: "3".to_owned() };
+    let response = OkHttpResponse {
+        headers: vec![
+            option("x-user", "alice", Some(false)),
+            option("x-tag", "3", Some(true)),
+            option("x-new", "1", None),
+        ],
+        headers_to_remove: ["authorization", "host", ":path"].map(str::to_owned).into(),
+        response_headers_to_add: vec![option("set-cookie", "seen=1", Some(true))],
+        query_parameters_to_set: vec![parameter],
+        query_parameters_to_remove: vec!["c".to_owned()],
+        ..OkHttpResponse::default()
+    };
+    let response =
+        CheckResponse { http_response: Some(HttpResponse::OkResponse(response)), ..CheckResponse::default() };
+    for routes_again in [false, true] {
+        let authorizer = by_grpc(ExtAuthz { clear_route_cache: routes_again, ..ExtAuthz::default() });
+        let (decision, head) = with_request(|request| authorizer.decide(request, None, Ok(reply(&response))));
+        assert_eq!(matches!(decision, Decision::RouteAgain), routes_again, "{decision:?}");
+        assert_eq!(matches!(decision, Decision::Continue), !routes_again, "{decision:?}");
+        assert_eq!(values(&head.headers, "x-user"), ["alice"]);
+        assert_eq!(values(&head.headers, "x-tag"), ["1,2,3"]);
+        assert_eq!(values(&head.headers, "x-new"), ["1"]);
+        assert_eq!(values(&head.headers, "authorization"), [""; 0]);
+        assert_eq!(
+            (head.uri.to_string(), &head.headers["host"]),
+            ("/a/b?d=3".to_owned(), &"shop.example.com".parse().expect("text"))
+        );
+        assert_eq!(values(&changed_response(&head.extensions), "set-cookie"), ["seen=1"]);
+    }
+}
+
+/// Status, body and details of a refusal; `None` for a request that goes on.
+fn refusal(authorizer: &Authorizer, reply: Result<Reply, Failed>) -> Option<(u16, String, String)> {
+    let (decision, _) = with_request(|request| authorizer.decide(request, Some("rule"), reply));
+    match decision {
+        Decision::Continue => None,
+        Decision::Answer(answer) => {
+            let details = answer.details.as_deref().unwrap_or_default().to_owned();
+            Some((answer.status.as_u16(), String::from_utf8_lossy(&answer.body).into_owned(), details))
+        }
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn only_a_valid_answer_that_allows_it_lets_a_request_pass() {
+    let denied = |code| {
+        let denied =
+            DeniedHttpResponse { status: Some(HttpStatus { code }), body: "no".to_owned(), ..Default::default() };
+        let status = Some(Status { code: 7, ..Status::default() });
+        reply(&CheckResponse {
+            status,
+            http_response: Some(HttpResponse::DeniedResponse(denied)),
+            ..Default::default()
+        })
+    };
+    let invalid = || {
+        let response = OkHttpResponse { headers: vec![option("a b", "1", None)], ..Default::default() };
+        reply(&CheckResponse { http_response: Some(HttpResponse::OkResponse(response)), ..Default::default() })
+    };
+    let no_answer = || Err(Failed::NoAnswer("it is away".to_owned()));
+    let malformed = || Reply { body: b"x".as_slice().into(), ..reply(&CheckResponse::default()) };
+    let unavailable = || {
+        let mut reply = reply(&CheckResponse::default());
+        reply.trailers.insert("grpc-status", "14".parse().expect("a value"));
+        reply
+    };
+    let strict = by_grpc(ExtAuthz { status_on_error: Some(HttpStatus { code: 503 }), ..ExtAuthz::default() });
+    let open = by_grpc(ExtAuthz { failure_mode_allow: true, ..ExtAuthz::default() });
+    let trial = by_grpc(ExtAuthz { shadow_mode: true, ..ExtAuthz::default() });
+    let expected = |status, body: &str, details: &str| Some((status, body.to_owned(), details.to_owned()));
+    assert_eq!(refusal(&strict, Ok(reply(&CheckResponse::default()))), None);
+    assert_eq!(refusal(&strict, Ok(denied(0))), expected(403, "no", "ext_authz_denied[rule]"));
+    assert_eq!(refusal(&strict, Ok(denied(401))), expected(401, "no", "ext_authz_denied[rule]"));
+    assert_eq!(refusal(&strict, no_answer()), expected(503, "", "ext_authz_error[rule]: it is away"));
+    assert_eq!(refusal(&strict, Ok(malformed())).map(|(status, ..)| status), Some(503));
+    assert_eq!(refusal(&strict, Ok(unavailable())).map(|(status, ..)| status), Some(503));
+    assert_eq!(refusal(&strict, Ok(invalid())).map(|(status, ..)| status), Some(500));
+    assert_eq!(refusal(&open, no_answer()), None);
+    assert_eq!(refusal(&open, Ok(denied(0))).map(|(status, ..)| status), Some(403));
+    assert_eq!(refusal(&open, Ok(invalid())).map(|(status, ..)| status), Some(500));
+    assert_eq!(refusal(&trial, Ok(denied(0))), None);
+}
+
+#[test]
+fn the_status_of_an_http_service_decides() {
+    let response = AuthorizationResponse {
+        allowed_upstream_headers: Some(list(&["x-user"])),
+        allowed_client_headers: Some(list(&["set-cookie"])),
+        allowed_client_headers_on_success: Some(list(&["x-left"])),
+        ..AuthorizationResponse::default()
+    };
+    let authorizer = by_http("", response);
+    let reply = |status| {
+        let headers = [
+            ("x-user", "alice"),
+            ("set-cookie", "a=1"),
+            ("set-cookie", "b=2"),
+            ("x-left", "9"),
+            ("location", "/login"),
+            ("content-length", "4"),
+            ("x-envoy-auth-headers-to-remove", "x-tag, authorization"),
+        ];
+        let headers = headers.map(|(name, value)| (name.parse().expect("a name"), value.parse().expect("a value")));
+        let status = StatusCode::from_u16(status).expect("a status");
+        Reply { status, headers: headers.into_iter().collect(), ..Reply::default() }
+    };
+    let (decision, head) = with_request(|request| authorizer.decide(request, None, Ok(reply(200))));
+    assert!(matches!(decision, Decision::Continue), "{decision:?}");
+    assert_eq!((values(&head.headers, "x-user"), values(&head.headers, "cookie")), (vec!["alice"], vec!["session=7"]));
+    assert!(!head.headers.contains_key("x-tag") && !head.headers.contains_key("authorization"));
+    assert_eq!(values(&changed_response(&head.extensions), "x-left"), ["9"]);
+    for status in [202, 302, 401] {
+        let (decision, _) = with_request(|request| authorizer.decide(request, None, Ok(reply(status))));
+        let Decision::Answer(answer) = decision else { panic!("{decision:?}") };
+        assert_eq!((answer.status.as_u16(), values(&answer.headers, "set-cookie")), (status, vec!["a=1", "b=2"]));
+        assert_eq!((values(&answer.headers, "location"), answer.headers.len()), (vec!["/login"], 3));
+    }
+    assert_eq!(refusal(&authorizer, Ok(reply(500))).map(|(status, ..)| status), Some(403));
+}

@@ -1,0 +1,242 @@
+//! Envoy's format language for logs and headers: text with command operators such as `%RESPONSE_CODE%`.
+//!
+//! - An unknown operator is refused by name. A value that is missing is written as `-`, or as `null` in JSON.
+
+mod operators;
+mod time;
+
+use proto::{
+    envoy::config::core::v3::{SubstitutionFormatString, substitution_format_string},
+    google::protobuf::{Struct, Value as WireValue, value::Kind},
+};
+use serde_json::Value as Json;
+
+use self::operators::Operator;
+use super::{
+    Record,
+    wire::{Invalid, inline, reject_unread_fields},
+};
+
+/// A text with operators.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Format(Vec<Part>);
+
+#[derive(Clone, Debug)]
+enum Part {
+    Text(String),
+    /// Its value has at most this many characters.
+    Operator(Operator, Option<usize>),
+}
+
+/// What an operator finds in a record.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Found {
+    Nothing,
+    Number(u64),
+    Text(String),
+}
+
+impl From<&str> for Found {
+    fn from(text: &str) -> Self {
+        if text.is_empty() { Self::Nothing } else { Self::Text(text.to_owned()) }
+    }
+}
+
+impl Format {
+    pub(crate) fn compile(text: &str) -> Result<Self, Invalid> {
+        let (mut parts, mut rest) = (Vec::new(), text);
+        while let Some((before, after)) = rest.split_once('%') {
+            push_text(&mut parts, before);
+            if let Some(after) = after.strip_prefix('%') {
+                push_text(&mut parts, "%");
+                rest = after;
+                continue;
+            }
+            let (operator, after) = operator(after)?;
+            parts.push(operator);
+            rest = after;
+        }
+        push_text(&mut parts, rest);
+        Ok(Self(parts))
+    }
+
+    /// A text without operators.
+    pub(crate) fn literal(text: String) -> Self {
+        Self(vec![Part::Text(text)])
+    }
+
+    /// The text, if it has no operators.
+    pub(crate) fn as_literal(&self) -> Option<&str> {
+        match &self.0[..] {
+            [] => Some(""),
+            [Part::Text(text)] => Some(text),
+            _ => None,
+        }
+    }
+
+    /// A request header, or `other` without it.
+    pub(crate) fn header(name: &str, other: String) -> Result<Self, Invalid> {
+        Ok(Self(vec![Part::Operator(Operator::header(name, other)?, None)]))
+    }
+
+    /// The text for a record. `missing` stands for values that it does not have.
+    pub(crate) fn text(&self, record: &Record, missing: &str) -> String {
+        let mut text = String::new();
+        for part in &self.0 {
+            match part {
+                Part::Text(literal) => text.push_str(literal),
+                Part::Operator(operator, length) => match operator.find(record) {
+                    Found::Nothing => text.push_str(missing),
+                    Found::Number(number) => text.push_str(&number.to_string()),
+                    Found::Text(found) => text.push_str(shortened(&found, *length)),
+                },
+            }
+        }
+        text
+    }
+
+    /// A single operator keeps its type.
+    fn json(&self, record: &Record) -> Json {
+        let [Part::Operator(operator, length)] = &self.0[..] else { return self.text(record, "-").into() };
+        match operator.find(record) {
+            Found::Nothing => Json::Null,
+            Found::Number(number) => number.into(),
+            Found::Text(found) => shortened(&found, *length).into(),
+        }
+    }
+}
+
+fn push_text(parts: &mut Vec<Part>, more: &str) {
+    match parts.last_mut() {
+        _ if more.is_empty() => {}
+        Some(Part::Text(text)) => text.push_str(more),
+        _ => parts.push(Part::Text(more.to_owned())),
+    }
+}
+
+/// Reads `NAME%`, `NAME(ARGUMENTS)%` or `NAME(ARGUMENTS):LENGTH%`. Returns what follows.
+fn operator(text: &str) -> Result<(Part, &str), Invalid> {
+    let malformed = || Invalid::bad("format", format!("%{text:?} is no command operator; write %% for a percent sign"));
+    let end = text.find(|c: char| !c.is_ascii_uppercase() && !c.is_ascii_digit() && c != '_').ok_or_else(malformed)?;
+    let (name, mut rest) = text.split_at(end);
+    let mut arguments = None;
+    if let Some(after) = rest.strip_prefix('(') {
+        let (inside, after) = after.split_once(')').ok_or_else(malformed)?;
+        (arguments, rest) = (Some(inside), after);
+    }
+    let (length, rest) = rest.split_once('%').ok_or_else(malformed)?;
+    let length = match length.strip_prefix(':') {
+        Some(digits) => Some(digits.parse().map_err(|_| malformed())?),
+        None if length.is_empty() => None,
+        None => return Err(malformed()),
+    };
+    Ok((Part::Operator(Operator::compile(name, arguments)?, length), rest))
+}
+
+fn shortened(text: &str, length: Option<usize>) -> &str {
+    let end = length.and_then(|length| text.char_indices().nth(length)).map_or(text.len(), |(end, _)| end);
+    &text[..end]
+}
+
+/// The form of a log line.
+#[derive(Clone, Debug)]
+pub struct LineFormat {
+    form: Form,
+    omit_empty: bool,
+}
+
+#[derive(Clone, Debug)]
+enum Form {
+    Text(Format),
+    Json(Template),
+}
+
+/// JSON with operators in its strings.
+#[derive(Clone, Debug)]
+enum Template {
+    Text(Format),
+    Fixed(Json),
+    List(Vec<Template>),
+    Object(Vec<(String, Template)>),
+}
+
+impl LineFormat {
+    pub fn text(format: &str) -> Result<Self, Invalid> {
+        Ok(Self { form: Form::Text(Format::compile(format)?), omit_empty: false })
+    }
+
+    pub(crate) fn json(fields: Struct) -> Result<Self, Invalid> {
+        Ok(Self { form: Form::Json(Template::object(fields)?), omit_empty: false })
+    }
+
+    #[expect(deprecated, reason = "control planes still send the old form")]
+    pub(crate) fn compile(mut wire: SubstitutionFormatString) -> Result<Self, Invalid> {
+        use substitution_format_string::Format as Wire;
+        let line = match wire.format.take().ok_or(Invalid::Missing("log_format"))? {
+            Wire::TextFormat(text) => Self::text(&text)?,
+            Wire::JsonFormat(fields) => Self::json(fields)?,
+            Wire::TextFormatSource(source) => {
+                let text = inline("text_format_source", Some(source))?;
+                Self::text(std::str::from_utf8(&text).map_err(|error| Invalid::bad("text_format_source", error))?)?
+            }
+        };
+        let omit_empty = std::mem::take(&mut wire.omit_empty_values);
+        // Keys have the order of their names, whatever this says.
+        wire.json_format_options = None;
+        wire.content_type.clear();
+        reject_unread_fields(&wire)?;
+        Ok(Self { omit_empty, ..line })
+    }
+
+    /// The line for a record, with its end.
+    pub fn line(&self, record: &Record) -> Vec<u8> {
+        match &self.form {
+            Form::Text(format) => format.text(record, if self.omit_empty { "" } else { "-" }).into_bytes(),
+            Form::Json(template) => {
+                let mut line = template.json(record, self.omit_empty).unwrap_or_default().to_string().into_bytes();
+                line.push(b'\n');
+                line
+            }
+        }
+    }
+}
+
+impl Template {
+    fn object(fields: Struct) -> Result<Self, Invalid> {
+        let compile = |(name, value)| Ok((name, Self::compile(value)?));
+        let mut fields = fields.fields.into_iter().map(compile).collect::<Result<Vec<_>, Invalid>>()?;
+        fields.sort_by(|(one, _), (other, _)| one.cmp(other));
+        Ok(Self::Object(fields))
+    }
+
+    fn compile(value: WireValue) -> Result<Self, Invalid> {
+        Ok(match value.kind {
+            None | Some(Kind::NullValue(_)) => Self::Fixed(Json::Null),
+            Some(Kind::NumberValue(number)) => Self::Fixed(number.into()),
+            Some(Kind::BoolValue(value)) => Self::Fixed(value.into()),
+            Some(Kind::StringValue(text)) => Self::Text(Format::compile(&text)?),
+            Some(Kind::StructValue(fields)) => Self::object(fields)?,
+            Some(Kind::ListValue(list)) => {
+                Self::List(list.values.into_iter().map(Self::compile).collect::<Result<_, _>>()?)
+            }
+        })
+    }
+
+    /// `None`: it is empty and left out.
+    fn json(&self, record: &Record, omit_empty: bool) -> Option<Json> {
+        let value = match self {
+            Self::Text(format) => format.json(record),
+            Self::Fixed(value) => value.clone(),
+            Self::List(items) => items.iter().filter_map(|item| item.json(record, omit_empty)).collect(),
+            Self::Object(fields) => {
+                let filled =
+                    fields.iter().filter_map(|(name, field)| Some((name.clone(), field.json(record, omit_empty)?)));
+                Json::Object(filled.collect())
+            }
+        };
+        Some(value).filter(|value| !omit_empty || !value.is_null())
+    }
+}
+
+#[cfg(test)]
+mod tests;

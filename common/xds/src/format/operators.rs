@@ -1,0 +1,248 @@
+//! The command operators.
+
+use std::{net::SocketAddr, time::Duration};
+
+use http::{HeaderMap, HeaderName, HeaderValue};
+
+use super::{Found, time::TimeFormat};
+use crate::{ClientCertificate, Direction, HttpRecord, Record, wire::Invalid};
+
+/// The file in which Linux tells the name of the machine.
+const HOSTNAME: &str = "/proc/sys/kernel/hostname";
+
+/// One operator with its arguments.
+#[derive(Clone, Debug)]
+pub(super) enum Operator {
+    Field(fn(&Record) -> Found),
+    /// The begin of the request, or its end.
+    Time(TimeFormat, fn(&Record) -> Duration),
+    /// The first header that is there, or else the text.
+    Header(fn(&HttpRecord) -> &HeaderMap, Vec<Name>, String),
+    QueryParameter(String),
+    Fixed(Found),
+}
+
+/// A header, or a part of the request's first line.
+#[derive(Clone, Debug)]
+pub(super) enum Name {
+    Header(HeaderName),
+    Method,
+    Path,
+    Authority,
+    Scheme,
+}
+
+/// The name of an operator and what it finds.
+type Field = (&'static str, fn(&Record) -> Found);
+/// The operators without arguments.
+const FIELDS: &[Field] = &[
+    ("PROTOCOL", |record| record.protocol().map_or(Found::Nothing, Found::from)),
+    ("RESPONSE_CODE", |record| Found::Number(record.http.as_ref().map_or(0, |http| http.status.into()))),
+    ("RESPONSE_CODE_DETAILS", |record| http_text(record, |http| http.details.as_deref().unwrap_or_default())),
+    ("CONNECTION_TERMINATION_DETAILS", |_| Found::Nothing),
+    ("RESPONSE_FLAGS", |record| Found::Text(record.flags.text())),
+    ("GRPC_STATUS", |record| grpc_status(record).map_or(Found::Nothing, |code| grpc_name(code).into())),
+    ("GRPC_STATUS_NUMBER", |record| grpc_status(record).map_or(Found::Nothing, |code| Found::Number(code.into()))),
+    ("BYTES_RECEIVED", |record| Found::Number(record.bytes_received)),
+    ("BYTES_SENT", |record| Found::Number(record.bytes_sent)),
+    ("DURATION", |record| millis(Some(record.duration))),
+    ("RESPONSE_DURATION", |record| millis(record.http.as_ref().and_then(|http| http.answered_after))),
+    ("RESPONSE_TX_DURATION", |record| {
+        let answered = record.http.as_ref().and_then(|http| http.answered_after);
+        millis(answered.map(|answered| record.duration.saturating_sub(answered)))
+    }),
+    ("UPSTREAM_HOST", |record| address(record.upstream)),
+    ("UPSTREAM_REMOTE_ADDRESS", |record| address(record.upstream)),
+    ("UPSTREAM_REMOTE_ADDRESS_WITHOUT_PORT", |record| ip(record.upstream)),
+    ("UPSTREAM_REMOTE_PORT", |record| port(record.upstream)),
+    // Connections to endpoints are shared, and nobody asks for their own addresses.
+    ("UPSTREAM_LOCAL_ADDRESS", |_| Found::Nothing),
+    ("UPSTREAM_CLUSTER", |record| record.cluster.as_str().into()),
+    ("UPSTREAM_CLUSTER_RAW", |record| record.cluster.as_str().into()),
+    ("UPSTREAM_REQUEST_ATTEMPT_COUNT", |record| Found::Number(record.attempts.into())),
+    ("UPSTREAM_TRANSPORT_FAILURE_REASON", |_| Found::Nothing),
+    ("UPSTREAM_PEER_URI_SAN", |record| match record.direction {
+        Direction::Outbound => record.destination.principal.as_str().into(),
+        Direction::Inbound => Found::Nothing,
+    }),
+    ("DOWNSTREAM_REMOTE_ADDRESS", |record| client(record).or(address(Some(record.connection.peer_address)))),
+    ("DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT", |record| client(record).or(ip(Some(record.connection.peer_address)))),
+    ("DOWNSTREAM_REMOTE_PORT", |record| port(Some(record.connection.peer_address))),
+    ("DOWNSTREAM_DIRECT_REMOTE_ADDRESS", |record| address(Some(record.connection.peer_address))),
+    ("DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT", |record| ip(Some(record.connection.peer_address))),
+    ("DOWNSTREAM_DIRECT_REMOTE_PORT", |record| port(Some(record.connection.peer_address))),
+    ("DOWNSTREAM_LOCAL_ADDRESS", |record| address(Some(record.connection.local_address))),
+    ("DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT", |record| ip(Some(record.connection.local_address))),
+    ("DOWNSTREAM_LOCAL_PORT", |record| port(Some(record.connection.local_address))),
+    ("DOWNSTREAM_PEER_URI_SAN", |record| match &record.connection.peer_identity {
+        Some(identity) => Found::from(&**identity),
+        None => certificate(record, |shown| shown.uris().join(",")),
+    }),
+    ("DOWNSTREAM_PEER_DNS_SAN", |record| certificate(record, |shown| shown.dns_names().join(","))),
+    ("DOWNSTREAM_PEER_SUBJECT", |record| certificate(record, ClientCertificate::subject)),
+    ("DOWNSTREAM_PEER_ISSUER", |record| certificate(record, ClientCertificate::issuer)),
+    ("DOWNSTREAM_PEER_SERIAL", |record| certificate(record, ClientCertificate::serial)),
+    ("DOWNSTREAM_PEER_FINGERPRINT_256", |record| certificate(record, ClientCertificate::fingerprint)),
+    ("DOWNSTREAM_PEER_CERT", |record| certificate(record, ClientCertificate::encoded)),
+    ("REQUESTED_SERVER_NAME", |record| record.connection.server_name.as_deref().unwrap_or_default().into()),
+    ("ROUTE_NAME", |record| http_text(record, |http| &http.route)),
+    ("STREAM_ID", |record| http_text(record, |http| &http.request_id)),
+    ("TRACE_ID", |record| http_text(record, |http| &http.trace_id)),
+    ("SPAN_ID", |record| http_text(record, |http| &http.span_id)),
+    ("ACCESS_LOG_TYPE", |record| match record.http {
+        Some(_) => Found::Text("DownstreamEnd".to_owned()),
+        None => Found::Text("TcpConnectionEnd".to_owned()),
+    }),
+    ("REQUEST_HEADERS_BYTES", |record| header_bytes(record, |http| &http.headers)),
+    ("RESPONSE_HEADERS_BYTES", |record| header_bytes(record, |http| &http.response_headers)),
+];
+
+impl Operator {
+    pub(super) fn compile(name: &str, arguments: Option<&str>) -> Result<Self, Invalid> {
+        let given = arguments.unwrap_or_default();
+        match name {
+            "START_TIME" => return Ok(Self::Time(TimeFormat::compile(given)?, |_| Duration::ZERO)),
+            "EMIT_TIME" => return Ok(Self::Time(TimeFormat::compile(given)?, |record| record.duration)),
+            "REQ" => return Ok(Self::Header(|http| &http.headers, names(given)?, String::new())),
+            "RESP" => return Ok(Self::Header(|http| &http.response_headers, names(given)?, String::new())),
+            "TRAILER" => return Ok(Self::Header(|http| &http.response_trailers, names(given)?, String::new())),
+            "QUERY_PARAM" => return Ok(Self::QueryParameter(given.to_owned())),
+            "ENVIRONMENT" => return Ok(Self::Fixed(std::env::var(given).unwrap_or_default().as_str().into())),
+            "HOSTNAME" => return Ok(Self::Fixed(std::fs::read_to_string(HOSTNAME).unwrap_or_default().trim().into())),
+            // Its arguments choose the form of the name.
+            "GRPC_STATUS" if !matches!(given, "" | "SNAKE_STRING") => {
+                return Err(Invalid::Unsupported(format!("%GRPC_STATUS({given})%")));
+            }
+            _ => {}
+        }
+        let field = FIELDS.iter().find(|(field, _)| *field == name);
+        match field {
+            Some((_, find)) if arguments.is_none() || name == "GRPC_STATUS" => Ok(Self::Field(*find)),
+            Some(_) => Err(Invalid::Unsupported(format!("the command operator %{name}({given})% with arguments"))),
+            None => Err(Invalid::Unsupported(format!("the command operator %{name}%"))),
+        }
+    }
+
+    /// A request header, or `other` without it.
+    pub(super) fn header(name: &str, other: String) -> Result<Self, Invalid> {
+        Ok(Self::Header(|http| &http.headers, names(name)?, other))
+    }
+
+    pub(super) fn find(&self, record: &Record) -> Found {
+        match self {
+            Self::Field(find) => find(record),
+            Self::Time(format, after) => Found::Text(format.text(record.started + after(record))),
+            Self::Header(headers, names, other) => {
+                let found = |http| names.iter().find_map(|name| name.find(http, headers(http)));
+                record.http.as_ref().and_then(found).map_or_else(|| other.as_str().into(), Found::Text)
+            }
+            Self::QueryParameter(name) => {
+                let query = record.http.as_ref().and_then(HttpRecord::query).unwrap_or_default();
+                let mut pairs = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+                pairs.find(|(key, _)| key == name).map_or(Found::Nothing, |(_, value)| value.into())
+            }
+            Self::Fixed(found) => found.clone(),
+        }
+    }
+}
+
+impl Found {
+    fn or(self, other: Self) -> Self {
+        if self == Self::Nothing { other } else { self }
+    }
+}
+
+/// Reads `HEADER` or `HEADER?OTHER`.
+fn names(given: &str) -> Result<Vec<Name>, Invalid> {
+    let name = |name: &str| {
+        Ok(match name.to_ascii_lowercase().as_str() {
+            ":method" => Name::Method,
+            ":path" => Name::Path,
+            ":authority" | "host" => Name::Authority,
+            ":scheme" => Name::Scheme,
+            header => {
+                Name::Header(header.parse().map_err(|error| Invalid::bad("format", format!("{name:?}: {error}")))?)
+            }
+        })
+    };
+    given.split('?').map(name).collect()
+}
+
+impl Name {
+    fn find(&self, http: &HttpRecord, headers: &HeaderMap) -> Option<String> {
+        let text = match self {
+            Self::Header(name) => {
+                return headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
+            }
+            Self::Method => &http.method,
+            Self::Path => &http.path,
+            Self::Authority => &http.authority,
+            Self::Scheme => headers.get("x-forwarded-proto").and_then(|value| value.to_str().ok()).unwrap_or("http"),
+        };
+        (!text.is_empty()).then(|| text.to_owned())
+    }
+}
+
+fn http_text(record: &Record, text: fn(&HttpRecord) -> &str) -> Found {
+    record.http.as_ref().map_or(Found::Nothing, |http| text(http).into())
+}
+
+fn certificate(record: &Record, part: fn(&ClientCertificate) -> String) -> Found {
+    record.connection.certificate.as_ref().map_or(Found::Nothing, |shown| part(shown).as_str().into())
+}
+
+fn millis(time: Option<Duration>) -> Found {
+    time.map_or(Found::Nothing, |time| Found::Number(u64::try_from(time.as_millis()).unwrap_or(u64::MAX)))
+}
+
+/// The client's address, if another proxy has forwarded it.
+fn client(record: &Record) -> Found {
+    let client = record.http.as_ref().and_then(|http| http.client);
+    client.map_or(Found::Nothing, |client| Found::Text(client.to_string()))
+}
+
+fn address(address: Option<SocketAddr>) -> Found {
+    address.map_or(Found::Nothing, |address| Found::Text(address.to_string()))
+}
+
+fn ip(address: Option<SocketAddr>) -> Found {
+    address.map_or(Found::Nothing, |address| Found::Text(address.ip().to_string()))
+}
+
+fn port(address: Option<SocketAddr>) -> Found {
+    address.map_or(Found::Nothing, |address| Found::Number(address.port().into()))
+}
+
+fn header_bytes(record: &Record, headers: fn(&HttpRecord) -> &HeaderMap) -> Found {
+    let Some(http) = &record.http else { return Found::Nothing };
+    let bytes = |(name, value): (&HeaderName, &HeaderValue)| name.as_str().len() + value.len();
+    Found::Number(headers(http).iter().map(bytes).sum::<usize>() as u64)
+}
+
+fn grpc_status(record: &Record) -> Option<u32> {
+    record.http.as_ref()?.grpc_status
+}
+
+/// The name of a gRPC status, as Envoy writes it by default.
+fn grpc_name(status: u32) -> &'static str {
+    const NAMES: [&str; 17] = [
+        "OK",
+        "Canceled",
+        "Unknown",
+        "InvalidArgument",
+        "DeadlineExceeded",
+        "NotFound",
+        "AlreadyExists",
+        "PermissionDenied",
+        "ResourceExhausted",
+        "FailedPrecondition",
+        "Aborted",
+        "OutOfRange",
+        "Unimplemented",
+        "Internal",
+        "Unavailable",
+        "DataLoss",
+        "Unauthenticated",
+    ];
+    usize::try_from(status).ok().and_then(|status| NAMES.get(status)).copied().unwrap_or("InvalidCode")
+}

@@ -1,0 +1,21 @@
+//! The frame around the message of a gRPC call.
+
+use bytes::Bytes;
+use prost::Message;
+
+/// Before each message: whether it is compressed, and its length.
+const PREFIX_BYTES: usize = 5;
+
+/// The body of a call or an answer with one message.
+pub fn frame<M: Message>(message: &M) -> Bytes {
+    let message = message.encode_to_vec();
+    let length = u32::try_from(message.len()).unwrap_or(u32::MAX).to_be_bytes();
+    Bytes::from([&[0], &length[..], &message].concat())
+}
+
+/// The first message of a body. `None` if it is compressed or malformed.
+pub fn message<M: Message + Default>(body: &[u8]) -> Option<M> {
+    let (prefix, rest) = body.split_at_checked(PREFIX_BYTES)?;
+    let length = u32::from_be_bytes(prefix.strip_prefix(&[0])?.try_into().ok()?);
+    M::decode(rest.get(..usize::try_from(length).ok()?)?).ok()
+}

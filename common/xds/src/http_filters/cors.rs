@@ -1,0 +1,125 @@
+//! Cross-origin resource sharing (CORS): answers preflight requests, and lets pages of allowed origins read responses.
+//!
+//! - The filter refuses no request. Without its headers, it is the browser that keeps a response from the page.
+//! - The policy belongs to a route. The listener's filter only gives it its place among the others.
+
+use std::{mem, sync::Arc};
+
+use http::{
+    Extensions, HeaderMap, HeaderValue, Method, StatusCode,
+    header::{
+        ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
+        ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE,
+        ACCESS_CONTROL_REQUEST_HEADERS, ACCESS_CONTROL_REQUEST_METHOD, ORIGIN,
+    },
+    request::Parts,
+};
+use proto::{envoy::extensions::filters::http::cors::v3::CorsPolicy, google::protobuf::Any};
+
+use super::{Answer, Decision, FilterRequest, HttpFilter};
+use crate::{
+    action::enabled,
+    matcher::{Share, Text},
+    wire::{Invalid, flag, optional_header_value, reject_unread_fields, unpack},
+};
+
+/// The filter for routes without a policy.
+#[derive(Debug)]
+pub(super) struct NoPolicy;
+
+#[derive(Debug)]
+struct Policy {
+    /// The requests that the policy applies to.
+    share: Share,
+    origins: Vec<Text>,
+    methods: Option<HeaderValue>,
+    headers: Option<HeaderValue>,
+    exposed: Option<HeaderValue>,
+    max_age: Option<HeaderValue>,
+    allows_credentials: bool,
+    /// Whether endpoints get the preflight requests of other origins.
+    forwards_unmatched: bool,
+}
+
+/// The origin of a request, if the policy allows it.
+#[derive(Clone)]
+struct AllowedOrigin(HeaderValue);
+
+pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, Invalid> {
+    let mut wire: CorsPolicy = unpack(config)?;
+    let origins = mem::take(&mut wire.allow_origin_string_match);
+    let policy = Policy {
+        share: Share::or_all(wire.filter_enabled.take())?,
+        origins: origins.into_iter().map(Text::compile).collect::<Result<_, _>>()?,
+        methods: optional_header_value("allow_methods", &mut wire.allow_methods)?,
+        headers: optional_header_value("allow_headers", &mut wire.allow_headers)?,
+        exposed: optional_header_value("expose_headers", &mut wire.expose_headers)?,
+        max_age: optional_header_value("max_age", &mut wire.max_age)?,
+        allows_credentials: flag(wire.allow_credentials.take()),
+        forwards_unmatched: enabled(wire.forward_not_matching_preflights.take()),
+    };
+    reject_unread_fields(&wire)?;
+    Ok(Arc::new(policy))
+}
+
+/// Whether a browser asks by this request if it may send another one.
+pub(super) fn is_preflight(head: &Parts) -> bool {
+    let has = |name| head.headers.get(name).is_some_and(|value| !value.is_empty());
+    head.method == Method::OPTIONS && has(ORIGIN) && has(ACCESS_CONTROL_REQUEST_METHOD)
+}
+
+impl HttpFilter for NoPolicy {
+    fn request(&self, _request: &mut FilterRequest<'_>) -> Decision {
+        Decision::Continue
+    }
+}
+
+impl HttpFilter for Policy {
+    fn request(&self, request: &mut FilterRequest<'_>) -> Decision {
+        let head = &mut *request.head;
+        let origin = head.headers.get(ORIGIN).filter(|origin| !origin.is_empty() && self.share.draw());
+        let Some(origin) = origin else { return Decision::Continue };
+        let is_allowed = self.allows(origin);
+        if is_allowed {
+            head.extensions.insert(AllowedOrigin(origin.clone()));
+        }
+        if !is_preflight(head) || (!is_allowed && self.forwards_unmatched) {
+            return Decision::Continue;
+        }
+        let headers = if is_allowed { self.permissions(&head.headers) } else { HeaderMap::new() };
+        Decision::Answer(Answer { headers, details: Some("cors_response".into()), ..Answer::new(StatusCode::OK, "") })
+    }
+
+    fn response(&self, notes: &Extensions, headers: &mut HeaderMap) {
+        let Some(AllowedOrigin(origin)) = notes.get() else { return };
+        headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
+        if self.allows_credentials {
+            headers.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
+        }
+        if let Some(exposed) = &self.exposed {
+            headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, exposed.clone());
+        }
+    }
+}
+
+impl Policy {
+    /// As in Envoy, a matcher that accepts the text `*` allows every origin.
+    fn allows(&self, origin: &HeaderValue) -> bool {
+        self.origins.iter().any(|allowed| allowed.matches(origin.as_bytes()) || allowed.matches(b"*"))
+    }
+
+    /// The headers that only the answer to a preflight request has.
+    fn permissions(&self, request: &HeaderMap) -> HeaderMap {
+        // Browsers take `*` literally in requests with credentials, so the answer repeats what they asked for.
+        let granted = |allowed: &Option<HeaderValue>, asked| match allowed {
+            Some(all) if all == "*" => request.get(asked).cloned(),
+            listed => listed.clone(),
+        };
+        let all = [
+            (ACCESS_CONTROL_ALLOW_METHODS, granted(&self.methods, ACCESS_CONTROL_REQUEST_METHOD)),
+            (ACCESS_CONTROL_ALLOW_HEADERS, granted(&self.headers, ACCESS_CONTROL_REQUEST_HEADERS)),
+            (ACCESS_CONTROL_MAX_AGE, self.max_age.clone()),
+        ];
+        all.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+    }
+}

@@ -1,0 +1,60 @@
+//! gRPC-Web: recognizes the calls of browsers, and gives them the head of a gRPC call. `http::grpc_web` translates the
+//! bodies and the response.
+
+use http::{
+    HeaderValue,
+    header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, TE},
+};
+
+use super::{Decision, FilterRequest, HttpFilter};
+
+/// The filter, which has no settings.
+#[derive(Debug)]
+pub(super) struct GrpcWeb;
+
+/// How the body of a gRPC-Web message is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WebEncoding {
+    Binary,
+    Base64,
+}
+
+/// The filter's note on a request that came as gRPC-Web.
+#[derive(Clone, Copy, Debug)]
+pub struct GrpcWebCall {
+    pub request: WebEncoding,
+    pub(crate) response: WebEncoding,
+}
+
+impl WebEncoding {
+    /// The encoding that a media type names; `None` if it is not one of gRPC-Web.
+    pub fn of(media_type: &HeaderValue) -> Option<Self> {
+        match media_type.as_bytes().strip_prefix(b"application/grpc-web")? {
+            b"" | b"+proto" => Some(Self::Binary),
+            b"-text" | b"-text+proto" => Some(Self::Base64),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn media_type(self) -> HeaderValue {
+        HeaderValue::from_static(match self {
+            Self::Binary => "application/grpc-web+proto",
+            Self::Base64 => "application/grpc-web-text+proto",
+        })
+    }
+}
+
+impl HttpFilter for GrpcWeb {
+    fn request(&self, request: &mut FilterRequest<'_>) -> Decision {
+        let headers = &mut request.head.headers;
+        let Some(sent) = headers.get(CONTENT_TYPE).and_then(WebEncoding::of) else { return Decision::Continue };
+        let accepted = headers.get(ACCEPT).and_then(WebEncoding::of).unwrap_or(WebEncoding::Binary);
+        headers.remove(CONTENT_LENGTH);
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        headers.insert(TE, HeaderValue::from_static("trailers"));
+        // Clients of gRPC-Web cannot read compressed messages.
+        headers.insert("grpc-accept-encoding", HeaderValue::from_static("identity"));
+        request.head.extensions.insert(GrpcWebCall { request: sent, response: accepted });
+        Decision::Continue
+    }
+}

@@ -1,0 +1,426 @@
+//! Tokens of users (JWT): verifies them, and passes their claims to later filters and to the workload.
+//!
+//! - Each token has to be valid that is at a place where an issuer's tokens are expected. A request without one passes, if
+//!   the listener says so.
+//! - A client cannot set the headers in which the workload gets claims.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    sync::Arc,
+};
+
+use http::{
+    Extensions, HeaderMap, HeaderName, HeaderValue, StatusCode,
+    header::{AUTHORIZATION, COOKIE, WWW_AUTHENTICATE},
+    request::Parts,
+};
+use jsonwebtoken::{
+    Algorithm, DecodingKey, Validation, dangerous::insecure_decode_claims, decode, decode_header, errors::ErrorKind,
+    jwk::JwkSet,
+};
+use proto::{
+    envoy::extensions::filters::http::jwt_authn::v3::{
+        JwtAuthentication, JwtProvider, JwtRequirement, jwt_provider::JwksSourceSpecifier,
+        jwt_requirement::RequiresType, requirement_rule::RequirementType,
+    },
+    google::protobuf::Any,
+};
+use serde_json::Value;
+
+use super::{Answer, Decision, FilterRequest, HttpFilter, cors::is_preflight};
+use crate::{
+    query::with_parameters,
+    wire::{Invalid, Within, inline, reject_unread_fields, unpack},
+};
+
+/// The name under which Envoy's filter gives the claims to others.
+pub(crate) const CLAIMS: &str = "payload";
+
+/// Left in a request's extensions: the claims of its token.
+#[derive(Clone, Debug)]
+pub struct Claims(pub Arc<Value>);
+
+/// Left in the extensions of a refused request: what the client has to send.
+#[derive(Clone, Debug)]
+struct Challenge(HeaderValue);
+
+#[derive(Debug)]
+struct Tokens {
+    issuers: Vec<Issuer>,
+    /// Where tokens are, with those issuers whose tokens are expected there. Headers come first.
+    places: BTreeMap<Place, Vec<usize>>,
+    /// The headers that only this filter sets.
+    own_headers: BTreeSet<String>,
+    may_be_missing: bool,
+    preflight_passes: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Place {
+    Header { name: String, prefix: String },
+    Parameter(String),
+    Cookie(String),
+}
+
+#[derive(Debug)]
+struct Issuer {
+    /// Without a name, any.
+    name: Option<String>,
+    keys: Vec<Key>,
+    forward: bool,
+    payload_header: Option<HeaderName>,
+    /// Each with the path to its claim.
+    claim_headers: Vec<(HeaderName, Vec<String>)>,
+    /// Claims that hold several texts between spaces.
+    space_delimited: Vec<String>,
+    /// Whether routes depend on claims.
+    routes_again: bool,
+}
+
+#[derive(Debug)]
+struct Key {
+    id: Option<String>,
+    material: DecodingKey,
+    /// Which claims and algorithms are accepted.
+    validation: Validation,
+}
+
+/// Why a token is refused, in Envoy's words.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Refused {
+    Missing,
+    Malformed,
+    UnknownIssuer,
+    NoKey,
+    Signature,
+    Expired,
+    NotYetValid,
+    Audience,
+}
+
+impl Refused {
+    fn text(self) -> &'static str {
+        match self {
+            Self::Missing => "Jwt is missing",
+            Self::Malformed => "Jwt is not in the form of Header.Payload.Signature with two dots and 3 sections",
+            Self::UnknownIssuer => "Jwt issuer is not configured",
+            Self::NoKey => "Jwks doesn't have key to match kid or alg from Jwt",
+            Self::Signature => "Jwt verification fails",
+            Self::Expired => "Jwt is expired",
+            Self::NotYetValid => "Jwt not yet valid",
+            Self::Audience => "Audiences in Jwt are not allowed",
+        }
+    }
+
+    fn answer(self) -> Answer {
+        let status = if self == Self::Audience { StatusCode::FORBIDDEN } else { StatusCode::UNAUTHORIZED };
+        let details = format!("jwt_authn_access_denied{{{}}}", self.text().replace(' ', "_"));
+        Answer { details: Some(details.into()), ..Answer::new(status, self.text()) }
+    }
+}
+
+pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, Invalid> {
+    let mut wire: JwtAuthentication = unpack(config)?;
+    let preflight_passes = mem::take(&mut wire.bypass_cors_preflight);
+    let required = requirement(&mut wire)?;
+    let mut tokens = Tokens {
+        issuers: Vec::new(),
+        places: BTreeMap::new(),
+        own_headers: BTreeSet::new(),
+        may_be_missing: required.iter().any(Option::is_none),
+        preflight_passes,
+    };
+    for name in required.into_iter().flatten() {
+        let provider = wire.providers.remove(&name).ok_or_else(|| Invalid::bad("provider_name", &name))?;
+        tokens.add(provider).within(|| format!("provider {name:?}"))?;
+    }
+    reject_unread_fields(&wire)?;
+    Ok(Arc::new(tokens))
+}
+
+/// The providers of which one has to accept the token. `None` stands for a missing token.
+fn requirement(wire: &mut JwtAuthentication) -> Result<Vec<Option<String>>, Invalid> {
+    let unsupported = || Invalid::Unsupported("rules other than one for all requests that requires any".to_owned());
+    let [rule] = <[_; 1]>::try_from(mem::take(&mut wire.rules)).map_err(|_| unsupported())?;
+    let Some(RequirementType::Requires(JwtRequirement { requires_type: Some(RequiresType::RequiresAny(any)) })) =
+        rule.requirement_type
+    else {
+        return Err(unsupported());
+    };
+    let one = |requirement: JwtRequirement| match requirement.requires_type {
+        Some(RequiresType::ProviderName(name)) => Ok(Some(name)),
+        Some(RequiresType::AllowMissing(_)) => Ok(None),
+        _ => Err(unsupported()),
+    };
+    any.requirements.into_iter().map(one).collect()
+}
+
+impl Tokens {
+    fn add(&mut self, mut wire: JwtProvider) -> Result<(), Invalid> {
+        let index = self.issuers.len();
+        for place in places(&mut wire) {
+            self.places.entry(place).or_default().push(index);
+        }
+        let issuer = Issuer::compile(wire)?;
+        let headers = issuer.payload_header.iter().chain(issuer.claim_headers.iter().map(|(name, _)| name));
+        self.own_headers.extend(headers.map(|name| name.as_str().to_owned()));
+        self.issuers.push(issuer);
+        Ok(())
+    }
+
+    /// Verifies all tokens of a request. The first one gives the claims. Returns whether they may change the route.
+    fn verify(&self, head: &mut Parts) -> Result<bool, Refused> {
+        let mut accepted = Vec::new();
+        for (place, issuers) in &self.places {
+            for token in place.tokens(head) {
+                accepted.push((place, self.accept(&token, issuers)?, token));
+            }
+        }
+        if accepted.is_empty() && !self.may_be_missing {
+            return Err(Refused::Missing);
+        }
+        let routes_again = accepted.iter().any(|(_, (issuer, _), _)| issuer.routes_again);
+        for (place, (issuer, claims), token) in accepted.into_iter().rev() {
+            if !issuer.forward {
+                place.remove(head);
+            }
+            issuer.tell_workload(&claims, &token, &mut head.headers);
+            head.extensions.insert(Claims(Arc::new(claims)));
+        }
+        Ok(routes_again)
+    }
+
+    /// The issuer of a token, and its claims.
+    fn accept(&self, token: &str, expected: &[usize]) -> Result<(&Issuer, Value), Refused> {
+        let claims: Value = insecure_decode_claims(token).map_err(|_| Refused::Malformed)?;
+        let name = claims.get("iss").and_then(Value::as_str);
+        let issuers = expected.iter().map(|index| &self.issuers[*index]);
+        let issuers = issuers.filter(|issuer| issuer.name.is_none() || issuer.name.as_deref() == name);
+        let mut refused = Refused::UnknownIssuer;
+        for issuer in issuers {
+            match issuer.verify(token) {
+                Ok(claims) => return Ok((issuer, claims)),
+                Err(reason) => refused = reason,
+            }
+        }
+        Err(refused)
+    }
+}
+
+impl HttpFilter for Tokens {
+    fn request(&self, request: &mut FilterRequest<'_>) -> Decision {
+        for name in &self.own_headers {
+            request.head.headers.remove(name);
+        }
+        if self.preflight_passes && is_preflight(request.head) {
+            return Decision::Continue;
+        }
+        let refused = match self.verify(request.head) {
+            Ok(true) => return Decision::RouteAgain,
+            Ok(false) => return Decision::Continue,
+            Err(refused) => refused,
+        };
+        let view = request.view();
+        let realm = format!("{}://{}{}", view.scheme, view.authority, view.path).replace(['"', '\\'], "");
+        let error = if refused == Refused::Missing { "" } else { ", error=\"invalid_token\"" };
+        if let Ok(challenge) = HeaderValue::try_from(format!("Bearer realm=\"{realm}\"{error}")) {
+            request.head.extensions.insert(Challenge(challenge));
+        }
+        Decision::Answer(refused.answer())
+    }
+
+    fn response(&self, notes: &Extensions, headers: &mut HeaderMap) {
+        if let Some(Challenge(challenge)) = notes.get() {
+            headers.insert(WWW_AUTHENTICATE, challenge.clone());
+        }
+    }
+}
+
+/// Takes the places out of the message.
+fn places(wire: &mut JwtProvider) -> Vec<Place> {
+    let headers = mem::take(&mut wire.from_headers).into_iter();
+    let headers = headers.map(|header| Place::Header { name: header.name, prefix: header.value_prefix });
+    let parameters = mem::take(&mut wire.from_params).into_iter().map(Place::Parameter);
+    let cookies = mem::take(&mut wire.from_cookies).into_iter().map(Place::Cookie);
+    let places: Vec<_> = headers.chain(parameters).chain(cookies).collect();
+    if !places.is_empty() {
+        return places;
+    }
+    let bearer = Place::Header { name: AUTHORIZATION.to_string(), prefix: "Bearer ".to_owned() };
+    vec![bearer, Place::Parameter("access_token".to_owned())]
+}
+
+impl Place {
+    fn tokens(&self, head: &Parts) -> Vec<String> {
+        let texts = |name: &str| -> Vec<_> {
+            head.headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes())).collect()
+        };
+        match self {
+            Self::Header { name, prefix } => {
+                texts(name).iter().filter_map(|text| Some(text.strip_prefix(&**prefix)?.trim().to_owned())).collect()
+            }
+            Self::Parameter(name) => {
+                let pairs = head.uri.query().unwrap_or_default().split('&');
+                pairs.filter_map(|pair| value_of(pair, name)).map(str::to_owned).collect()
+            }
+            Self::Cookie(name) => {
+                let cookies = texts(COOKIE.as_str());
+                let pairs = cookies.iter().flat_map(|cookie| cookie.split(';'));
+                pairs.filter_map(|pair| value_of(pair.trim(), name)).map(str::to_owned).collect()
+            }
+        }
+    }
+
+    /// Removes the token, so that the workload does not get it. As in Envoy, cookies stay.
+    fn remove(&self, head: &mut Parts) {
+        match self {
+            Self::Header { name, .. } => {
+                head.headers.remove(name);
+            }
+            Self::Parameter(name) => {
+                if let Some(uri) = with_parameters(&head.uri, &[name], &[]) {
+                    head.uri = uri;
+                }
+            }
+            Self::Cookie(_) => {}
+        }
+    }
+}
+
+/// The value of `NAME=VALUE`.
+fn value_of<'a>(pair: &'a str, name: &str) -> Option<&'a str> {
+    pair.strip_prefix(name)?.strip_prefix('=')
+}
+
+impl Issuer {
+    fn compile(mut wire: JwtProvider) -> Result<Self, Invalid> {
+        if mem::take(&mut wire.payload_in_metadata) != CLAIMS {
+            return Err(Invalid::Unsupported(format!("JwtProvider.payload_in_metadata other than {CLAIMS:?}")));
+        }
+        let keys = match wire.jwks_source_specifier.take() {
+            Some(JwksSourceSpecifier::LocalJwks(source)) => inline("local_jwks", Some(source))?,
+            _ => return Err(Invalid::Unsupported("JwtProvider without local_jwks".to_owned())),
+        };
+        let keys: JwkSet = serde_json::from_slice(&keys).map_err(|error| Invalid::bad("local_jwks", error))?;
+        let audiences = mem::take(&mut wire.audiences);
+        let leeway = mem::take(&mut wire.clock_skew_seconds);
+        let header = |name: String| name.parse::<HeaderName>().map_err(|error| Invalid::bad("header", error));
+        let claim_headers = mem::take(&mut wire.claim_to_headers).into_iter().map(|mut output| {
+            let name = header(mem::take(&mut output.header_name))?;
+            let path = mem::take(&mut output.claim_name).split('.').map(str::to_owned).collect();
+            reject_unread_fields(&output)?;
+            Ok((name, path))
+        });
+        let payload_header = Some(mem::take(&mut wire.forward_payload_header)).filter(|name| !name.is_empty());
+        let issuer = Self {
+            name: Some(mem::take(&mut wire.issuer)).filter(|name| !name.is_empty()),
+            keys: keys.keys.iter().filter_map(|key| Key::new(key, &audiences, leeway)).collect(),
+            forward: mem::take(&mut wire.forward),
+            payload_header: payload_header.map(header).transpose()?,
+            claim_headers: claim_headers.collect::<Result<_, _>>()?,
+            routes_again: mem::take(&mut wire.clear_route_cache),
+            space_delimited: wire.normalize_payload_in_metadata.take().unwrap_or_default().space_delimited_claims,
+        };
+        reject_unread_fields(&wire)?;
+        Ok(issuer)
+    }
+
+    /// The claims of a valid token.
+    fn verify(&self, token: &str) -> Result<Value, Refused> {
+        let header = decode_header(token).map_err(|_| Refused::Malformed)?;
+        let fits = |key: &&Key| {
+            let same_id = header.kid.is_none() || key.id.is_none() || header.kid == key.id;
+            same_id && key.validation.algorithms.contains(&header.alg)
+        };
+        let mut refused = Refused::NoKey;
+        for key in self.keys.iter().filter(fits) {
+            match decode::<Value>(token, &key.material, &key.validation) {
+                Ok(token) => return Ok(self.with_lists(token.claims)),
+                Err(error) => refused = reason(error.kind()),
+            }
+            // Another key would not change what the token says.
+            if refused != Refused::Signature {
+                break;
+            }
+        }
+        Err(refused)
+    }
+
+    /// Divides the claims that hold several texts.
+    fn with_lists(&self, mut claims: Value) -> Value {
+        for name in &self.space_delimited {
+            if let Some(claim) = claims.get_mut(name)
+                && let Some(text) = claim.as_str()
+            {
+                *claim = text.split(' ').filter(|part| !part.is_empty()).collect();
+            }
+        }
+        claims
+    }
+
+    /// Sets the headers in which the workload gets the claims.
+    fn tell_workload(&self, claims: &Value, token: &str, headers: &mut HeaderMap) {
+        let mut set = |name: &HeaderName, text: &str| {
+            if let Ok(value) = HeaderValue::from_bytes(text.as_bytes()) {
+                headers.insert(name, value);
+            }
+        };
+        if let (Some(name), Some(payload)) = (&self.payload_header, token.split('.').nth(1)) {
+            set(name, payload);
+        }
+        for (name, path) in &self.claim_headers {
+            match find(claims, path) {
+                Some(Value::String(text)) => set(name, text),
+                Some(value @ (Value::Number(_) | Value::Bool(_))) => set(name, &value.to_string()),
+                // Those that were divided at their spaces.
+                Some(Value::Array(parts)) if path.len() == 1 && self.space_delimited.contains(&path[0]) => {
+                    let parts: Vec<_> = parts.iter().filter_map(Value::as_str).collect();
+                    set(name, &parts.join(" "));
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+/// The claim at the end of a path of names.
+pub(crate) fn find<'a>(claims: &'a Value, path: &[String]) -> Option<&'a Value> {
+    path.iter().try_fold(claims, |claims, name| claims.get(name))
+}
+
+fn reason(error: &ErrorKind) -> Refused {
+    match error {
+        ErrorKind::ExpiredSignature => Refused::Expired,
+        ErrorKind::ImmatureSignature => Refused::NotYetValid,
+        ErrorKind::InvalidAudience => Refused::Audience,
+        ErrorKind::MissingRequiredClaim(claim) if claim == "aud" => Refused::Audience,
+        ErrorKind::InvalidClaimFormat(_) | ErrorKind::Json(_) | ErrorKind::Utf8(_) => Refused::Malformed,
+        _ => Refused::Signature,
+    }
+}
+
+impl Key {
+    /// `None` if no token can be verified with the key.
+    fn new(wire: &jsonwebtoken::jwk::Jwk, audiences: &[String], leeway: u32) -> Option<Self> {
+        let material = DecodingKey::from_jwk(wire).ok()?;
+        let algorithms = match wire.common.key_algorithm {
+            Some(algorithm) => vec![Algorithm::try_from(algorithm).ok()?],
+            None => material.family().algorithms().to_vec(),
+        };
+        let mut validation = Validation { algorithms, validate_nbf: true, ..Validation::default() };
+        validation.required_spec_claims.clear();
+        if leeway > 0 {
+            validation.leeway = leeway.into();
+        }
+        validation.validate_aud = !audiences.is_empty();
+        if validation.validate_aud {
+            validation.set_audience(audiences);
+            validation.set_required_spec_claims(&["aud"]);
+        }
+        Some(Self { id: wire.common.key_id.clone(), material, validation })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,145 @@
+//! Which tokens pass, and what later filters and the workload get. `tests/end_to_end/envoy/tokens.rs` compares with Envoy.
+
+use jsonwebtoken::{EncodingKey, Header, encode};
+use prost::{Message, Name};
+use proto::{
+    envoy::{
+        config::core::v3::{DataSource, data_source::Specifier},
+        extensions::filters::http::jwt_authn::v3::{
+            JwtClaimToHeader, JwtHeader, JwtRequirementOrList, RequirementRule, jwt_provider::NormalizePayload,
+        },
+    },
+    google::protobuf::Empty,
+};
+use serde_json::json;
+
+use super::*;
+use crate::ConnectionInfo;
+
+/// `c2VjcmV0` is `secret`.
+const KEYS: &str =
+    r#"{"keys":[{"kty":"oct","kid":"other","k":"b3RoZXI"},{"kty":"oct","alg":"HS256","kid":"1","k":"c2VjcmV0"}]}"#;
+
+fn provider(issuer: &str) -> JwtProvider {
+    JwtProvider {
+        issuer: issuer.to_owned(),
+        payload_in_metadata: CLAIMS.to_owned(),
+        jwks_source_specifier: Some(JwksSourceSpecifier::LocalJwks(DataSource {
+            specifier: Some(Specifier::InlineString(KEYS.to_owned())),
+            ..DataSource::default()
+        })),
+        ..JwtProvider::default()
+    }
+}
+
+fn filter(providers: Vec<JwtProvider>) -> Arc<dyn HttpFilter> {
+    let requirement = |requires| JwtRequirement { requires_type: Some(requires) };
+    let names = (0..providers.len()).map(|index| requirement(RequiresType::ProviderName(index.to_string())));
+    let requirements = names.chain([requirement(RequiresType::AllowMissing(Empty {}))]).collect();
+    let any = requirement(RequiresType::RequiresAny(JwtRequirementOrList { requirements }));
+    let wire = JwtAuthentication {
+        providers: providers.into_iter().enumerate().map(|(index, one)| (index.to_string(), one)).collect(),
+        rules: vec![RequirementRule { r#match: None, requirement_type: Some(RequirementType::Requires(any)) }],
+        bypass_cors_preflight: true,
+        ..JwtAuthentication::default()
+    };
+    compile(&Any { type_url: JwtAuthentication::type_url(), value: wire.encode_to_vec() }).expect("valid")
+}
+
+fn token(key: &str, claims: &Value) -> String {
+    let header = Header { kid: Some("1".to_owned()), ..Header::default() };
+    encode(&header, claims, &EncodingKey::from_secret(key.as_bytes()).expect("a key")).expect("a token")
+}
+
+/// The request after the filter, or why it is refused.
+fn pass(filter: &dyn HttpFilter, request: http::request::Builder) -> Result<Parts, (u16, bytes::Bytes)> {
+    let (mut head, ()) = request.body(()).expect("a request").into_parts();
+    let address = ([127, 0, 0, 1], 1).into();
+    let connection = ConnectionInfo {
+        peer_address: address,
+        local_address: address,
+        peer_identity: None,
+        certificate: None,
+        tls: false,
+        server_name: None,
+    };
+    let mut request = FilterRequest { head: &mut head, connection: &connection, client: |_| None };
+    match filter.request(&mut request) {
+        Decision::Continue => Ok(head),
+        Decision::Answer(answer) => Err((answer.status.as_u16(), answer.body)),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn only_valid_tokens_pass() {
+    let filter = filter(vec![JwtProvider { audiences: vec!["shop".to_owned()], ..provider("id") }, provider("other")]);
+    let get = || http::Request::get("/");
+    let bearer = |token: String| get().header("authorization", format!("Bearer {token}"));
+    let status = |request| pass(&*filter, request).map_or_else(|(status, _)| status, |_| 200);
+    let good = token("secret", &json!({"iss": "id", "aud": ["bank", "shop"]}));
+    let parts: Vec<_> = good.split('.').collect();
+    // `{"alg":"none"}`
+    let unsigned = format!("eyJhbGciOiJub25lIn0.{}.", parts[1]);
+    let cases = [
+        ("no token", get(), 200),
+        ("a good one", bearer(good.clone()), 200),
+        ("as a parameter", http::Request::get(format!("/?a=b&access_token={good}")), 200),
+        ("a password", get().header("authorization", "Basic YTpi"), 200),
+        ("no JWT", bearer("opaque".to_owned()), 401),
+        ("forged", bearer(token("thief", &json!({"iss": "id", "aud": "shop"}))), 401),
+        ("not signed", bearer(unsigned), 401),
+        ("of an unknown issuer", bearer(token("secret", &json!({"iss": "stranger"}))), 401),
+        ("of no issuer", bearer(token("secret", &json!({"aud": "shop"}))), 401),
+        ("expired", bearer(token("secret", &json!({"iss": "other", "exp": 1}))), 401),
+        ("with a strange end", bearer(token("secret", &json!({"iss": "other", "exp": "never"}))), 401),
+        ("of the future", bearer(token("secret", &json!({"iss": "other", "nbf": 99_999_999_999_u64}))), 401),
+        ("for others", bearer(token("secret", &json!({"iss": "id", "aud": "bank"}))), 403),
+        ("for nobody", bearer(token("secret", &json!({"iss": "id"}))), 403),
+        ("a good and a bad one", bearer(good.clone()).uri("/?access_token=bad"), 401),
+        ("two values", bearer(good.clone()).header("authorization", "Bearer bad"), 401),
+    ];
+    for (what, request, expected) in cases {
+        assert_eq!(status(request), expected, "{what}");
+    }
+    let preflight = |method| {
+        let request = http::Request::builder().method(method).header("origin", "https://a");
+        request.header("access-control-request-method", "GET").header("authorization", "Bearer bad")
+    };
+    assert_eq!([status(preflight("OPTIONS")), status(preflight("GET"))], [200, 401]);
+}
+
+#[test]
+fn the_workload_gets_claims_and_not_the_token() {
+    let claim = |header: &str, claim: &str| JwtClaimToHeader {
+        header_name: header.to_owned(),
+        claim_name: claim.to_owned(),
+        ..JwtClaimToHeader::default()
+    };
+    let header = JwtHeader { name: "x-token".to_owned(), value_prefix: String::new() };
+    let filter = filter(vec![JwtProvider {
+        from_headers: vec![header],
+        from_params: vec!["t".to_owned()],
+        forward_payload_header: "x-payload".to_owned(),
+        claim_to_headers: vec![claim("x-user", "sub"), claim("x-level", "a.level"), claim("x-list", "list")],
+        normalize_payload_in_metadata: Some(NormalizePayload { space_delimited_claims: vec!["scope".to_owned()] }),
+        ..provider("id")
+    }]);
+    let claims = json!({"iss": "id", "sub": "alice", "a": {"level": 3}, "list": ["x"], "scope": "read write"});
+    let token = token("secret", &claims);
+    let request = http::Request::get(format!("/path?a=b&t={token}"));
+    let request = request.header("x-token", &token).header("x-user", "root").header("x-list", "root");
+    let head = pass(&*filter, request).expect("valid");
+    assert_eq!(head.uri, "/path?a=b");
+    let sent = |name: &str| head.headers.get(name).map(|value| value.to_str().expect("text"));
+    assert_eq!(
+        [sent("x-user"), sent("x-level"), sent("x-list"), sent("x-token")],
+        [Some("alice"), Some("3"), None, None]
+    );
+    assert_eq!(sent("x-payload"), token.split('.').nth(1));
+    let Claims(found) = head.extensions.get().expect("claims");
+    assert_eq!((&found["sub"], &found["scope"]), (&json!("alice"), &json!(["read", "write"])));
+
+    let forged = pass(&*filter, http::Request::get("/").header("x-user", "root")).expect("no token is needed");
+    assert_eq!(forged.headers.get("x-user"), None);
+}

@@ -1,0 +1,307 @@
+//! HTTP filters: each request passes them after its route was matched and before the proxy acts on that route.
+//!
+//! - Filters run in the order of the listener's `http_filters`. Every request passes them, whether its route forwards
+//!   it, redirects it or answers it, and also when no route matches.
+//! - A route's `typed_per_filter_config` replaces the listener's configuration of the filter with the same name.
+//! - A filter decides and does no I/O. `http::filters` carries the decision out.
+//!
+//! To add a filter, write a module that reads its configuration and implements [`HttpFilter`], and add one line to
+//! [`FILTERS`]. `fault.rs` is an example.
+
+mod cors;
+mod ext_authz;
+mod fault;
+mod grpc_web;
+pub(crate) mod jwt_authn;
+mod rbac;
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    fmt::Debug,
+    net::IpAddr,
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use http::{Extensions, HeaderMap, StatusCode, request::Parts};
+use prost::Name;
+use proto::{
+    envoy::extensions::filters::{
+        http::{dynamic_forward_proxy::v3::FilterConfig as ForwardProxy, router::v3::Router},
+        network::http_connection_manager::v3::{HttpFilter as WireFilter, http_filter::ConfigType},
+    },
+    google::protobuf::Any,
+};
+
+pub use grpc_web::{GrpcWebCall, WebEncoding};
+pub use rbac::{Audited, Decisive, DryRun};
+
+use super::{
+    Authorizer, ConnectionInfo, Flags, RequestView, Route,
+    wire::{Invalid, Within, unpack},
+};
+
+/// Reads the configuration of one filter.
+type Compile = fn(&Any) -> Result<Arc<dyn HttpFilter>, Invalid>;
+
+/// The supported filters, by the type of their configuration in a listener or a route.
+const FILTERS: &[(&str, Compile)] = &[
+    ("type.googleapis.com/envoy.extensions.filters.http.cors.v3.Cors", |_| Ok(Arc::new(cors::NoPolicy))),
+    ("type.googleapis.com/envoy.extensions.filters.http.cors.v3.CorsPolicy", cors::compile),
+    ("type.googleapis.com/envoy.extensions.filters.http.ext_authz.v3.ExtAuthz", ext_authz::compile),
+    ("type.googleapis.com/envoy.extensions.filters.http.fault.v3.HTTPFault", fault::compile),
+    ("type.googleapis.com/envoy.extensions.filters.http.grpc_web.v3.GrpcWeb", |_| Ok(Arc::new(grpc_web::GrpcWeb))),
+    ("type.googleapis.com/envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication", jwt_authn::compile),
+    ("type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBAC", rbac::compile),
+];
+
+/// One filter with its configuration.
+pub trait HttpFilter: Debug + Send + Sync {
+    /// Decides about a request. It may change the request's head for all that follows.
+    fn request(&self, request: &mut FilterRequest<'_>) -> Decision;
+
+    /// Changes the headers of the response, whether an endpoint, the proxy or a filter gave it. Filters see it in
+    /// reverse order. `notes` is what the filters left in the request's extensions.
+    fn response(&self, _notes: &Extensions, _headers: &mut HeaderMap) {}
+
+    /// The cluster that it asks.
+    fn cluster(&self) -> Option<&Arc<str>> {
+        None
+    }
+}
+
+/// A request as filters see it.
+pub struct FilterRequest<'a> {
+    /// The normalized head. Its extensions carry what a filter verified, such as a token's claims, to later filters.
+    pub head: &'a mut Parts,
+    pub connection: &'a ConnectionInfo,
+    /// Finds the client's address, which proxies may have forwarded.
+    pub client: fn(&HeaderMap) -> Option<IpAddr>,
+}
+
+impl FilterRequest<'_> {
+    /// The address of the client, or of the peer if nobody has forwarded the request.
+    pub(crate) fn client(&self) -> IpAddr {
+        (self.client)(&self.head.headers).unwrap_or(self.connection.peer_address.ip())
+    }
+
+    /// The request as matchers see it.
+    pub(crate) fn view(&self) -> RequestView<'_> {
+        RequestView::new(self.head, self.connection)
+    }
+}
+
+/// What a filter decides about a request.
+#[derive(Debug)]
+pub enum Decision {
+    /// The next filter sees the request.
+    Continue,
+    /// The client gets this answer. Neither later filters nor an endpoint see the request.
+    Answer(Answer),
+    /// The request waits, flagged `DI`; then the next decision applies.
+    Delay(Duration, Box<Decision>),
+    /// Another service decides.
+    Ask(Question),
+    /// The route is chosen again, since the filter has changed the request. Then the next filter sees it.
+    RouteAgain,
+}
+
+/// Who decides about a request.
+#[derive(Clone, Debug)]
+pub struct Question {
+    pub(crate) authorizer: Arc<Authorizer>,
+    /// The rule because of which the service is asked.
+    pub(crate) rule: Option<Arc<str>>,
+}
+
+/// An answer that a filter gives in place of an endpoint.
+#[derive(Clone, Debug)]
+pub struct Answer {
+    pub status: StatusCode,
+    pub body: Bytes,
+    /// They replace the proxy's own.
+    pub headers: HeaderMap,
+    /// Sent as a gRPC response to any client. Without it, a gRPC client gets the gRPC status that `status` maps to.
+    pub grpc_status: Option<u32>,
+    pub flags: Flags,
+    /// Why, for the access log.
+    pub details: Option<Arc<str>>,
+}
+
+impl Answer {
+    /// An answer with a text.
+    pub(crate) fn new(status: StatusCode, body: &'static str) -> Self {
+        Self {
+            status,
+            body: Bytes::from_static(body.as_bytes()),
+            headers: HeaderMap::new(),
+            grpc_status: None,
+            flags: Flags::default(),
+            details: None,
+        }
+    }
+}
+
+/// A listener's filters.
+#[derive(Debug)]
+pub struct HttpFilters {
+    /// In order, with the names by which routes refer to them.
+    filters: Vec<(String, Arc<dyn HttpFilter>)>,
+    /// Whether the router, which is the last filter, adds its `x-envoy-` headers.
+    pub(crate) envoy_headers: bool,
+}
+
+/// The filter configurations of one route, by filter name.
+#[derive(Clone, Debug, Default)]
+pub struct RouteFilters(BTreeMap<String, Arc<dyn HttpFilter>>);
+
+impl HttpFilters {
+    /// Reads `http_filters`, which must end with the router.
+    pub(crate) fn compile(mut wire: Vec<WireFilter>) -> Result<Self, Invalid> {
+        let router = wire.pop().and_then(|last| typed_config(last).ok()?);
+        let Some(Ok(router)) = router.as_ref().map(unpack::<Router>) else {
+            return Err(Invalid::bad("http_filters", "the last filter must be the router"));
+        };
+        let mut filters = Vec::new();
+        for filter in wire {
+            let (name, optional) = (filter.name.clone(), filter.is_optional);
+            let place = || format!("HTTP filter {name:?}");
+            let config = typed_config(filter).within(place)?.unwrap_or_default();
+            // The filter of Envoy's dynamic forward proxy looks up hosts, which our cluster does itself.
+            let no_effect = config.type_url == ForwardProxy::type_url();
+            if no_effect || (optional && find(&config).is_none()) {
+                continue;
+            }
+            filters.push((name.clone(), compile(&config).within(place)?));
+        }
+        Ok(Self { filters, envoy_headers: !router.suppress_envoy_headers })
+    }
+
+    /// The filters that a request of this route passes.
+    pub(crate) fn of_route<'a>(
+        &'a self,
+        route: Option<&'a Route>,
+    ) -> impl DoubleEndedIterator<Item = &'a dyn HttpFilter> {
+        self.filters
+            .iter()
+            .map(move |(name, filter)| &**route.and_then(|route| route.filters.0.get(name)).unwrap_or(filter))
+    }
+
+    /// The clusters that filters ask.
+    pub(crate) fn clusters(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.filters.iter().filter_map(|(_, filter)| filter.cluster())
+    }
+}
+
+impl RouteFilters {
+    /// Reads `typed_per_filter_config`; filters that it does not name keep the configuration of `outer`.
+    pub(crate) fn compile(wire: HashMap<String, Any>, outer: &Self) -> Result<Self, Invalid> {
+        let mut filters = outer.clone();
+        for (name, config) in wire {
+            let filter = compile(&config).within(|| format!("typed_per_filter_config {name:?}"))?;
+            filters.0.insert(name, filter);
+        }
+        Ok(filters)
+    }
+}
+
+fn find(config: &Any) -> Option<Compile> {
+    FILTERS.iter().find(|(type_url, _)| *type_url == config.type_url).map(|(_, compile)| *compile)
+}
+
+fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, Invalid> {
+    find(config).ok_or_else(|| Invalid::Unsupported(format!("type {:?}", config.type_url)))?(config)
+}
+
+fn typed_config(filter: WireFilter) -> Result<Option<Any>, Invalid> {
+    match filter.config_type {
+        _ if filter.disabled => Err(Invalid::Unsupported("HttpFilter.disabled".to_owned())),
+        Some(ConfigType::ConfigDiscovery(_)) => Err(Invalid::Unsupported("HttpFilter.config_discovery".to_owned())),
+        Some(ConfigType::TypedConfig(config)) => Ok(Some(config)),
+        None => Ok(None),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+    use proto::envoy::{
+        config::route::v3::RouteConfiguration,
+        extensions::filters::http::fault::v3::{FaultAbort, HttpFault, fault_abort::ErrorType},
+        r#type::v3::FractionalPercent,
+    };
+
+    use super::*;
+
+    fn any<M: Message + Name>(message: &M) -> Any {
+        Any { type_url: M::type_url(), value: message.encode_to_vec() }
+    }
+
+    fn filter(name: &str, config: Any) -> WireFilter {
+        WireFilter {
+            name: name.to_owned(),
+            config_type: Some(ConfigType::TypedConfig(config)),
+            ..WireFilter::default()
+        }
+    }
+
+    fn abort(status: u32) -> Any {
+        let percentage = Some(FractionalPercent { numerator: 100, denominator: 0 });
+        let abort = FaultAbort { percentage, error_type: Some(ErrorType::HttpStatus(status)), ..Default::default() };
+        any(&HttpFault { abort: Some(abort), ..HttpFault::default() })
+    }
+
+    /// The statuses with which the filters would answer.
+    fn statuses<'a>(filters: impl Iterator<Item = &'a dyn HttpFilter>) -> Vec<u16> {
+        let (mut head, ()) = http::Request::new(()).into_parts();
+        let address = ([127, 0, 0, 1], 1).into();
+        let connection = ConnectionInfo {
+            peer_address: address,
+            local_address: address,
+            peer_identity: None,
+            certificate: None,
+            tls: false,
+            server_name: None,
+        };
+        let mut request = FilterRequest { head: &mut head, connection: &connection, client: |_| None };
+        let status = |filter: &dyn HttpFilter| match filter.request(&mut request) {
+            Decision::Answer(answer) => answer.status.as_u16(),
+            other => panic!("{other:?}"),
+        };
+        filters.map(status).collect()
+    }
+
+    #[test]
+    fn filters_keep_their_order_and_a_route_replaces_them_by_name() {
+        let router = filter("router", any(&Router::default()));
+        let wire = vec![filter("one", abort(501)), filter("two", abort(502)), router];
+        let filters = HttpFilters::compile(wire).expect("valid");
+        assert_eq!(statuses(filters.of_route(None)), [501, 502]);
+        assert_eq!(statuses(filters.of_route(None).rev()), [502, 501]);
+
+        let outer = RouteFilters::compile([("one".to_owned(), abort(511))].into(), &RouteFilters::default());
+        let own = HashMap::from([("two".to_owned(), abort(512)), ("absent".to_owned(), abort(599))]);
+        let route = Route {
+            filters: RouteFilters::compile(own, &outer.expect("valid")).expect("valid"),
+            ..Route::https_redirect()
+        };
+        assert_eq!(statuses(filters.of_route(Some(&route))), [511, 512]);
+    }
+
+    #[test]
+    fn an_unsupported_filter_is_refused_by_name_unless_it_is_optional() {
+        let router = || filter("router", any(&Router::default()));
+        let other = filter("other", any(&RouteConfiguration::default()));
+        let refused = |filters| HttpFilters::compile(filters).expect_err("refused").to_string();
+        let reason = refused(vec![other.clone(), router()]);
+        assert!(reason.contains("\"other\"") && reason.contains("RouteConfiguration"), "{reason}");
+        let disabled = WireFilter { disabled: true, ..filter("fault", abort(500)) };
+        assert!(refused(vec![disabled, router()]).contains("disabled"));
+        for filters in [vec![], vec![filter("fault", abort(500))], vec![router(), filter("fault", abort(500))]] {
+            assert!(refused(filters).contains("must be the router"));
+        }
+        let optional = WireFilter { is_optional: true, ..other };
+        assert_eq!(HttpFilters::compile(vec![optional, router()]).expect("valid").filters.len(), 0);
+    }
+}

@@ -1,0 +1,73 @@
+//! Authorization: refuses requests that policies do not admit.
+
+use std::{mem, sync::Arc};
+
+use http::StatusCode;
+use proto::{envoy::extensions::filters::http::rbac::v3::Rbac, google::protobuf::Any};
+
+use super::{Answer, Decision, FilterRequest, HttpFilter};
+use crate::{
+    rbac::{Denied, Marks, Rules, ShadowRules, Subject},
+    wire::{Invalid, Within, reject_unread_fields, unpack},
+};
+
+/// Left in a request's extensions: a policy on trial would have refused the request.
+#[derive(Clone, Debug)]
+pub struct DryRun(pub String);
+
+/// Left in a request's extensions: the `LOG` rules that it matches.
+#[derive(Clone, Debug, Default)]
+pub struct Audited(pub Vec<Arc<str>>);
+
+/// The rules that decided about a request. Filters add theirs if it is among the request's extensions.
+#[derive(Clone, Debug, Default)]
+pub struct Decisive(pub Vec<String>);
+
+#[derive(Debug)]
+struct Authorization {
+    enforced: Option<Rules>,
+    without_effect: Option<ShadowRules>,
+}
+
+pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, Invalid> {
+    let mut wire: Rbac = unpack(config)?;
+    let enforced = wire.rules.take().map(Rules::compile).transpose().within(|| "rules".to_owned())?;
+    let prefix = mem::take(&mut wire.shadow_rules_stat_prefix);
+    let without_effect = wire.shadow_rules.take().map(|rules| ShadowRules::compile(rules, &prefix));
+    let without_effect = without_effect.transpose().within(|| "shadow_rules".to_owned())?;
+    // The names of Envoy's statistics, which this proxy does not have.
+    wire.rules_stat_prefix.clear();
+    reject_unread_fields(&wire)?;
+    Ok(Arc::new(Authorization { enforced, without_effect }))
+}
+
+impl HttpFilter for Authorization {
+    fn request(&self, request: &mut FilterRequest<'_>) -> Decision {
+        let subject = Subject { connection: request.connection, request: Some((request.view(), request.client())) };
+        let enforced = self.enforced.as_ref().map(|rules| rules.check(subject));
+        let mut marks = request.head.extensions.get().cloned().unwrap_or_default();
+        let on_trial = self.without_effect.as_ref().and_then(|rules| rules.check(subject, &mut marks));
+        let notes = &mut request.head.extensions;
+        if self.without_effect.is_some() {
+            notes.insert::<Marks>(marks);
+        }
+        if let Some(denied) = on_trial {
+            notes.insert(DryRun(denied.to_string()));
+        }
+        let admitted = match enforced.transpose() {
+            Err(denied) => return Decision::Answer(refusal(&denied)),
+            Ok(admitted) => admitted.unwrap_or_default(),
+        };
+        if let Some(rule) = admitted.by {
+            notes.get_mut::<Decisive>().into_iter().for_each(|all| all.0.push(rule.to_string()));
+        }
+        if let Some(rule) = admitted.audited {
+            notes.get_or_insert_default::<Audited>().0.push(rule);
+        }
+        Decision::Continue
+    }
+}
+
+fn refusal(denied: &Denied) -> Answer {
+    Answer { details: Some(denied.to_string().into()), ..Answer::new(StatusCode::FORBIDDEN, "RBAC: access denied") }
+}

@@ -1,0 +1,516 @@
+//! Listeners: where the proxy accepts connections, and what happens to each connection.
+
+use std::{cmp::Reverse, collections::HashSet, mem, net::SocketAddr, sync::Arc, time::Duration};
+
+use prost::Name;
+use proto::{
+    envoy::{
+        config::{
+            core::v3::TrafficDirection,
+            listener::v3::{
+                Filter as WireFilter, FilterChain as WireChain, FilterChainMatch, Listener, filter::ConfigType,
+                listener_filter::ConfigType as ListenerFilterConfig,
+            },
+        },
+        extensions::filters::{
+            listener::{
+                http_inspector::v3::HttpInspector, proxy_protocol::v3::ProxyProtocol, tls_inspector::v3::TlsInspector,
+            },
+            network::{
+                http_connection_manager::v3::{
+                    HttpConnectionManager,
+                    http_connection_manager::{CodecType, PathWithEscapedSlashesAction, RouteSpecifier},
+                },
+                tcp_proxy::v3::{TcpProxy, tcp_proxy::ClusterSpecifier},
+            },
+        },
+    },
+    google::protobuf::Any,
+};
+
+use super::{
+    LogConfig, MetricOverrides, Tracing, access_log, action,
+    http_filters::HttpFilters,
+    network_filters::{self, NetworkFilter},
+    proxy_headers::ProxyHeaders,
+    route::RouteTable,
+    tls_context::{self, DownstreamTls},
+    wire::{Invalid, Within, flag, number, optional_duration, reject_unread_fields, socket_address, unpack},
+};
+
+/// One listener.
+#[derive(Debug)]
+pub struct ListenerConfig {
+    pub name: Arc<str>,
+    pub address: SocketAddr,
+    /// How long the proxy waits for a connection's first byte, which decides the filter chain. `None`: the proxy's
+    /// default.
+    pub detect_timeout: Option<Duration>,
+    /// After that time a silent connection counts as plain text. Otherwise it is closed.
+    pub silent_is_plain: bool,
+    /// Connections begin with a header of the PROXY protocol.
+    pub proxy_protocol: bool,
+    chains: Vec<Arc<FilterChain>>,
+    default_chain: Option<Arc<FilterChain>>,
+}
+
+/// Which side of the workload a listener is on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Direction {
+    Inbound,
+    Outbound,
+}
+
+/// A filter chain: what happens to the connections that it matches.
+#[derive(Debug)]
+pub struct FilterChain {
+    matches: ChainMatch,
+    pub tls: Option<DownstreamTls>,
+    /// In order; each connection passes them before `terminal`.
+    pub filters: Vec<Arc<dyn NetworkFilter>>,
+    pub terminal: TerminalFilter,
+}
+
+/// The connections that a chain is for. By default, all.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct ChainMatch {
+    protocol: Option<TransportProtocol>,
+    /// Names that clients ask for by TLS, in lower case: `shop.example` or `*.example`. Empty: all connections.
+    server_names: Vec<String>,
+    /// The client has to offer one of them. Empty: all connections.
+    application_protocols: Vec<String>,
+}
+
+/// What a client shows before the proxy answers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClientStart {
+    pub protocol: TransportProtocol,
+    /// The name that it asks for by TLS, in lower case; `None` if no chain depends on it.
+    pub server_name: Option<String>,
+    /// What it offers by ALPN, or its version of HTTP in plain text; empty if no chain depends on it.
+    pub application_protocols: Vec<String>,
+}
+
+/// What a connection's first byte shows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum TransportProtocol {
+    Tls,
+    #[default]
+    Raw,
+}
+
+/// The filter that ends a chain and serves the connection.
+#[derive(Debug)]
+pub enum TerminalFilter {
+    Http(Arc<HttpConfig>),
+    Tcp(Arc<TcpConfig>),
+}
+
+/// An HTTP connection manager.
+#[derive(Debug)]
+pub struct HttpConfig {
+    pub routes: Routes,
+    pub filters: HttpFilters,
+    pub(crate) codec: Codec,
+    pub(crate) upgrades: Upgrades,
+    pub headers: ProxyHeaders,
+    /// Requests come from outside of the mesh: the proxy tells endpoints the address of its peer.
+    pub edge: bool,
+    /// The number of proxies in front of this one whose `x-forwarded-for` entries are true.
+    pub(crate) trusted_proxies: u32,
+    pub paths: PathRules,
+    pub idle_timeout: Option<Duration>,
+    pub direction: Direction,
+    pub tracing: Option<Tracing>,
+    pub logs: Arc<[LogConfig]>,
+    pub metrics: Option<Arc<MetricOverrides>>,
+}
+
+/// How paths are changed before they are routed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PathRules {
+    /// Resolves dot segments.
+    pub(crate) normalize: bool,
+    /// Replaces `//` by `/`.
+    pub merge_slashes: bool,
+    pub(crate) escaped_slashes: EscapedSlashes,
+}
+
+/// What happens to `%2F` and `%5C` in paths.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EscapedSlashes {
+    Keep,
+    Decode,
+    Refuse,
+}
+
+/// Where the route table comes from.
+#[derive(Debug)]
+pub enum Routes {
+    /// By RDS, under this name.
+    Named(Arc<str>),
+    Inline(Arc<RouteTable>),
+}
+
+/// Which HTTP a client may speak.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Codec {
+    Detect,
+    Http1,
+    Http2,
+}
+
+/// A TCP proxy.
+#[derive(Debug)]
+pub struct TcpConfig {
+    /// Clusters with cumulative weights; the last sum is not 0.
+    targets: Vec<(u64, Arc<str>)>,
+    /// `None`: the proxy's default.
+    pub idle_timeout: Option<Duration>,
+    pub direction: Direction,
+    pub logs: Arc<[LogConfig]>,
+    pub metrics: Option<Arc<MetricOverrides>>,
+}
+
+impl ListenerConfig {
+    pub(crate) fn compile(mut wire: Listener) -> Result<Self, Invalid> {
+        let direction = match TrafficDirection::try_from(mem::take(&mut wire.traffic_direction)) {
+            Ok(TrafficDirection::Inbound) => Direction::Inbound,
+            _ => Direction::Outbound,
+        };
+        let mut proxy_protocol = false;
+        for filter in mem::take(&mut wire.listener_filters) {
+            proxy_protocol |= is_proxy_protocol(&filter.name, filter.config_type)?;
+        }
+        let metrics = MetricOverrides::compile(wire.metadata.take().as_ref()).within(|| "metadata".to_owned())?;
+        let chain = |wire: WireChain| {
+            let name = wire.name.clone();
+            FilterChain::compile(wire, direction, metrics.as_ref())
+                .map(Arc::new)
+                .within(|| format!("filter chain {name:?}"))
+        };
+        let listener = Self {
+            name: mem::take(&mut wire.name).into(),
+            address: socket_address(wire.address.take())?,
+            proxy_protocol,
+            silent_is_plain: mem::take(&mut wire.continue_on_listener_filters_timeout),
+            detect_timeout: optional_duration("listener_filters_timeout", wire.listener_filters_timeout.take())?,
+            chains: mem::take(&mut wire.filter_chains).into_iter().map(chain).collect::<Result<_, _>>()?,
+            default_chain: wire.default_filter_chain.take().map(chain).transpose()?,
+        };
+        // The proxy itself decides how workers share the port; names have no effect.
+        wire.enable_reuse_port = None;
+        wire.stat_prefix.clear();
+        wire.per_connection_buffer_limit_bytes = None;
+        reject_unread_fields(&wire)?;
+        if listener.chains.is_empty() && listener.default_chain.is_none() {
+            return Err(Invalid::Missing("filter_chains"));
+        }
+        Ok(listener)
+    }
+
+    /// The chain for a connection: the one with the most specific server name, and of several the one for its protocol.
+    pub fn chain(&self, start: &ClientStart) -> Option<&Arc<FilterChain>> {
+        let fitting = self.chains.iter().filter_map(|chain| Some((chain.matches.rank(start)?, chain)));
+        let best = fitting.min_by_key(|(rank, _)| *rank).map(|(_, chain)| chain);
+        best.or(self.default_chain.as_ref())
+    }
+
+    /// Whether a chain depends on more than a client's first byte.
+    pub fn needs_whole_start(&self) -> bool {
+        let mut all = self.chains.iter().map(|chain| &chain.matches);
+        all.any(|matches| !matches.server_names.is_empty() || !matches.application_protocols.is_empty())
+    }
+
+    /// The chain that every connection gets; `None` when what the client sends must decide.
+    pub fn only_chain(&self) -> Option<&Arc<FilterChain>> {
+        match (&self.chains[..], &self.default_chain) {
+            ([only], None) if only.matches == ChainMatch::default() => Some(only),
+            ([], Some(only)) => Some(only),
+            _ => None,
+        }
+    }
+
+    /// The TLS contexts of its chains.
+    pub(crate) fn tls_contexts(&self) -> impl Iterator<Item = &DownstreamTls> {
+        self.chains.iter().chain(&self.default_chain).filter_map(|chain| chain.tls.as_ref())
+    }
+
+    /// The xDS clusters that its filters name.
+    pub(crate) fn clusters(&self) -> impl Iterator<Item = Arc<str>> {
+        let named = |chain: &Arc<FilterChain>| {
+            let asked = chain.filters.iter().filter_map(|filter| filter.cluster());
+            let last: Vec<_> = match &chain.terminal {
+                TerminalFilter::Tcp(tcp) => tcp.targets.iter().map(|(_, name)| name).collect(),
+                TerminalFilter::Http(http) => http.filters.clusters().collect(),
+            };
+            asked.chain(last).cloned().collect::<Vec<_>>()
+        };
+        self.chains.iter().chain(&self.default_chain).flat_map(named)
+    }
+
+    /// The names of the secrets that its TLS contexts refer to.
+    pub(crate) fn secret_names(&self) -> HashSet<Arc<str>> {
+        let named = self.tls_contexts().flat_map(|context| match context {
+            DownstreamTls::Mesh { peers, .. } => Vec::from_iter(peers.federated_roots()),
+            DownstreamTls::Edge(edge) => edge.secret_names().collect(),
+        });
+        named.cloned().collect()
+    }
+
+    /// The names of the route tables that it refers to.
+    pub(crate) fn route_names(&self) -> HashSet<Arc<str>> {
+        let named = |chain: &Arc<FilterChain>| match &chain.terminal {
+            TerminalFilter::Http(http) => match &http.routes {
+                Routes::Named(name) => Some(name.clone()),
+                Routes::Inline(_) => None,
+            },
+            TerminalFilter::Tcp(_) => None,
+        };
+        self.chains.iter().chain(&self.default_chain).filter_map(named).collect()
+    }
+}
+
+/// Reads a listener filter. Inspectors have no effect: the proxy detects protocols where the filter chains need it.
+fn is_proxy_protocol(name: &str, config: Option<ListenerFilterConfig>) -> Result<bool, Invalid> {
+    match config {
+        Some(ListenerFilterConfig::TypedConfig(any)) if any.type_url == ProxyProtocol::type_url() => {
+            reject_unread_fields(&unpack::<ProxyProtocol>(&any)?).map(|()| true)
+        }
+        Some(ListenerFilterConfig::TypedConfig(any))
+            if any.type_url == TlsInspector::type_url() || any.type_url == HttpInspector::type_url() =>
+        {
+            Ok(false)
+        }
+        None if matches!(name, "envoy.filters.listener.tls_inspector" | "envoy.filters.listener.http_inspector") => {
+            Ok(false)
+        }
+        _ => Err(Invalid::Unsupported(format!("listener filter {name:?}"))),
+    }
+}
+
+impl FilterChain {
+    fn compile(
+        mut wire: WireChain,
+        direction: Direction,
+        metrics: Option<&Arc<MetricOverrides>>,
+    ) -> Result<Self, Invalid> {
+        let matches = chain_match(wire.filter_chain_match.take())?;
+        let tls = tls_context::downstream(wire.transport_socket.take())?;
+        let mut filters = mem::take(&mut wire.filters);
+        let terminal = terminal_filter(filters.pop().ok_or(Invalid::Missing("filters"))?, direction, metrics.cloned())?;
+        let filters = filters.into_iter().map(|filter| {
+            let name = filter.name.clone();
+            network_filters::compile(&typed_config(filter)?).within(|| format!("network filter {name:?}"))
+        });
+        let filters = filters.collect::<Result<_, _>>()?;
+        wire.name.clear();
+        (wire.metadata, wire.transport_socket_connect_timeout) = (None, None);
+        reject_unread_fields(&wire)?;
+        Ok(Self { matches, tls, filters, terminal })
+    }
+}
+
+impl ChainMatch {
+    /// How well a connection fits; the least is the best. `None`: not at all.
+    fn rank(&self, start: &ClientStart) -> Option<impl Ord + Copy + use<>> {
+        if self.protocol.is_some_and(|protocol| protocol != start.protocol) {
+            return None;
+        }
+        let covers = |pattern: &&String| match (pattern.strip_prefix('*'), start.server_name.as_deref()) {
+            (_, None) => false,
+            (Some(suffix), Some(name)) => name.ends_with(suffix),
+            (None, Some(name)) => name == **pattern,
+        };
+        let name = if self.server_names.is_empty() {
+            (true, Reverse(0))
+        } else {
+            let covering = self.server_names.iter().filter(covers);
+            covering.map(|pattern| (pattern.starts_with('*'), Reverse(pattern.len()))).min()?
+        };
+        let wanted = &self.application_protocols;
+        let is_offered = wanted.is_empty() || wanted.iter().any(|one| start.application_protocols.contains(one));
+        is_offered.then_some((name, self.protocol.is_none(), wanted.is_empty()))
+    }
+}
+
+fn chain_match(wire: Option<FilterChainMatch>) -> Result<ChainMatch, Invalid> {
+    let mut wire = wire.unwrap_or_default();
+    let protocol = match mem::take(&mut wire.transport_protocol).as_str() {
+        "" => None,
+        "tls" => Some(TransportProtocol::Tls),
+        "raw_buffer" => Some(TransportProtocol::Raw),
+        other => return Err(Invalid::bad("transport_protocol", other)),
+    };
+    let server_names = mem::take(&mut wire.server_names);
+    let is_valid = |name: &String| !name.is_empty() && !name.trim_start_matches("*.").contains('*');
+    if let Some(name) = server_names.iter().find(|name| !is_valid(name)) {
+        return Err(Invalid::bad("server_names", name));
+    }
+    let application_protocols = mem::take(&mut wire.application_protocols);
+    reject_unread_fields(&wire)?;
+    Ok(ChainMatch { protocol, server_names, application_protocols })
+}
+
+fn typed_config(filter: WireFilter) -> Result<Any, Invalid> {
+    match filter.config_type {
+        Some(ConfigType::TypedConfig(config)) => Ok(config),
+        _ => Err(Invalid::Missing("typed_config")),
+    }
+}
+
+fn terminal_filter(
+    filter: WireFilter,
+    direction: Direction,
+    metrics: Option<Arc<MetricOverrides>>,
+) -> Result<TerminalFilter, Invalid> {
+    let name = filter.name.clone();
+    let config = typed_config(filter)?;
+    if config.type_url == HttpConnectionManager::type_url() {
+        Ok(TerminalFilter::Http(Arc::new(HttpConfig { metrics, ..HttpConfig::compile(unpack(&config)?, direction)? })))
+    } else if config.type_url == TcpProxy::type_url() {
+        Ok(TerminalFilter::Tcp(Arc::new(TcpConfig { metrics, ..TcpConfig::compile(unpack(&config)?, direction)? })))
+    } else {
+        Err(Invalid::Unsupported(format!(
+            "network filter {name:?} of type {:?} at the end of a chain",
+            config.type_url
+        )))
+    }
+}
+
+/// The protocols to which clients may switch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Upgrades {
+    pub(crate) websocket: bool,
+    /// Tunnels that CONNECT opens.
+    pub(crate) connect: bool,
+}
+
+impl HttpConfig {
+    pub(crate) fn compile(mut wire: HttpConnectionManager, direction: Direction) -> Result<Self, Invalid> {
+        let common = wire.common_http_protocol_options.take().unwrap_or_default();
+        let config = Self {
+            routes: routes(wire.route_specifier.take())?,
+            filters: HttpFilters::compile(mem::take(&mut wire.http_filters))?,
+            codec: match CodecType::try_from(mem::take(&mut wire.codec_type)) {
+                Ok(CodecType::Auto) => Codec::Detect,
+                Ok(CodecType::Http1) => Codec::Http1,
+                Ok(CodecType::Http2) => Codec::Http2,
+                _ => return Err(Invalid::Unsupported("HTTP/3".to_owned())),
+            },
+            upgrades: upgrades(&mut wire)?,
+            headers: ProxyHeaders::compile(&mut wire)?,
+            edge: flag(wire.use_remote_address.take()),
+            trusted_proxies: mem::take(&mut wire.xff_num_trusted_hops),
+            paths: PathRules {
+                // Without a setting, Envoy would route dot segments unchanged. Endpoints resolve them.
+                normalize: action::enabled(wire.normalize_path.take()),
+                merge_slashes: mem::take(&mut wire.merge_slashes),
+                escaped_slashes: escaped_slashes(&mut wire)?,
+            },
+            idle_timeout: optional_duration("idle_timeout", common.idle_timeout)?,
+            direction,
+            tracing: wire.tracing.take().map(Tracing::compile).transpose().within(|| "tracing".to_owned())?.flatten(),
+            logs: access_log::compile(mem::take(&mut wire.access_log))?,
+            metrics: None,
+        };
+        if optional_duration("stream_idle_timeout", wire.stream_idle_timeout.take())?.is_some() {
+            return Err(Invalid::Unsupported("HttpConnectionManager.stream_idle_timeout other than 0s".to_owned()));
+        }
+        wire.stat_prefix.clear();
+        (wire.http_protocol_options, wire.http2_protocol_options) = (None, None);
+        reject_unread_fields(&wire)?;
+        Ok(config)
+    }
+}
+
+impl HttpConfig {
+    /// Whether logs or metrics need more of each request than what is counted.
+    pub(crate) fn records_requests(&self) -> bool {
+        !self.logs.is_empty() || self.metrics.as_ref().is_some_and(|metrics| metrics.has_values())
+    }
+}
+
+fn routes(wire: Option<RouteSpecifier>) -> Result<Routes, Invalid> {
+    match wire {
+        Some(RouteSpecifier::Rds(rds)) if !rds.route_config_name.is_empty() => {
+            Ok(Routes::Named(rds.route_config_name.into()))
+        }
+        Some(RouteSpecifier::RouteConfig(table)) => {
+            let mut table = RouteTable::compile(table, None)?;
+            // The listener's last version serves on, with all its virtual hosts.
+            if let Some(reason) = table.refused.pop() { Err(reason) } else { Ok(Routes::Inline(Arc::new(table))) }
+        }
+        Some(RouteSpecifier::ScopedRoutes(_)) => Err(Invalid::Unsupported("scoped_routes".to_owned())),
+        _ => Err(Invalid::Missing("route_specifier")),
+    }
+}
+
+fn upgrades(wire: &mut HttpConnectionManager) -> Result<Upgrades, Invalid> {
+    let mut allowed = Upgrades::default();
+    for upgrade in mem::take(&mut wire.upgrade_configs) {
+        let kind = match upgrade.upgrade_type.to_ascii_lowercase().as_str() {
+            "websocket" if upgrade.filters.is_empty() => &mut allowed.websocket,
+            "connect" if upgrade.filters.is_empty() => &mut allowed.connect,
+            _ => return Err(Invalid::Unsupported(format!("upgrade {:?}", upgrade.upgrade_type))),
+        };
+        *kind = action::enabled(upgrade.enabled);
+    }
+    Ok(allowed)
+}
+
+fn escaped_slashes(wire: &mut HttpConnectionManager) -> Result<EscapedSlashes, Invalid> {
+    match PathWithEscapedSlashesAction::try_from(mem::take(&mut wire.path_with_escaped_slashes_action)) {
+        Ok(
+            PathWithEscapedSlashesAction::ImplementationSpecificDefault | PathWithEscapedSlashesAction::KeepUnchanged,
+        ) => Ok(EscapedSlashes::Keep),
+        Ok(PathWithEscapedSlashesAction::RejectRequest) => Ok(EscapedSlashes::Refuse),
+        Ok(PathWithEscapedSlashesAction::UnescapeAndForward) => Ok(EscapedSlashes::Decode),
+        other => Err(Invalid::Unsupported(format!("path_with_escaped_slashes_action {other:?}"))),
+    }
+}
+
+impl TcpConfig {
+    fn compile(mut wire: TcpProxy, direction: Direction) -> Result<Self, Invalid> {
+        let mut targets: Vec<(u64, Arc<str>)> = Vec::new();
+        match wire.cluster_specifier.take().ok_or(Invalid::Missing("cluster_specifier"))? {
+            ClusterSpecifier::Cluster(name) => targets.push((1, name.into())),
+            ClusterSpecifier::WeightedClusters(weighted) => {
+                for cluster in weighted.clusters {
+                    let sum = targets.last().map_or(0, |(sum, _)| *sum) + u64::from(cluster.weight);
+                    targets.push((sum, cluster.name.into()));
+                }
+            }
+        }
+        if targets.last().is_none_or(|(sum, _)| *sum == 0) {
+            return Err(Invalid::bad("weighted_clusters", "weights sum to 0"));
+        }
+        let config = Self {
+            targets,
+            idle_timeout: optional_duration("idle_timeout", wire.idle_timeout.take())?,
+            direction,
+            logs: access_log::compile(mem::take(&mut wire.access_log))?,
+            metrics: None,
+        };
+        wire.stat_prefix.clear();
+        // The proxy tries to connect once.
+        if number(wire.max_connect_attempts.take()).is_some_and(|attempts| attempts > 1) {
+            return Err(Invalid::Unsupported("TcpProxy.max_connect_attempts".to_owned()));
+        }
+        reject_unread_fields(&wire)?;
+        Ok(config)
+    }
+
+    /// For connections that are reported as the requests of a listener. Its routes choose their cluster.
+    pub(crate) fn beside(http: &HttpConfig) -> Self {
+        let (direction, logs, metrics) = (http.direction, http.logs.clone(), http.metrics.clone());
+        Self { targets: vec![(1, Arc::default())], idle_timeout: None, direction, logs, metrics }
+    }
+
+    /// A random cluster, by weight.
+    pub(crate) fn target(&self) -> &Arc<str> {
+        let total = self.targets.last().map_or(1, |(sum, _)| *sum);
+        let drawn = rand::random_range(0..total);
+        &self.targets[self.targets.partition_point(|(sum, _)| *sum <= drawn)].1
+    }
+}

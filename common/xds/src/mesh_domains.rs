@@ -1,0 +1,88 @@
+//! The names whose routes a sidecar has to ask the server for. All other names are outside of the mesh.
+
+use std::collections::HashSet;
+
+use proto::{envoy::config::core::v3::Metadata, google::protobuf::value::Kind};
+
+use super::wire::Invalid;
+
+/// The metadata of a route table that lacks the routes of the mesh's hosts.
+const METADATA: &str = "meshstore.on_demand";
+/// The longest name of a host. Source: RFC 1035.
+const NAME_BYTES_MAX: usize = 253;
+
+/// The domains of the mesh.
+#[derive(Debug, Default)]
+pub struct MeshDomains {
+    exact: HashSet<Box<str>>,
+    /// `*.PARENT` without its start. The star stands for one label.
+    parents: HashSet<Box<str>>,
+    /// `10.96.*` without its end: the first half of IPv4 addresses.
+    ranges: HashSet<Box<str>>,
+}
+
+impl MeshDomains {
+    /// Reads the metadata of a route table. `None` if the table is complete.
+    pub(super) fn compile(metadata: Option<&Metadata>) -> Result<Option<Self>, Invalid> {
+        let Some(settings) = metadata.and_then(|metadata| metadata.filter_metadata.get(METADATA)) else {
+            return Ok(None);
+        };
+        let malformed = || Invalid::bad(METADATA, "domains is not a list of names");
+        let Some(Kind::ListValue(list)) = settings.fields.get("domains").and_then(|value| value.kind.as_ref()) else {
+            return Err(malformed());
+        };
+        let mut domains = Self::default();
+        for value in &list.values {
+            let Some(Kind::StringValue(domain)) = &value.kind else { return Err(malformed()) };
+            domains.add(domain);
+        }
+        Ok(Some(domains))
+    }
+
+    fn add(&mut self, domain: &str) {
+        match (domain.strip_prefix("*."), domain.strip_suffix(".*")) {
+            (Some(parent), _) => self.parents.insert(parent.into()),
+            (None, Some(range)) => self.ranges.insert(range.into()),
+            (None, None) => self.exact.insert(domain.into()),
+        };
+    }
+
+    /// Whether `host` may be a host of the mesh. A single label may be a Service of the workload's namespace.
+    pub fn contains(&self, host: &str) -> bool {
+        let may_be_service = match host.split_once('.') {
+            Some((_, parent)) => {
+                self.parents.contains(parent)
+                    || host.rsplitn(3, '.').nth(2).is_some_and(|range| self.ranges.contains(range))
+            }
+            None => !host.is_empty() && !host.contains(':'),
+        };
+        host.len() <= NAME_BYTES_MAX && (may_be_service || self.exact.contains(host))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_of_the_mesh_are_told_from_others() {
+        let mut domains = MeshDomains::default();
+        domains.add("*.shop");
+        domains.add("10.96.*");
+        domains.add("api.example.com");
+        for (host, expected) in [
+            ("reviews", true),
+            ("reviews.shop", true),
+            ("api.example.com", true),
+            ("www.example.shop", false),
+            ("www.example.com", false),
+            ("10.96.0.1", true),
+            ("10.0.0.1", false),
+            ("[::1]", false),
+            ("", false),
+            (&"a".repeat(300), false),
+        ] {
+            assert_eq!(domains.contains(host), expected, "{host}");
+        }
+    }
+}

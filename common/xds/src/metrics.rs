@@ -1,0 +1,211 @@
+//! Changes to Istio's metrics, which `Telemetry` resources ask for: metrics that are off, and labels that are removed or that
+//! an expression computes.
+//!
+//! - They are in the metadata of a listener under `meshstore`, where an Envoy ignores them: `{"metrics": [{"metric":
+//!   "REQUEST_COUNT", "disabled": false, "tags": {"request_operation": "request.url_path", "response_flags": null}}]}`.
+
+use std::{borrow::Cow, sync::Arc};
+
+use proto::{
+    envoy::config::core::v3::Metadata,
+    google::protobuf::{Struct, Value, value::Kind},
+};
+
+use super::{
+    Record,
+    expression::Expression,
+    wire::{Invalid, Within},
+};
+
+/// Names and values.
+pub type Labels = Vec<(Cow<'static, str>, String)>;
+
+const UNKNOWN: &str = "unknown";
+
+/// A metric, as Istio's API names it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Metric {
+    RequestCount,
+    RequestDuration,
+    RequestSize,
+    ResponseSize,
+    GrpcRequestMessages,
+    GrpcResponseMessages,
+    TcpOpenedConnections,
+    TcpClosedConnections,
+    TcpReceivedBytes,
+    TcpSentBytes,
+}
+
+const NAMES: [(&str, Metric); 10] = [
+    ("REQUEST_COUNT", Metric::RequestCount),
+    ("REQUEST_DURATION", Metric::RequestDuration),
+    ("REQUEST_SIZE", Metric::RequestSize),
+    ("RESPONSE_SIZE", Metric::ResponseSize),
+    ("GRPC_REQUEST_MESSAGES", Metric::GrpcRequestMessages),
+    ("GRPC_RESPONSE_MESSAGES", Metric::GrpcResponseMessages),
+    ("TCP_OPENED_CONNECTIONS", Metric::TcpOpenedConnections),
+    ("TCP_CLOSED_CONNECTIONS", Metric::TcpClosedConnections),
+    ("TCP_RECEIVED_BYTES", Metric::TcpReceivedBytes),
+    ("TCP_SENT_BYTES", Metric::TcpSentBytes),
+];
+
+/// The changes of one listener.
+#[derive(Debug, Default, PartialEq, Eq, Hash)]
+pub struct MetricOverrides {
+    /// Each is computed once for a request, whatever the number of metrics with its label.
+    expressions: Vec<Expression>,
+    metrics: Vec<MetricOverride>,
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct MetricOverride {
+    metric: Metric,
+    disabled: bool,
+    /// The new value by its place in `expressions`; `None` removes the label.
+    tags: Vec<(String, Option<usize>)>,
+}
+
+impl MetricOverrides {
+    /// `None` without changes.
+    pub(super) fn compile(metadata: Option<&Metadata>) -> Result<Option<Arc<Self>>, Invalid> {
+        let own = metadata.and_then(|metadata| metadata.filter_metadata.get("meshstore")?.fields.get("metrics"));
+        let Some(Kind::ListValue(list)) = own.and_then(|value| value.kind.as_ref()) else { return Ok(None) };
+        let mut overrides = Self::default();
+        for value in &list.values {
+            let Some(Kind::StructValue(fields)) = &value.kind else { return Err(Invalid::Missing("metric")) };
+            overrides.add(fields)?;
+        }
+        Ok((!overrides.metrics.is_empty()).then(|| Arc::new(overrides)))
+    }
+
+    fn add(&mut self, fields: &Struct) -> Result<(), Invalid> {
+        let kind = |name| fields.fields.get(name).and_then(|value: &Value| value.kind.as_ref());
+        let Some(Kind::StringValue(name)) = kind("metric") else { return Err(Invalid::Missing("metric")) };
+        let found = NAMES.iter().find(|(known, _)| known == name);
+        let (_, metric) = found.ok_or_else(|| Invalid::Unsupported(format!("the metric {name:?}")))?;
+        let disabled = matches!(kind("disabled"), Some(Kind::BoolValue(true)));
+        let mut tags = Vec::new();
+        if let Some(Kind::StructValue(wire)) = kind("tags") {
+            for (tag, value) in &wire.fields {
+                tags.push((tag.clone(), self.value(tag, value).within(|| format!("the tag {tag:?} of {name}"))?));
+            }
+        }
+        tags.sort();
+        self.metrics.push(MetricOverride { metric: *metric, disabled, tags });
+        Ok(())
+    }
+
+    /// The place of a tag's expression.
+    fn value(&mut self, tag: &str, value: &Value) -> Result<Option<usize>, Invalid> {
+        let is_label = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
+        if tag == "le" || tag.is_empty() || tag.as_bytes()[0].is_ascii_digit() || !tag.bytes().all(is_label) {
+            return Err(Invalid::bad("tags", "a label has letters, digits and underscores, and is not \"le\""));
+        }
+        let source = match &value.kind {
+            None | Some(Kind::NullValue(_)) => return Ok(None),
+            Some(Kind::StringValue(source)) => source,
+            Some(_) => return Err(Invalid::bad("tags", "the value is no expression")),
+        };
+        let expression = Expression::compile(source)?;
+        let known = self.expressions.iter().position(|known| *known == expression);
+        Ok(Some(known.unwrap_or_else(|| {
+            self.expressions.push(expression);
+            self.expressions.len() - 1
+        })))
+    }
+
+    /// Whether labels depend on the request.
+    pub(crate) fn has_values(&self) -> bool {
+        !self.expressions.is_empty()
+    }
+
+    /// The values of all expressions.
+    pub fn values(&self, record: &Record) -> Vec<String> {
+        self.expressions.iter().map(|expression| expression.text(record).unwrap_or(UNKNOWN.to_owned())).collect()
+    }
+
+    /// What stands for values of which there are too many.
+    pub fn unknown_values(&self) -> Vec<String> {
+        vec![UNKNOWN.to_owned(); self.expressions.len()]
+    }
+
+    /// The labels of one metric with these values. `None`: it is off.
+    pub fn apply(&self, metric: Metric, values: &[String], labels: &Labels) -> Option<Labels> {
+        let mut labels = labels.clone();
+        for change in self.metrics.iter().filter(|change| change.metric == metric) {
+            if change.disabled {
+                return None;
+            }
+            for (tag, value) in &change.tags {
+                let place = labels.iter().position(|(name, _)| name == tag);
+                match (place, value.and_then(|value| values.get(value))) {
+                    (Some(place), Some(value)) => labels[place].1.clone_from(value),
+                    (None, Some(value)) => labels.push((tag.clone().into(), value.clone())),
+                    (Some(place), None) => drop(labels.remove(place)),
+                    (None, None) => {}
+                }
+            }
+        }
+        Some(labels)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::google::protobuf::ListValue;
+
+    use super::*;
+
+    fn text(text: &str) -> Value {
+        Value { kind: Some(Kind::StringValue(text.to_owned())) }
+    }
+
+    fn fields(pairs: &[(&str, Value)]) -> Value {
+        let fields = pairs.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
+        Value { kind: Some(Kind::StructValue(Struct { fields })) }
+    }
+
+    fn compile(metrics: Vec<Value>) -> Result<Option<Arc<MetricOverrides>>, Invalid> {
+        let list = Value { kind: Some(Kind::ListValue(ListValue { values: metrics })) };
+        let own = Struct { fields: [("metrics".to_owned(), list)].into() };
+        let metadata = Metadata { filter_metadata: [("meshstore".to_owned(), own)].into(), ..Metadata::default() };
+        MetricOverrides::compile(Some(&metadata))
+    }
+
+    #[test]
+    fn labels_are_set_added_and_removed() {
+        let tags = fields(&[
+            ("code", text("'x'")),
+            ("operation", text("request.method")),
+            ("flags", Value { kind: Some(Kind::NullValue(0)) }),
+        ]);
+        let off =
+            fields(&[("metric", text("REQUEST_SIZE")), ("disabled", Value { kind: Some(Kind::BoolValue(true)) })]);
+        let overrides = compile(vec![fields(&[("metric", text("REQUEST_COUNT")), ("tags", tags)]), off]);
+        let overrides = overrides.expect("valid").expect("there are changes");
+        let labels = vec![("code".into(), "200".to_owned()), ("flags".into(), "-".to_owned())];
+        let mut values = overrides.unknown_values();
+        assert_eq!(values.len(), 2);
+        values[0] = "new".to_owned();
+        let changed = overrides.apply(Metric::RequestCount, &values, &labels).expect("it is on");
+        assert_eq!(changed.iter().map(|(name, _)| &**name).collect::<Vec<_>>(), ["code", "operation"]);
+        assert_eq!(overrides.apply(Metric::RequestSize, &values, &labels), None);
+        assert_eq!(overrides.apply(Metric::ResponseSize, &values, &labels), Some(labels));
+    }
+
+    #[test]
+    fn what_prometheus_could_not_read_is_refused() {
+        let tagged = |tag, value| vec![fields(&[("metric", text("REQUEST_COUNT")), ("tags", fields(&[(tag, value)]))])];
+        for (metrics, expected) in [
+            (vec![fields(&[("metric", text("LATENCY"))])], "LATENCY"),
+            (tagged("le", text("'a'")), "\"le\""),
+            (tagged("a-b", text("'a'")), "a-b"),
+            (tagged("a", text("1 +")), "1 +"),
+        ] {
+            let reason = compile(metrics).expect_err("refused").to_string();
+            assert!(reason.contains(expected), "{reason}");
+        }
+        assert!(MetricOverrides::compile(None).expect("valid").is_none());
+    }
+}

@@ -1,0 +1,33 @@
+//! Mirror policies: the clusters that get copies of a route's requests.
+
+use std::{mem, sync::Arc};
+
+use proto::envoy::config::route::v3::route_action::RequestMirrorPolicy;
+
+use super::{
+    matcher::Share,
+    wire::{Invalid, reject_unread_fields},
+};
+
+/// A cluster that gets copies of a share of the requests.
+#[derive(Debug)]
+pub struct Mirror {
+    pub cluster: Arc<str>,
+    pub(crate) share: Share,
+    /// Whether `-shadow` is appended to the host of a copy.
+    pub(crate) marks_host: bool,
+}
+
+impl Mirror {
+    pub(super) fn compile(mut wire: RequestMirrorPolicy) -> Result<Self, Invalid> {
+        let mirror = Self {
+            cluster: mem::take(&mut wire.cluster).into(),
+            share: Share::or_all(wire.runtime_fraction.take())?,
+            marks_host: !mem::take(&mut wire.disable_shadow_host_suffix_append),
+        };
+        // The proxy records no spans for copies.
+        wire.trace_sampled.take_if(|sampled| !sampled.value);
+        reject_unread_fields(&wire)?;
+        Ok(mirror)
+    }
+}

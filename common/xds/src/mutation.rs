@@ -1,0 +1,192 @@
+//! Header changes that routes make to requests and responses.
+//!
+//! - A value may have variables in the format language of access logs. They see the headers after the removals, and before the
+//!   additions.
+//! - An empty value changes nothing, unless the configuration says to keep it.
+
+use http::{HeaderMap, HeaderName, HeaderValue, header::HOST};
+use proto::envoy::config::core::v3::{HeaderValueOption, header_value_option::HeaderAppendAction};
+
+use super::{
+    Record,
+    format::Format,
+    wire::{Invalid, header_option},
+};
+
+/// Removals, then additions in order.
+#[derive(Clone, Debug, Default)]
+pub struct Mutations {
+    remove: Vec<HeaderName>,
+    add: Vec<(HeaderName, Value, HeaderAppendAction)>,
+    /// The new `host`, which `:authority` sets too.
+    host: Option<HeaderValue>,
+}
+
+#[derive(Clone, Debug)]
+enum Value {
+    Literal(HeaderValue),
+    Variable { format: Format, keep_empty: bool },
+}
+
+impl Value {
+    fn of(&self, record: Option<&Record>) -> Option<HeaderValue> {
+        match self {
+            Self::Literal(value) => Some(value.clone()),
+            Self::Variable { format, keep_empty } => {
+                HeaderValue::try_from(format.text(record?, "")).ok().filter(|value| *keep_empty || !value.is_empty())
+            }
+        }
+    }
+}
+
+impl Mutations {
+    pub(crate) fn compile(add: Vec<HeaderValueOption>, remove: Vec<String>) -> Result<Self, Invalid> {
+        let mut mutations = Self::default();
+        for name in remove {
+            mutations.remove.push(header_name(&name)?);
+        }
+        for option in add {
+            mutations.push(option)?;
+        }
+        Ok(mutations)
+    }
+
+    fn push(&mut self, option: HeaderValueOption) -> Result<(), Invalid> {
+        let (name, value, action, keep_empty) = header_option(option)?;
+        let format = Format::compile(&value)?;
+        let action = HeaderAppendAction::try_from(action).map_err(|error| Invalid::bad("append_action", error))?;
+        match format.as_literal() {
+            Some("") if !keep_empty => {}
+            Some(text) => self.add(&name, text.as_bytes(), action)?,
+            None => self.add.push((header_name(&name)?, Value::Variable { format, keep_empty }, action)),
+        }
+        Ok(())
+    }
+
+    /// Adds a change whose value is sent as it is.
+    pub fn add(&mut self, name: &str, value: &[u8], action: HeaderAppendAction) -> Result<(), Invalid> {
+        let value = HeaderValue::from_bytes(value).map_err(|error| Invalid::bad("header value", error))?;
+        if name.eq_ignore_ascii_case(":authority") || name.eq_ignore_ascii_case("host") {
+            self.host = Some(value);
+        } else {
+            self.add.push((header_name(name)?, Value::Literal(value), action));
+        }
+        Ok(())
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.remove.is_empty() && self.add.is_empty() && self.host.is_none()
+    }
+
+    /// These changes, then those of the outer level. Envoy uses the same order.
+    pub fn then(mut self, outer: &Self) -> Self {
+        self.remove.extend(outer.remove.iter().cloned());
+        self.add.extend(outer.add.iter().cloned());
+        self.host = self.host.or_else(|| outer.host.clone());
+        self
+    }
+
+    /// The new `host`, if it changes.
+    pub(crate) fn host(&self) -> Option<&HeaderValue> {
+        self.host.as_ref()
+    }
+
+    pub(crate) fn has_variables(&self) -> bool {
+        self.add.iter().any(|(_, value, _)| matches!(value, Value::Variable { .. }))
+    }
+
+    /// Makes changes that have no variables.
+    pub fn apply(&self, headers: &mut HeaderMap) {
+        self.apply_with(headers, |_| None);
+    }
+
+    /// Makes the changes. Only variables call `record`, with the headers that they are to see.
+    pub(crate) fn apply_with<'a>(
+        &self,
+        headers: &mut HeaderMap,
+        record: impl FnOnce(&HeaderMap) -> Option<&'a Record>,
+    ) {
+        for name in &self.remove {
+            headers.remove(name);
+        }
+        let record = if self.has_variables() { record(headers) } else { None };
+        for (name, value, action) in &self.add {
+            let Some(value) = value.of(record) else { continue };
+            let present = headers.contains_key(name);
+            match action {
+                HeaderAppendAction::AppendIfExistsOrAdd => {
+                    headers.append(name, value);
+                }
+                HeaderAppendAction::AddIfAbsent if present => {}
+                HeaderAppendAction::OverwriteIfExists if !present => {}
+                HeaderAppendAction::AddIfAbsent
+                | HeaderAppendAction::OverwriteIfExists
+                | HeaderAppendAction::OverwriteIfExistsOrAdd => {
+                    headers.insert(name, value);
+                }
+            }
+        }
+    }
+}
+
+fn header_name(name: &str) -> Result<HeaderName, Invalid> {
+    let parsed: HeaderName = name.parse().map_err(|error| Invalid::bad("header name", error))?;
+    if parsed == HOST {
+        return Err(Invalid::bad("header name", "host can be set, but not removed or appended to"));
+    }
+    Ok(parsed)
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::envoy::config::core::v3::HeaderValue as WireHeader;
+
+    use super::*;
+
+    fn option(key: &str, value: &str, action: HeaderAppendAction) -> HeaderValueOption {
+        HeaderValueOption {
+            header: Some(WireHeader { key: key.into(), value: value.into(), ..WireHeader::default() }),
+            append_action: action.into(),
+            ..HeaderValueOption::default()
+        }
+    }
+
+    #[test]
+    fn each_action_does_what_envoy_says() {
+        use HeaderAppendAction as A;
+        for (action, present, absent) in [
+            (A::AppendIfExistsOrAdd, vec!["old", "new"], vec!["new"]),
+            (A::AddIfAbsent, vec!["old"], vec!["new"]),
+            (A::OverwriteIfExistsOrAdd, vec!["new"], vec!["new"]),
+            (A::OverwriteIfExists, vec!["new"], vec![]),
+        ] {
+            let mutations = Mutations::compile(vec![option("x", "new", action)], vec!["gone".into()]).expect("valid");
+            for (initial, expected) in [(Some("old"), present), (None, absent)] {
+                let mut headers = HeaderMap::new();
+                headers.insert("gone", HeaderValue::from_static("1"));
+                if let Some(value) = initial {
+                    headers.insert("x", value.parse().expect("a value"));
+                }
+                mutations.apply(&mut headers);
+                let values: Vec<_> = headers.get_all("x").iter().map(|value| value.to_str().expect("text")).collect();
+                assert_eq!(values, expected, "{action:?} {initial:?}");
+                assert!(!headers.contains_key("gone"));
+            }
+        }
+    }
+
+    #[test]
+    fn only_known_variables_are_accepted() {
+        for (value, expected) in [("100%%", Some(false)), ("%REQ(x)%", Some(true)), ("%NONE%", None), ("1%", None)] {
+            let mutations = Mutations::compile(vec![option("x", value, HeaderAppendAction::AddIfAbsent)], vec![]);
+            assert_eq!(mutations.ok().as_ref().map(Mutations::has_variables), expected, "{value}");
+        }
+    }
+
+    #[test]
+    fn setting_host_rewrites_it() {
+        let set = option("Host", "other", HeaderAppendAction::OverwriteIfExistsOrAdd);
+        let mutations = Mutations::compile(vec![set], vec![]).expect("valid");
+        assert_eq!(mutations.host().map(HeaderValue::as_bytes), Some(&b"other"[..]));
+    }
+}

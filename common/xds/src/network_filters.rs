@@ -1,0 +1,152 @@
+//! Network filters: each connection passes them before the filter that ends its chain, which is an HTTP connection
+//! manager or a TCP proxy.
+//!
+//! - Filters run in the order of the chain's `filters`, after the TLS handshake.
+//!
+//! To add a filter, write a module that reads its configuration and implements [`NetworkFilter`], and add one line to
+//! [`FILTERS`].
+
+use std::{fmt::Debug, mem, net::SocketAddr, sync::Arc};
+
+use proto::{
+    envoy::extensions::filters::network::{ext_authz::v3::ExtAuthz, rbac::v3::Rbac},
+    google::protobuf::Any,
+};
+
+use super::{
+    ClientCertificate, ConnectionAuthorizer,
+    rbac::{MarkMatch, Marks, Rules, ShadowRules, Subject},
+    wire::{Invalid, Within, reject_unread_fields, unpack},
+};
+
+/// Reads the configuration of one filter.
+type Compile = fn(&Any) -> Result<Arc<dyn NetworkFilter>, Invalid>;
+
+/// The supported filters, by the type of their configuration.
+const FILTERS: [(&str, Compile); 2] = [
+    ("type.googleapis.com/envoy.extensions.filters.network.ext_authz.v3.ExtAuthz", external_authorization),
+    ("type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC", authorization),
+];
+
+/// The filter whose rules mark the connections about which another service decides.
+const MARKED_BY: &str = "envoy.filters.network.rbac";
+
+/// One filter with its configuration.
+pub trait NetworkFilter: Debug + Send + Sync {
+    /// Decides about a connection.
+    fn admits(&self, connection: &ConnectionInfo, notes: &mut Notes) -> Admission;
+
+    /// The cluster that it asks.
+    fn cluster(&self) -> Option<&Arc<str>> {
+        None
+    }
+}
+
+/// What a filter decides about a connection.
+#[derive(Debug)]
+pub enum Admission {
+    Admitted,
+    /// It is closed.
+    Refused,
+    /// Another service decides.
+    Ask(Arc<ConnectionAuthorizer>),
+}
+
+/// What filters found out about a connection.
+#[derive(Debug, Default)]
+pub struct Notes {
+    /// For later filters.
+    marks: Marks,
+    /// The `LOG` rules that it matches.
+    pub audited: Vec<Arc<str>>,
+}
+
+/// What is known of a client's connection before it carries anything.
+#[derive(Clone, Debug)]
+pub struct ConnectionInfo {
+    pub peer_address: SocketAddr,
+    /// The proxy's own address, to which the peer connected.
+    pub local_address: SocketAddr,
+    /// The SPIFFE ID that the peer proved by mutual TLS.
+    pub peer_identity: Option<Arc<str>>,
+    /// What the peer has shown, whether an authority of the mesh issued it or another one.
+    pub certificate: Option<ClientCertificate>,
+    pub tls: bool,
+    /// The name that the peer asked for in its TLS handshake.
+    pub server_name: Option<Arc<str>>,
+}
+
+/// Reads a filter that does not end its chain.
+pub(super) fn compile(config: &Any) -> Result<Arc<dyn NetworkFilter>, Invalid> {
+    let found = FILTERS.iter().find(|(type_url, _)| *type_url == config.type_url);
+    let (_, compile) = found.ok_or_else(|| Invalid::Unsupported(format!("type {:?}", config.type_url)))?;
+    compile(config)
+}
+
+/// Refuses connections that policies do not admit.
+#[derive(Debug)]
+struct Authorization {
+    enforced: Option<Rules>,
+    without_effect: Option<ShadowRules>,
+}
+
+fn authorization(config: &Any) -> Result<Arc<dyn NetworkFilter>, Invalid> {
+    let mut wire: Rbac = unpack(config)?;
+    let enforced = wire.rules.take().map(Rules::compile).transpose().within(|| "rules".to_owned())?;
+    let prefix = mem::take(&mut wire.shadow_rules_stat_prefix);
+    let without_effect = wire.shadow_rules.take().map(|rules| ShadowRules::compile(rules, &prefix));
+    let without_effect = without_effect.transpose().within(|| "shadow_rules".to_owned())?;
+    // The name of Envoy's statistics, which this proxy does not have.
+    wire.stat_prefix.clear();
+    reject_unread_fields(&wire)?;
+    Ok(Arc::new(Authorization { enforced, without_effect }))
+}
+
+impl NetworkFilter for Authorization {
+    fn admits(&self, connection: &ConnectionInfo, notes: &mut Notes) -> Admission {
+        let subject = Subject { connection, request: None };
+        let peer = connection.peer_address;
+        let on_trial = self.without_effect.as_ref().and_then(|rules| rules.check(subject, &mut notes.marks));
+        if let Some(denied) = on_trial {
+            tracing::debug!(%peer, verdict = %denied, "a policy on trial would refuse this connection");
+        }
+        match self.enforced.as_ref().map(|rules| rules.check(subject)).transpose() {
+            Ok(admitted) => {
+                notes.audited.extend(admitted.unwrap_or_default().audited);
+                Admission::Admitted
+            }
+            Err(denied) => {
+                tracing::debug!(%peer, verdict = %denied, "connection refused by a policy");
+                Admission::Refused
+            }
+        }
+    }
+}
+
+/// Lets another service decide about connections.
+#[derive(Debug)]
+struct ExternalAuthorization {
+    /// The connections about which the service decides. `None` means all.
+    marked: Option<MarkMatch>,
+    authorizer: Arc<ConnectionAuthorizer>,
+}
+
+fn external_authorization(config: &Any) -> Result<Arc<dyn NetworkFilter>, Invalid> {
+    let mut wire: ExtAuthz = unpack(config)?;
+    let marked = wire.filter_enabled_metadata.take().map(|matcher| MarkMatch::compile(matcher, MARKED_BY));
+    let marked = marked.transpose().within(|| "filter_enabled_metadata".to_owned())?;
+    Ok(Arc::new(ExternalAuthorization { marked, authorizer: Arc::new(ConnectionAuthorizer::compile(wire)?) }))
+}
+
+impl NetworkFilter for ExternalAuthorization {
+    fn admits(&self, _connection: &ConnectionInfo, notes: &mut Notes) -> Admission {
+        match &self.marked {
+            Some(marked) if marked.find(&notes.marks).is_none() => Admission::Admitted,
+            _ => Admission::Ask(self.authorizer.clone()),
+        }
+    }
+
+    fn cluster(&self) -> Option<&Arc<str>> {
+        Some(&self.authorizer.asks.name)
+    }
+}

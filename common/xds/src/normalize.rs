@@ -1,0 +1,396 @@
+//! Normalizes the host and path of a request. Routes, filters and endpoints see the normalized form.
+//!
+//! - Paths are normalized as Envoy does it with `normalize_path`: dot segments are resolved, and letters, digits and
+//!   `-._~` are not escaped. `%2F` and `//` stay, because they can be a part of a name, unless the mesh's settings say
+//!   otherwise.
+//! - Normalizing a normalized request changes nothing. So each proxy on the way routes the same path.
+
+use std::borrow::Cow;
+
+use http::{HeaderValue, Method, Uri, header::HOST, request::Parts, uri::PathAndQuery};
+
+use crate::{EscapedSlashes, PathRules};
+
+/// The default limit of a request target, bytes.
+pub const URI_BYTES_MAX: usize = 32 << 10;
+
+/// Why a request is refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Malformed {
+    #[error("it names more than one host")]
+    Host,
+    #[error("it names no host")]
+    NoHost,
+    #[error("the host must be a name or an IP address, with an optional port")]
+    HostSyntax,
+    #[error("the request target is too long")]
+    TooLong,
+    #[error("the path must start with a slash")]
+    Target,
+    #[error("the path has %00 or a control character")]
+    Control,
+    #[error("the path has an escaped slash or backslash")]
+    EscapedSlash,
+    #[error("CONNECT needs a host with a port")]
+    Connect,
+}
+
+/// The configurable rules.
+#[derive(Clone, Copy, Debug)]
+pub struct RequestRules {
+    pub uri_bytes_max: usize,
+    pub paths: PathRules,
+}
+
+/// Normalizes a request. Afterwards the URI has only a path and a query, unless the method is CONNECT, and one `host`
+/// header holds the authority in lower case.
+pub fn normalize(parts: &mut Parts, rules: RequestRules) -> Result<(), Malformed> {
+    if parts.method == Method::CONNECT && parts.uri.port().is_none() {
+        return Err(Malformed::Connect);
+    }
+    let host = authority(parts)?;
+    if let Some(host) = host {
+        parts.headers.insert(HOST, host);
+    }
+    let origin = parts.uri.scheme().is_none() && parts.uri.authority().is_none();
+    let path = match parts.uri.path() {
+        _ if parts.method == Method::CONNECT => return Ok(()),
+        "*" if parts.method == Method::OPTIONS => return Ok(()),
+        "" => Cow::Borrowed("/"),
+        path => normal_path(path, rules)?,
+    };
+    let target = parts.uri.path_and_query().map_or(0, |target| target.as_str().len());
+    if target > rules.uri_bytes_max {
+        return Err(Malformed::TooLong);
+    }
+    if origin && matches!(path, Cow::Borrowed(same) if same.len() == parts.uri.path().len()) {
+        return Ok(());
+    }
+    let target = match parts.uri.query() {
+        Some(query) => format!("{path}?{query}"),
+        None => path.into_owned(),
+    };
+    // Escaping may have made the target longer.
+    if target.len() > rules.uri_bytes_max {
+        return Err(Malformed::TooLong);
+    }
+    let target = PathAndQuery::try_from(target).map_err(|_| Malformed::Target)?;
+    parts.uri = Uri::from(target);
+    Ok(())
+}
+
+/// The normalized authority, if the `host` header has to be changed to it.
+fn authority(parts: &Parts) -> Result<Option<HeaderValue>, Malformed> {
+    let mut hosts = parts.headers.get_all(HOST).iter();
+    let (header, second) = (hosts.next(), hosts.next());
+    if second.is_some() {
+        return Err(Malformed::Host);
+    }
+    let text = match (parts.uri.authority(), header) {
+        // A request in absolute form: the target replaces the header (RFC 9112, section 3.2.2). Over HTTP/2 both must
+        // be equal.
+        (Some(target), header) => {
+            let differ =
+                header.is_some_and(|header| !header.as_bytes().eq_ignore_ascii_case(target.as_str().as_bytes()));
+            if parts.version == http::Version::HTTP_2 && differ {
+                return Err(Malformed::Host);
+            }
+            target.as_str()
+        }
+        (None, Some(header)) => header.to_str().map_err(|_| Malformed::HostSyntax)?,
+        (None, None) => return Err(Malformed::NoHost),
+    };
+    let normal = normal_host(text)?;
+    if header.is_some_and(|header| header.as_bytes() == normal.as_bytes()) {
+        return Ok(None);
+    }
+    HeaderValue::from_str(&normal).map(Some).map_err(|_| Malformed::HostSyntax)
+}
+
+/// Converts `host`, `host:port`, `[v6]` or `[v6]:port` to lower case and removes one trailing dot from the host.
+fn normal_host(text: &str) -> Result<Cow<'_, str>, Malformed> {
+    let (host, port) = match text.strip_prefix('[') {
+        Some(rest) => {
+            let end = rest.find(']').ok_or(Malformed::HostSyntax)? + 2;
+            (&text[..end], &text[end..])
+        }
+        None => text.split_at(text.find(':').unwrap_or(text.len())),
+    };
+    let port_ok = port.is_empty() || port.strip_prefix(':').is_some_and(|port| port.parse::<u16>().is_ok());
+    let named = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=%".contains(&byte);
+    let host_ok = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
+        Some(v6) => v6.parse::<std::net::Ipv6Addr>().is_ok(),
+        None => !host.is_empty() && host.bytes().all(named),
+    };
+    if !port_ok || !host_ok || port.starts_with(":+") {
+        return Err(Malformed::HostSyntax);
+    }
+    let bare = host.strip_suffix('.').unwrap_or(host);
+    if bare.is_empty() || bare.ends_with('.') {
+        return Err(Malformed::HostSyntax);
+    }
+    if bare.len() == host.len() && !host.bytes().any(|byte| byte.is_ascii_uppercase()) {
+        return Ok(Cow::Borrowed(text));
+    }
+    Ok(Cow::Owned(format!("{}{port}", bare.to_ascii_lowercase())))
+}
+
+/// The normalized path.
+fn normal_path(path: &str, rules: RequestRules) -> Result<Cow<'_, str>, Malformed> {
+    if !path.starts_with('/') {
+        return Err(Malformed::Target);
+    }
+    if is_plain(path.as_bytes(), rules.paths) {
+        return Ok(Cow::Borrowed(path));
+    }
+    let decoded = decode(path.as_bytes(), rules.paths)?;
+    let resolved = if rules.paths.normalize { resolve(&decoded) } else { decoded };
+    Ok(Cow::Owned(if rules.paths.merge_slashes { merge(&resolved) } else { resolved }))
+}
+
+/// Whether a path is certainly normalized already.
+fn is_plain(path: &[u8], rules: PathRules) -> bool {
+    let plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-._~/!$&'()*+,;=:@[]".contains(byte);
+    let dots = rules.normalize && (path.starts_with(b"//") || path.windows(2).any(|pair| pair == b"/."));
+    path.iter().all(plain) && !dots && !(rules.merge_slashes && path.windows(2).any(|pair| pair == b"//"))
+}
+
+/// Decodes escapes that are not necessary, and escapes what a URL cannot have.
+fn decode(path: &[u8], rules: PathRules) -> Result<String, Malformed> {
+    let PathRules { normalize, escaped_slashes: slashes, .. } = rules;
+    let mut text = String::with_capacity(path.len());
+    let mut at = 0;
+    // Where the text has a percent sign that begins no escape. A decoded digit behind it would make it one.
+    let mut bare = None;
+    while let Some(&byte) = path.get(at) {
+        at += 1;
+        match byte {
+            b'%' => {
+                let Some(escaped) = escape(path, at) else {
+                    bare = Some(text.len());
+                    text.push('%');
+                    continue;
+                };
+                let near_bare = bare.is_some_and(|bare| text.len() - bare <= 2);
+                match escaped {
+                    0 => return Err(Malformed::Control),
+                    b'/' | b'\\' if slashes == EscapedSlashes::Refuse => return Err(Malformed::EscapedSlash),
+                    b'/' | b'\\' if slashes == EscapedSlashes::Decode => text.push('/'),
+                    byte if normalize && is_unreserved(byte) && !(near_bare && byte.is_ascii_hexdigit()) => {
+                        text.push(char::from(byte));
+                    }
+                    // The digits stay as they were written.
+                    _ => text.extend(path[at - 1..at + 2].iter().copied().map(char::from)),
+                }
+                at += 2;
+            }
+            b'\\' if normalize => text.push('/'),
+            0..=b' ' | 0x7f => return Err(Malformed::Control),
+            b'"' | b'<' | b'>' | b'^' | b'`' | b'{' | b'|' | b'}' if normalize => push_escape(&mut text, byte),
+            0x80.. => push_escape(&mut text, byte),
+            byte => text.push(char::from(byte)),
+        }
+    }
+    Ok(text)
+}
+
+fn is_unreserved(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"-._~".contains(&byte)
+}
+
+fn push_escape(text: &mut String, byte: u8) {
+    const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
+    text.push('%');
+    text.extend([byte >> 4, byte & 0xf].map(|digit| char::from(DIGITS[usize::from(digit)])));
+}
+
+/// Reads the two hexadecimal digits at `at`. `None` if they are not there.
+fn escape(path: &[u8], at: usize) -> Option<u8> {
+    let digit = |at: usize| path.get(at).and_then(|byte| char::from(*byte).to_digit(16));
+    u8::try_from(digit(at)? * 16 + digit(at + 1)?).ok()
+}
+
+/// Resolves dot segments. As in Envoy, `..;x` is one, too: some servers ignore what follows the semicolon. Only the
+/// slashes at the start are merged.
+fn resolve(path: &str) -> String {
+    let mut segments: Vec<&str> = Vec::new();
+    let mut rest = path.split('/').skip(1).peekable();
+    while let Some(segment) = rest.next() {
+        let is_last = rest.peek().is_none();
+        match segment.split(';').next() {
+            Some("..") => {
+                segments.pop();
+            }
+            Some(".") => {}
+            _ => {
+                segments.push(segment);
+                continue;
+            }
+        }
+        if is_last {
+            segments.push("");
+        }
+    }
+    let start = segments.iter().take_while(|segment| segment.is_empty()).count();
+    format!("/{}", segments[start..].join("/"))
+}
+
+/// Replaces several slashes by one.
+fn merge(path: &str) -> String {
+    let mut merged = String::with_capacity(path.len());
+    for char in path.chars() {
+        if char != '/' || !merged.ends_with('/') {
+            merged.push(char);
+        }
+    }
+    merged
+}
+
+#[cfg(test)]
+mod tests {
+    use http::Request;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const PATHS: PathRules = PathRules { normalize: true, merge_slashes: false, escaped_slashes: EscapedSlashes::Keep };
+    const RULES: RequestRules = RequestRules { uri_bytes_max: 8_192, paths: PATHS };
+
+    fn run(request: http::request::Builder) -> Result<(String, String), Malformed> {
+        let (mut parts, ()) = request.body(()).expect("a request").into_parts();
+        normalize(&mut parts, RULES)?;
+        Ok((parts.headers[HOST].to_str().expect("text").to_owned(), parts.uri.to_string()))
+    }
+
+    /// What Envoy 1.40 does, but for the last two.
+    #[test]
+    fn paths_are_normalized_as_in_envoy() {
+        for (target, expected) in [
+            ("/", "/"),
+            ("/a/b?x=%2F..//", "/a/b?x=%2F..//"),
+            ("/a//b", "/a//b"),
+            ("/a//", "/a//"),
+            ("/a//../b", "/a/b"),
+            ("/a/..//b", "/b"),
+            ("/a/b/..//c", "/a//c"),
+            ("/a/./b/../c", "/a/c"),
+            ("/../../a", "/a"),
+            ("/..", "/"),
+            ("/a/..", "/"),
+            ("/a/b/.", "/a/b/"),
+            ("/a/", "/a/"),
+            ("/a/.b/..c", "/a/.b/..c"),
+            ("//a", "/a"),
+            ("/.//a", "/a"),
+            ("//", "/"),
+            (r"/a\b", "/a/b"),
+            (r"/a\\b", "/a//b"),
+            ("/%61%2e%2E/b", "/a../b"),
+            ("/%2e%2e/b", "/b"),
+            ("/%252e%252e/b", "/%252e%252e/b"),
+            ("/a%2fb%5Cc", "/a%2fb%5Cc"),
+            ("/a%2F..%2Fb", "/a%2F..%2Fb"),
+            ("/a%20b%c3%a9", "/a%20b%c3%a9"),
+            ("/%25", "/%25"),
+            ("/100%", "/100%"),
+            ("/a%g1%0a", "/a%g1%0a"),
+            ("/a|b^{c}", "/a%7Cb%5E%7Bc%7D"),
+            ("/a;x/b", "/a;x/b"),
+            ("/a/..;/b", "/b"),
+            ("/a/.;x/b", "/a/b"),
+            // Envoy decodes these to what the next Envoy reads in another way.
+            ("/a/%2e%2e;/b", "/b"),
+            ("/%%34%31", "/%%341"),
+        ] {
+            let found = run(Request::get(target).header(HOST, "h")).map(|(_, target)| target);
+            assert_eq!(found.as_deref(), Ok(expected), "{target}");
+        }
+        assert_eq!(run(Request::get("/a%00").header(HOST, "h")), Err(Malformed::Control));
+        let longer = format!("/{}", "ä".repeat(2_000));
+        assert_eq!(run(Request::get(longer).header(HOST, "h")), Err(Malformed::TooLong));
+    }
+
+    #[test]
+    fn paths_follow_the_listener_s_rules() {
+        use EscapedSlashes::{Decode, Keep, Refuse};
+        for (normalize, merge_slashes, escaped_slashes, expected) in [
+            (false, false, Keep, Ok("/a//../b%2Fc")),
+            (true, false, Keep, Ok("/a/b%2Fc")),
+            (true, true, Keep, Ok("/a/b%2Fc")),
+            (false, true, Decode, Ok("/a/../b/c")),
+            (true, true, Decode, Ok("/a/b/c")),
+            (true, false, Refuse, Err(Malformed::EscapedSlash)),
+        ] {
+            let rules = RequestRules { paths: PathRules { normalize, merge_slashes, escaped_slashes }, ..RULES };
+            let found = normal_path("/a//../b%2Fc", rules);
+            assert_eq!(found.as_deref(), expected.as_ref().map(|path| *path), "{rules:?}");
+        }
+    }
+
+    /// The paths without normalization, and by Istio's `BASE`, `MERGE_SLASHES` and `DECODE_AND_MERGE_SLASHES`.
+    #[test]
+    fn a_mesh_may_have_one_of_four_normalizations() {
+        let decode = PathRules { merge_slashes: true, escaped_slashes: EscapedSlashes::Decode, ..PATHS };
+        let rules =
+            [PathRules { normalize: false, ..PATHS }, PATHS, PathRules { merge_slashes: true, ..PATHS }, decode];
+        for paths in [
+            ["/a/../b", "/b", "/b", "/b"],
+            ["/a//", "/a//", "/a/", "/a/"],
+            ["/a//../b", "/a/b", "/a/b", "/a/b"],
+            [r"/a\b", "/a/b", "/a/b", "/a/b"],
+            ["/a/%2E./b", "/b", "/b", "/b"],
+            ["/a%2fb", "/a%2fb", "/a%2fb", "/a/b"],
+            ["/a%5cb", "/a%5cb", "/a%5cb", "/a/b"],
+            ["/x%30", "/x0", "/x0", "/x0"],
+            ["/%252e%252e/b"; 4],
+            ["/.../b"; 4],
+            ["/B;c=1"; 4],
+        ] {
+            let found = rules.map(|paths_rules| normal_path(paths[0], RequestRules { paths: paths_rules, ..RULES }));
+            assert_eq!(found.each_ref().map(|path| path.as_deref()), paths.map(Ok));
+        }
+    }
+
+    #[test]
+    fn hosts_are_normalized() {
+        for (host, expected) in [
+            ("reviews", Ok("reviews")),
+            ("Reviews.Default.:9080", Ok("reviews.default:9080")),
+            ("[::1]:80", Ok("[::1]:80")),
+            ("a:", Err(Malformed::HostSyntax)),
+            ("a:99999", Err(Malformed::HostSyntax)),
+            ("a b", Err(Malformed::HostSyntax)),
+            ("a..", Err(Malformed::HostSyntax)),
+            ("", Err(Malformed::HostSyntax)),
+            ("a/b", Err(Malformed::HostSyntax)),
+            ("u@h", Err(Malformed::HostSyntax)),
+        ] {
+            let found = run(Request::get("/").header(HOST, host)).map(|(host, _)| host);
+            assert_eq!(found.as_deref(), expected.as_ref().map(|host| *host), "{host}");
+        }
+        assert_eq!(run(Request::get("/")), Err(Malformed::NoHost));
+        assert_eq!(run(Request::get("/").header(HOST, "a").header(HOST, "a")), Err(Malformed::Host));
+        let absolute = run(Request::get("http://Details:9080/x?y").header(HOST, "proxy"));
+        assert_eq!(absolute, Ok(("details:9080".to_owned(), "/x?y".to_owned())));
+        let h2 = Request::get("http://a/").version(http::Version::HTTP_2).header(HOST, "b");
+        assert_eq!(run(h2), Err(Malformed::Host));
+        assert_eq!(run(Request::connect("A:443").header(HOST, "a")), Ok(("a:443".to_owned(), "A:443".to_owned())));
+        assert_eq!(run(Request::connect("a").header(HOST, "a")), Err(Malformed::Connect));
+    }
+
+    proptest! {
+        #[test]
+        fn normalizing_twice_changes_nothing(path in "/([a-zA-Z0-9/.;%_~-]|%25|%3[0-9]|%2e|%[0-9a-fA-F]{2}){0,40}", host in "[A-Za-z0-9.-]{1,20}(:[0-9]{1,5})?") {
+            let Ok(request) = Request::get(&path).header(HOST, host).body(()) else { return Ok(()) };
+            let (mut parts, ()) = request.into_parts();
+            if normalize(&mut parts, RULES).is_ok() {
+                let (uri, headers) = (parts.uri.clone(), parts.headers.clone());
+                prop_assert_eq!(normalize(&mut parts, RULES), Ok(()));
+                prop_assert_eq!(parts.uri.clone(), uri);
+                prop_assert_eq!(parts.headers, headers);
+                let dotted = parts.uri.path().split('/').any(|segment| segment == "." || segment == "..");
+                prop_assert!(!dotted && !parts.uri.path().starts_with("//"));
+            }
+        }
+    }
+}

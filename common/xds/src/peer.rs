@@ -1,0 +1,44 @@
+//! The ends of a request or connection, as metrics, logs and spans name them.
+
+use types::SpiffeId;
+
+use super::{Service, Workload};
+
+/// A client or an endpoint.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct PeerLabels {
+    pub workload: Workload,
+    pub service: Service,
+    /// The proven SPIFFE ID, or empty.
+    pub principal: String,
+    pub mutual_tls: bool,
+}
+
+impl PeerLabels {
+    /// A client, which is known by its certificate only.
+    pub fn client(identity: Option<&SpiffeId>) -> Self {
+        let namespace = identity.and_then(SpiffeId::account).map(|(namespace, _)| namespace.to_string());
+        Self {
+            workload: Workload { namespace: namespace.unwrap_or_default(), ..Workload::default() },
+            service: Service::default(),
+            principal: identity.map(ToString::to_string).unwrap_or_default(),
+            mutual_tls: identity.is_some(),
+        }
+    }
+}
+
+impl Workload {
+    /// Istio's name of the service that a workload belongs to. It is that of the workload if it has no label for it.
+    pub fn canonical_service(&self) -> &str {
+        if self.app.is_empty() { &self.name } else { &self.app }
+    }
+
+    /// Istio's name of the workload's version.
+    pub fn canonical_revision(&self) -> &str {
+        match (self.version.as_str(), self.name.as_str()) {
+            ("", "") => "",
+            ("", _) => "latest",
+            (version, _) => version,
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! The settings of a connection manager for the headers that the proxy adds by itself.
+
+use std::mem;
+
+use http::{HeaderMap, HeaderName, HeaderValue};
+use proto::envoy::extensions::filters::network::http_connection_manager::v3::{
+    HttpConnectionManager,
+    http_connection_manager::{ForwardClientCertDetails, ServerHeaderTransformation, SetCurrentClientCertDetails},
+};
+
+use super::{
+    ClientCertificate, ConnectionInfo,
+    action::enabled,
+    wire::{Invalid, flag, optional_header_value, reject_unread_fields},
+};
+
+static X_FORWARDED_CLIENT_CERT: HeaderName = HeaderName::from_static("x-forwarded-client-cert");
+
+/// The headers that the proxy adds.
+#[derive(Debug)]
+pub struct ProxyHeaders {
+    pub(crate) client_cert: ClientCertHeader,
+    /// Whether requests get `x-request-id`.
+    pub request_id: bool,
+    /// Whether requests get `x-forwarded-port`.
+    pub(crate) forwarded_port: bool,
+    /// Replaces the `server` header of responses.
+    pub server: Option<HeaderValue>,
+}
+
+/// What happens to `x-forwarded-client-cert`, which lists the certificates of the clients on a request's way.
+#[derive(Debug)]
+pub struct ClientCertHeader {
+    mode: ForwardClientCertDetails,
+    /// The parts of a certificate that are told beside its hash.
+    details: SetCurrentClientCertDetails,
+}
+
+impl ProxyHeaders {
+    /// Takes the settings out of the message.
+    pub(super) fn compile(wire: &mut HttpConnectionManager) -> Result<Self, Invalid> {
+        let name = optional_header_value("server_name", &mut wire.server_name)?;
+        let server = match ServerHeaderTransformation::try_from(mem::take(&mut wire.server_header_transformation)) {
+            Ok(ServerHeaderTransformation::PassThrough) => None,
+            // Without a name, Envoy writes its own. Our proxy does not advertise itself.
+            Ok(ServerHeaderTransformation::Overwrite) => name,
+            other => return Err(Invalid::Unsupported(format!("server_header_transformation {other:?}"))),
+        };
+        Ok(Self {
+            client_cert: ClientCertHeader::compile(wire)?,
+            request_id: enabled(wire.generate_request_id.take()),
+            forwarded_port: mem::take(&mut wire.append_x_forwarded_port),
+            server,
+        })
+    }
+}
+
+impl ClientCertHeader {
+    fn compile(wire: &mut HttpConnectionManager) -> Result<Self, Invalid> {
+        let mode = ForwardClientCertDetails::try_from(mem::take(&mut wire.forward_client_cert_details));
+        let details = wire.set_current_client_cert_details.take().unwrap_or_default();
+        let rest =
+            SetCurrentClientCertDetails { subject: None, cert: false, chain: false, dns: false, uri: false, ..details };
+        reject_unread_fields(&rest)?;
+        Ok(Self { mode: mode.map_err(|error| Invalid::bad("forward_client_cert_details", error))?, details })
+    }
+
+    /// The entry for the client of a connection, in Envoy's format. `None` without a certificate.
+    pub fn entry(&self, connection: &ConnectionInfo, own_id: &str) -> Option<HeaderValue> {
+        // Only clients of the mesh are shown the proxy's own identity.
+        let by = connection.peer_identity.is_some().then(|| format!("By={own_id}"));
+        let fields: Vec<_> = by.into_iter().chain(self.fields(connection.certificate.as_ref()?)).collect();
+        HeaderValue::try_from(fields.join(";")).ok()
+    }
+
+    fn fields(&self, certificate: &ClientCertificate) -> Vec<String> {
+        let details = self.details;
+        let mut fields = vec![format!("Hash={}", certificate.fingerprint())];
+        fields.extend(details.cert.then(|| format!("Cert=\"{}\"", certificate.encoded())));
+        fields.extend(details.chain.then(|| format!("Chain=\"{}\"", certificate.encoded_chain())));
+        fields.extend(flag(details.subject).then(|| format!("Subject=\"{}\"", certificate.subject())));
+        if details.uri {
+            let uris = certificate.uris();
+            fields.extend(uris.is_empty().then(|| field("URI", "")));
+            fields.extend(uris.iter().map(|uri| field("URI", uri)));
+        }
+        if details.dns {
+            fields.extend(certificate.dns_names().iter().map(|name| field("DNS", name)));
+        }
+        fields
+    }
+
+    /// Changes the header of a request. `entry`: that of its connection.
+    pub fn apply(&self, headers: &mut HeaderMap, entry: Option<&HeaderValue>) {
+        use ForwardClientCertDetails::{AlwaysForwardOnly, AppendForward, ForwardOnly, Sanitize, SanitizeSet};
+        let value = match (self.mode, entry) {
+            (AlwaysForwardOnly, _) | (ForwardOnly, Some(_)) => return,
+            (Sanitize, _) | (_, None) => None,
+            (SanitizeSet, Some(entry)) => Some(entry.clone()),
+            (AppendForward, Some(entry)) => {
+                let all = headers.get_all(&X_FORWARDED_CLIENT_CERT).iter().chain([entry]);
+                HeaderValue::try_from(all.map(HeaderValue::as_bytes).collect::<Vec<_>>().join(&b',')).ok()
+            }
+        };
+        match value {
+            Some(value) => headers.insert(&X_FORWARDED_CLIENT_CERT, value),
+            None => headers.remove(&X_FORWARDED_CLIENT_CERT),
+        };
+    }
+}
+
+/// `NAME=VALUE`. A value with a separator is quoted, so that it cannot pass for another field.
+fn field(name: &str, value: &str) -> String {
+    if value.contains([',', ';', '=', '"']) { format!("{name}={value:?}") } else { format!("{name}={value}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_mode_decides_whose_entries_are_passed_on() {
+        use ForwardClientCertDetails as Mode;
+        for (mode, with_certificate, without) in [
+            (Mode::Sanitize, None, None),
+            (Mode::SanitizeSet, Some("own"), None),
+            (Mode::AppendForward, Some("sent,own"), None),
+            (Mode::ForwardOnly, Some("sent"), None),
+            (Mode::AlwaysForwardOnly, Some("sent"), Some("sent")),
+        ] {
+            let header = ClientCertHeader { mode, details: SetCurrentClientCertDetails::default() };
+            for (entry, expected) in [(Some(HeaderValue::from_static("own")), with_certificate), (None, without)] {
+                let mut headers = HeaderMap::new();
+                headers.insert(&X_FORWARDED_CLIENT_CERT, HeaderValue::from_static("sent"));
+                header.apply(&mut headers, entry.as_ref());
+                let found = headers.get(&X_FORWARDED_CLIENT_CERT).map(|value| value.to_str().unwrap());
+                assert_eq!(found, expected, "{mode:?} {entry:?}");
+            }
+        }
+    }
+}

@@ -1,0 +1,547 @@
+//! Route tables: they map a request to a virtual host, and there to a route.
+//!
+//! - A table is immutable, and finding a route allocates nothing.
+//! - A virtual host with a setting that the proxy cannot honour is refused alone. Its last accepted version serves on. If
+//!   there is none, its requests get status 503. All other virtual hosts change.
+//! - The first route that matches wins, as in Envoy.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    hash::{BuildHasher, RandomState},
+    mem,
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use http::StatusCode;
+use prost::Message;
+use proto::envoy::config::{
+    core::v3::Metadata,
+    route::v3::{
+        RetryPolicy as WireRetry, Route as WireRoute, RouteConfiguration, RouteMatch as WireMatch,
+        VirtualHost as WireHost, route::Action as WireAction, route_match::PathSpecifier,
+        virtual_host::TlsRequirementType,
+    },
+};
+use regex::bytes::Regex;
+
+use super::{
+    action::{self, Action, Direct},
+    claims::ClaimMatch,
+    hosts::HostIndex,
+    http_filters::RouteFilters,
+    matcher::{HeaderMatch, QueryMatch, RequestView, Share, whole_regex},
+    mesh_domains::MeshDomains,
+    mutation::Mutations,
+    wire::{Invalid, Within, flag, metadata_strings, number, reject_unread_fields},
+};
+
+/// Largest body of a direct response, bytes, if the table has no limit: Envoy's default.
+const DIRECT_BODY_BYTES_MAX: u32 = 4_096;
+
+/// One route configuration.
+#[derive(Debug)]
+pub struct RouteTable {
+    pub name: Arc<str>,
+    hosts: HostIndex,
+    virtual_hosts: Vec<Arc<VirtualHost>>,
+    /// The same by a hash of what they were read from. The next version of the table reads only those that differ.
+    by_content: HashMap<u64, Arc<VirtualHost>>,
+    ignore_port: bool,
+    /// The names whose routes are in tables of their own. `None` if this table is complete.
+    pub(crate) on_demand: Option<MeshDomains>,
+    /// Every xDS cluster that a route names.
+    pub clusters: BTreeSet<Arc<str>>,
+    /// Why virtual hosts were refused.
+    pub(crate) refused: Vec<Invalid>,
+}
+
+/// The routes of a set of domains.
+#[derive(Debug)]
+struct VirtualHost {
+    name: Box<str>,
+    /// The route of plain-text requests, if the virtual host requires TLS.
+    https_redirect: Option<Arc<Route>>,
+    routes: Vec<(RouteMatch, Arc<Route>)>,
+}
+
+/// What happens to the requests of one route, with the settings that it inherits from its virtual host and table.
+#[derive(Debug)]
+pub struct Route {
+    pub name: Arc<str>,
+    pub(crate) action: Action,
+    pub request: Mutations,
+    pub(crate) response: Mutations,
+    pub filters: RouteFilters,
+    /// Each attempt carries its number in the `x-envoy-attempt-count` header.
+    pub(crate) attempt_count: bool,
+}
+
+#[derive(Debug)]
+struct RouteMatch {
+    path: PathMatch,
+    ignore_case: bool,
+    headers: Vec<HeaderMatch>,
+    query: Vec<QueryMatch>,
+    claims: Vec<ClaimMatch>,
+    share: Option<Share>,
+    grpc_only: bool,
+}
+
+/// A condition on the path, without its query string.
+#[derive(Clone, Debug)]
+pub(crate) enum PathMatch {
+    Prefix(Box<str>),
+    /// A prefix that ends at a segment's end; it has no trailing slash.
+    Segments(Box<str>),
+    Exact(Box<str>),
+    Regex(Regex),
+    /// Any CONNECT request. The others match none.
+    Connect,
+}
+
+impl RouteTable {
+    /// Reads a table. `earlier` is the last accepted one with the same name.
+    pub(crate) fn compile(mut wire: RouteConfiguration, earlier: Option<&Self>) -> Result<Self, Invalid> {
+        let virtual_hosts = mem::take(&mut wire.virtual_hosts);
+        let hasher = earlier.map_or_else(RandomState::new, |earlier| earlier.by_content.hasher().clone());
+        let settings = hasher.hash_one(wire.encode_to_vec());
+        let outer = Inherited {
+            request: Mutations::compile(
+                mem::take(&mut wire.request_headers_to_add),
+                mem::take(&mut wire.request_headers_to_remove),
+            )?,
+            response: Mutations::compile(
+                mem::take(&mut wire.response_headers_to_add),
+                mem::take(&mut wire.response_headers_to_remove),
+            )?,
+            filters: RouteFilters::compile(mem::take(&mut wire.typed_per_filter_config), &RouteFilters::default())?,
+            attempt_count: false,
+            direct_body_bytes_max: number(wire.max_direct_response_body_size_bytes.take())
+                .unwrap_or(DIRECT_BODY_BYTES_MAX) as usize,
+        };
+        let mut table = Self {
+            name: mem::take(&mut wire.name).into(),
+            hosts: HostIndex::default(),
+            virtual_hosts: Vec::new(),
+            by_content: HashMap::with_hasher(hasher.clone()),
+            ignore_port: mem::take(&mut wire.ignore_port_in_host_matching),
+            on_demand: MeshDomains::compile(wire.metadata.as_ref())?,
+            clusters: BTreeSet::new(),
+            refused: Vec::new(),
+        };
+        for host in virtual_hosts {
+            let content = hasher.hash_one((settings, host.encode_to_vec()));
+            table.add(host, content, &outer, earlier);
+        }
+        // A route may name a cluster that does not exist yet: requests then get an error.
+        (wire.validate_clusters, wire.metadata) = (None, None);
+        reject_unread_fields(&wire)?;
+        Ok(table)
+    }
+
+    /// Adds a virtual host, or what serves in its place if it is refused.
+    fn add(&mut self, mut wire: WireHost, content: u64, outer: &Inherited, earlier: Option<&Self>) {
+        let name = wire.name.clone();
+        let mut free = Ok(());
+        for domain in mem::take(&mut wire.domains) {
+            free = free.and(self.hosts.add(&domain, self.virtual_hosts.len()));
+        }
+        let unchanged = earlier.and_then(|table| table.by_content.get(&content)).cloned();
+        let host =
+            match free.and_then(|()| unchanged.map_or_else(|| VirtualHost::compile(wire, outer).map(Arc::new), Ok)) {
+                Ok(host) => self.by_content.entry(content).or_insert(host).clone(),
+                Err(reason) => {
+                    let last = earlier.and_then(|table| table.virtual_hosts.iter().find(|host| *host.name == *name));
+                    self.refused.push(reason.within(format!("virtual host {name:?}")));
+                    last.cloned().unwrap_or_else(|| Arc::new(VirtualHost::unavailable(name)))
+                }
+            };
+        self.clusters.extend(host.routes.iter().flat_map(|(_, route)| route.action.clusters()).cloned());
+        self.virtual_hosts.push(host);
+    }
+
+    /// The route of a request, whose authority is in lower case.
+    pub(crate) fn route(&self, request: &RequestView<'_>) -> Option<&Arc<Route>> {
+        let host = self.virtual_host(request.authority)?;
+        let redirect = host.https_redirect.as_ref().filter(|_| request.scheme != "https");
+        // As in Envoy, a request draws one number for all routes. So growing shares divide the requests among them.
+        let mut drawn = None;
+        let mut takes = |matcher: &RouteMatch| {
+            matcher.matches(request) && matcher.share.is_none_or(|share| share.includes(&mut drawn))
+        };
+        redirect.or_else(|| host.routes.iter().find(|(matcher, _)| takes(matcher)).map(|(_, route)| route))
+    }
+
+    /// Whether it has routes for requests with this authority, and not for tunnels only.
+    pub(crate) fn has_requests(&self, authority: &str) -> bool {
+        let is_request = |(matcher, _): &(RouteMatch, _)| !matches!(matcher.path, PathMatch::Connect);
+        self.virtual_host(authority).is_some_and(|host| host.routes.iter().any(is_request))
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.virtual_hosts.is_empty()
+    }
+
+    pub(crate) fn has_virtual_host(&self, authority: &str) -> bool {
+        self.virtual_host(authority).is_some()
+    }
+
+    fn virtual_host(&self, authority: &str) -> Option<&Arc<VirtualHost>> {
+        let host = if self.ignore_port { without_port(authority) } else { authority };
+        Some(&self.virtual_hosts[self.hosts.find(host)?])
+    }
+}
+
+impl VirtualHost {
+    fn compile(mut wire: WireHost, outer: &Inherited) -> Result<Self, Invalid> {
+        let inherited = Inherited {
+            request: Mutations::compile(
+                mem::take(&mut wire.request_headers_to_add),
+                mem::take(&mut wire.request_headers_to_remove),
+            )?
+            .then(&outer.request),
+            response: Mutations::compile(
+                mem::take(&mut wire.response_headers_to_add),
+                mem::take(&mut wire.response_headers_to_remove),
+            )?
+            .then(&outer.response),
+            filters: RouteFilters::compile(mem::take(&mut wire.typed_per_filter_config), &outer.filters)?,
+            attempt_count: mem::take(&mut wire.include_request_attempt_count),
+            direct_body_bytes_max: outer.direct_body_bytes_max,
+        };
+        let https_redirect = match TlsRequirementType::try_from(mem::take(&mut wire.require_tls)) {
+            Ok(TlsRequirementType::None) => None,
+            Ok(TlsRequirementType::All) => Some(Arc::new(Route::https_redirect())),
+            other => return Err(Invalid::Unsupported(format!("VirtualHost.require_tls {other:?}"))),
+        };
+        let mut host = Self { name: mem::take(&mut wire.name).into(), https_redirect, routes: Vec::new() };
+        let retry = wire.retry_policy.take();
+        for (at, route) in mem::take(&mut wire.routes).into_iter().enumerate() {
+            let place = place(at, &route);
+            let (matcher, route) = compile_route(route, &inherited, retry.as_ref()).within(|| place)?;
+            host.routes.push((matcher, Arc::new(route)));
+        }
+        wire.metadata = None;
+        reject_unread_fields(&wire)?;
+        Ok(host)
+    }
+
+    /// Answers every request with status 503.
+    fn unavailable(name: String) -> Self {
+        let everything = RouteMatch {
+            path: PathMatch::Prefix("".into()),
+            ignore_case: false,
+            headers: Vec::new(),
+            query: Vec::new(),
+            claims: Vec::new(),
+            share: None,
+            grpc_only: false,
+        };
+        let body =
+            "the proxy does not support a setting of this host's routes: its log and `meshstore mesh status` say which";
+        let answer = Action::Direct(Direct {
+            status: StatusCode::SERVICE_UNAVAILABLE,
+            body: Bytes::from_static(body.as_bytes()),
+        });
+        Self { name: name.into(), https_redirect: None, routes: vec![(everything, Arc::new(Route::of(answer)))] }
+    }
+}
+
+/// Names a route in error messages: its number, its name, and the resource that it was made of.
+fn place(at: usize, route: &WireRoute) -> String {
+    let resource = source_resource(route.metadata.as_ref()).map(|name| format!(" of {name}")).unwrap_or_default();
+    format!("route {at} {:?}{resource}", route.name)
+}
+
+/// The resource that Istio's metadata names as `/apis/GROUP/VERSION/namespaces/default/virtual-service/reviews`:
+/// `VirtualService default/reviews`.
+fn source_resource(metadata: Option<&Metadata>) -> Option<String> {
+    let mut fields = metadata_strings(metadata, "istio");
+    let config = fields.remove("config")?;
+    let mut parts = config.rsplit('/');
+    let (name, kind, namespace) = (parts.next()?, parts.next()?, parts.next()?);
+    let mut words = String::with_capacity(kind.len());
+    for word in kind.split('-') {
+        let (first, rest) = word.split_at_checked(1)?;
+        words.extend([first.to_ascii_uppercase().as_str(), rest]);
+    }
+    Some(format!("{words} {namespace}/{name}"))
+}
+
+/// The part of an authority before its port.
+pub fn without_port(authority: &str) -> &str {
+    match authority.rsplit_once(':') {
+        Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) && !host.ends_with(':') => host,
+        _ => authority,
+    }
+}
+
+/// The settings that routes inherit from their table or virtual host.
+struct Inherited {
+    request: Mutations,
+    response: Mutations,
+    filters: RouteFilters,
+    attempt_count: bool,
+    direct_body_bytes_max: usize,
+}
+
+impl Route {
+    /// Whether a header that it sets has a variable, which needs the request's record.
+    pub(crate) fn has_variables(&self) -> bool {
+        let of_targets = self.action.targets().flat_map(|target| [&target.request, &target.response]);
+        of_targets.chain([&self.request, &self.response]).any(Mutations::has_variables)
+    }
+
+    /// Redirects to the same URL under https. As in Envoy, it inherits nothing.
+    pub(super) fn https_redirect() -> Self {
+        Self::of(Action::Redirect(action::to_https()))
+    }
+
+    /// A route without a name that changes no header.
+    fn of(action: Action) -> Self {
+        Self {
+            name: "".into(),
+            action,
+            request: Mutations::default(),
+            response: Mutations::default(),
+            filters: RouteFilters::default(),
+            attempt_count: false,
+        }
+    }
+}
+
+fn compile_route(
+    mut wire: WireRoute,
+    outer: &Inherited,
+    retry: Option<&WireRetry>,
+) -> Result<(RouteMatch, Route), Invalid> {
+    let matcher = RouteMatch::compile(wire.r#match.take().ok_or(Invalid::Missing("match"))?)?;
+    let action = match wire.action.take() {
+        Some(WireAction::Route(forward)) => action::forward(forward, &matcher.path, retry)?,
+        Some(WireAction::Redirect(redirect)) => action::redirect(redirect, &matcher.path)?,
+        Some(WireAction::DirectResponse(direct)) => action::direct(direct, outer.direct_body_bytes_max)?,
+        Some(_) => {
+            return Err(Invalid::Unsupported("a route action other than route, redirect, direct_response".to_owned()));
+        }
+        None => return Err(Invalid::Missing("action")),
+    };
+    let route = Route {
+        name: mem::take(&mut wire.name).into(),
+        action,
+        request: Mutations::compile(
+            mem::take(&mut wire.request_headers_to_add),
+            mem::take(&mut wire.request_headers_to_remove),
+        )?
+        .then(&outer.request),
+        response: Mutations::compile(
+            mem::take(&mut wire.response_headers_to_add),
+            mem::take(&mut wire.response_headers_to_remove),
+        )?
+        .then(&outer.response),
+        filters: RouteFilters::compile(mem::take(&mut wire.typed_per_filter_config), &outer.filters)?,
+        attempt_count: outer.attempt_count,
+    };
+    // These name the route in statistics and traces and have no effect here.
+    (wire.metadata, wire.decorator) = (None, None);
+    wire.stat_prefix.clear();
+    reject_unread_fields(&wire)?;
+    Ok((matcher, route))
+}
+
+impl RouteMatch {
+    fn compile(mut wire: WireMatch) -> Result<Self, Invalid> {
+        let share = wire.runtime_fraction.take();
+        let share = share.map(|fraction| Share::compile(fraction.default_value.unwrap_or_default())).transpose()?;
+        let case_sensitive = wire.case_sensitive.take();
+        let matcher = Self {
+            path: PathMatch::compile(wire.path_specifier.take().ok_or(Invalid::Missing("path_specifier"))?)?,
+            ignore_case: case_sensitive.is_some() && !flag(case_sensitive),
+            headers: mem::take(&mut wire.headers).into_iter().map(HeaderMatch::compile).collect::<Result<_, _>>()?,
+            query: mem::take(&mut wire.query_parameters)
+                .into_iter()
+                .map(QueryMatch::compile)
+                .collect::<Result<_, _>>()?,
+            claims: mem::take(&mut wire.dynamic_metadata)
+                .into_iter()
+                .map(ClaimMatch::compile)
+                .collect::<Result<_, _>>()?,
+            share,
+            grpc_only: wire.grpc.take().is_some(),
+        };
+        reject_unread_fields(&wire)?;
+        Ok(matcher)
+    }
+
+    fn matches(&self, request: &RequestView<'_>) -> bool {
+        (request.method == http::Method::CONNECT) == matches!(self.path, PathMatch::Connect)
+            && self.path.matches(request.path, self.ignore_case)
+            && (!self.grpc_only || is_grpc(request.headers))
+            && self.headers.iter().all(|header| header.matches(request))
+            && self.query.iter().all(|query| query.matches(request.query))
+            && self.claims.iter().all(|claim| claim.matches(request.claims))
+    }
+}
+
+/// Whether a message's content type is gRPC's.
+pub fn is_grpc(headers: &http::HeaderMap) -> bool {
+    let kind = headers.get(http::header::CONTENT_TYPE).map(http::HeaderValue::as_bytes);
+    kind.and_then(|kind| kind.strip_prefix(b"application/grpc"))
+        .is_some_and(|rest| matches!(rest, [] | [b'+' | b';', ..]))
+}
+
+impl PathMatch {
+    fn compile(wire: PathSpecifier) -> Result<Self, Invalid> {
+        Ok(match wire {
+            PathSpecifier::Prefix(prefix) => Self::Prefix(prefix.into()),
+            PathSpecifier::Path(path) => Self::Exact(path.into()),
+            PathSpecifier::PathSeparatedPrefix(prefix) => Self::Segments(prefix.into()),
+            PathSpecifier::SafeRegex(regex) => Self::Regex(whole_regex(&regex)?),
+            PathSpecifier::ConnectMatcher(_) => Self::Connect,
+            PathSpecifier::PathMatchPolicy(_) => return Err(Invalid::Unsupported("path_match_policy".to_owned())),
+        })
+    }
+
+    fn matches(&self, path: &str, ignore_case: bool) -> bool {
+        let same = |a: &[u8], b: &[u8]| if ignore_case { a.eq_ignore_ascii_case(b) } else { a == b };
+        let starts =
+            |prefix: &str| path.as_bytes().get(..prefix.len()).is_some_and(|start| same(start, prefix.as_bytes()));
+        match self {
+            Self::Prefix(prefix) => starts(prefix),
+            Self::Segments(prefix) => starts(prefix) && matches!(path.as_bytes().get(prefix.len()), None | Some(b'/')),
+            Self::Exact(exact) => same(path.as_bytes(), exact.as_bytes()),
+            Self::Regex(regex) => regex.is_match(path.as_bytes()),
+            Self::Connect => true,
+        }
+    }
+
+    /// The length of the part of a matching path that a prefix rewrite replaces.
+    pub(crate) fn consumed(&self, path: &str) -> usize {
+        match self {
+            Self::Prefix(prefix) | Self::Segments(prefix) => prefix.len(),
+            Self::Exact(_) | Self::Regex(_) | Self::Connect => path.len(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::{
+        envoy::config::{
+            core::v3::{DataSource, data_source::Specifier},
+            route::v3::{DirectResponseAction, NonForwardingAction},
+        },
+        google::protobuf::{Struct, UInt32Value, Value, value::Kind},
+    };
+
+    use super::*;
+
+    /// A table with one virtual host for each domain, whose only route has the domain as its name.
+    fn table(domains: &[&str]) -> RouteConfiguration {
+        let route = |domain: &str| WireRoute {
+            name: domain.to_owned(),
+            r#match: Some(WireMatch {
+                path_specifier: Some(PathSpecifier::Prefix("/".to_owned())),
+                ..WireMatch::default()
+            }),
+            action: Some(WireAction::DirectResponse(DirectResponseAction { status: 200, ..Default::default() })),
+            ..WireRoute::default()
+        };
+        let host = |domain: &&str| WireHost {
+            domains: vec![(*domain).to_owned()],
+            routes: vec![route(domain)],
+            ..WireHost::default()
+        };
+        RouteConfiguration { virtual_hosts: domains.iter().map(host).collect(), ..RouteConfiguration::default() }
+    }
+
+    fn view<'a>(method: &'a http::Method, authority: &'a str, headers: &'a http::HeaderMap) -> RequestView<'a> {
+        RequestView { method, scheme: "http", authority, path: "/", query: None, headers, claims: None }
+    }
+
+    #[test]
+    fn only_changed_virtual_hosts_are_read_again() {
+        let first = RouteTable::compile(table(&["a", "b"]), None).expect("valid");
+        let kept = |wire| {
+            let next = RouteTable::compile(wire, Some(&first)).expect("valid");
+            [0, 1].map(|at| Arc::ptr_eq(&first.virtual_hosts[at], &next.virtual_hosts[at]))
+        };
+        assert_eq!(kept(table(&["a", "c"])), [true, false]);
+        let inheriting = RouteConfiguration { request_headers_to_remove: vec!["x".to_owned()], ..table(&["a", "b"]) };
+        assert_eq!(kept(inheriting), [false, false]);
+    }
+
+    #[test]
+    fn the_port_of_the_host_counts_unless_the_table_ignores_it() {
+        let domains = ["*.example.com", "*.id.example.com", "api.example.com", "api.example.com:80"];
+        let exact = RouteTable::compile(table(&domains), None).expect("valid");
+        let wire = RouteConfiguration { ignore_port_in_host_matching: true, ..table(&domains) };
+        let ignoring = RouteTable::compile(wire, None).expect("valid");
+        let (method, headers) = (http::Method::GET, http::HeaderMap::new());
+        for (authority, with_port, without_port) in [
+            ("api.example.com", Some("api.example.com"), Some("api.example.com")),
+            ("api.example.com:80", Some("api.example.com:80"), Some("api.example.com")),
+            ("api.example.com:30443", None, Some("api.example.com")),
+            ("a.id.example.com", Some("*.id.example.com"), Some("*.id.example.com")),
+            ("a.id.example.com:30443", None, Some("*.id.example.com")),
+            ("www.example.com:80", None, Some("*.example.com")),
+            ("example.com:80", None, None),
+        ] {
+            let request = view(&method, authority, &headers);
+            let name = |table: &RouteTable| table.route(&request).map(|route| route.name.to_string());
+            assert_eq!(name(&exact).as_deref(), with_port, "{authority}");
+            assert_eq!(name(&ignoring).as_deref(), without_port, "{authority}");
+        }
+    }
+
+    #[test]
+    fn the_table_limits_the_bodies_of_direct_responses() {
+        for (limit, bytes, valid) in
+            [(None, 4_096, true), (None, 4_097, false), (Some(6_000), 6_000, true), (Some(6_000), 6_001, false)]
+        {
+            let mut wire = table(&["*"]);
+            wire.max_direct_response_body_size_bytes = limit.map(|value| UInt32Value { value });
+            let body = DataSource { specifier: Some(Specifier::InlineString("x".repeat(bytes))), ..Default::default() };
+            let response = DirectResponseAction { status: 503, body: Some(body), ..Default::default() };
+            wire.virtual_hosts[0].routes[0].action = Some(WireAction::DirectResponse(response));
+            let table = RouteTable::compile(wire, None).expect("the rest is valid");
+            assert_eq!(table.refused.is_empty(), valid, "{limit:?} {bytes} {:?}", table.refused);
+        }
+    }
+
+    #[test]
+    fn a_refused_virtual_host_leaves_the_others_alone() {
+        let domains = ["a", "b", "c"];
+        let named = |domains: &[&str]| {
+            let mut wire = table(domains);
+            wire.virtual_hosts.iter_mut().for_each(|host| host.name.clone_from(&host.domains[0]));
+            wire
+        };
+        let first = RouteTable::compile(named(&domains[..2]), None).expect("valid");
+        let mut wire = named(&domains);
+        for (host, name) in wire.virtual_hosts.iter_mut().zip(["new a", "new b", "new c"]) {
+            host.routes[0].name = name.to_owned();
+        }
+        let path = "/apis/networking.istio.io/v1alpha3/namespaces/default/virtual-service/shop";
+        let path = Value { kind: Some(Kind::StringValue(path.to_owned())) };
+        let istio = Struct { fields: [("config".to_owned(), path)].into() };
+        for host in &mut wire.virtual_hosts[1..] {
+            host.routes[0].action = Some(WireAction::NonForwardingAction(NonForwardingAction::default()));
+            host.routes[0].metadata =
+                Some(Metadata { filter_metadata: [("istio".to_owned(), istio.clone())].into(), ..Metadata::default() });
+        }
+        let second = RouteTable::compile(wire, Some(&first)).expect("valid");
+        let (method, headers) = (http::Method::GET, http::HeaderMap::new());
+        let route = |authority| {
+            let request = view(&method, authority, &headers);
+            second.route(&request).expect("a route")
+        };
+        assert_eq!((&*route("a").name, &*route("b").name), ("new a", "b"));
+        let unavailable = |direct: &Direct| direct.status == StatusCode::SERVICE_UNAVAILABLE;
+        assert!(matches!(&route("c").action, Action::Direct(direct) if unavailable(direct)));
+        assert_eq!(second.refused.len(), 2);
+        let reason = second.refused[0].to_string();
+        let place = "virtual host \"b\": route 0 \"new b\" of VirtualService default/shop: ";
+        assert!(reason.starts_with(place), "{reason}");
+    }
+}

@@ -1,0 +1,158 @@
+//! Secrets: certificates and authorities that the server sends, and to which TLS contexts refer by name.
+
+use std::{mem, sync::Arc};
+
+use proto::envoy::extensions::transport_sockets::tls::v3::{
+    CertificateValidationContext, Secret as WireSecret, TlsCertificate, secret::Type,
+};
+use rustls::{
+    pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, pem::PemObject},
+    server::{WebPkiClientVerifier, danger::ClientCertVerifier},
+    sign::CertifiedKey,
+};
+use tls::TrustBundle;
+use types::TrustDomain;
+
+use super::wire::{Invalid, inline, reject_unread_fields};
+
+/// The secret with the roots of the mesh, which every proxy gets.
+pub const MESH_ROOTS: &str = "ROOTCA";
+
+/// The trust domain whose roots a secret of this name holds.
+pub(super) fn federated_domain(secret: &str) -> Option<&str> {
+    secret.strip_prefix("spiffe://")
+}
+
+/// The content of the secret [`MESH_ROOTS`], PEM.
+#[derive(Debug, Default)]
+pub struct MeshRoots {
+    pub roots: Vec<u8>,
+    /// The revocation lists. Empty if nothing is revoked.
+    pub(crate) revocations: Vec<u8>,
+}
+
+impl MeshRoots {
+    pub(crate) fn compile(mut wire: WireSecret) -> Result<Self, Invalid> {
+        let Some(Type::ValidationContext(mut context)) = wire.r#type.take() else {
+            return Err(Invalid::Unsupported("roots without a validation context".to_owned()));
+        };
+        let roots = inline("trusted_ca", context.trusted_ca.take())?;
+        let revocations = context.crl.take().map(|lists| inline("crl", Some(lists))).transpose()?.unwrap_or_default();
+        // The lists are never of authorities.
+        context.only_verify_leaf_cert_crl = false;
+        reject_unread_fields(&context)?;
+        Ok(Self { roots: roots.to_vec(), revocations: revocations.to_vec() })
+    }
+}
+
+/// A secret and its name.
+#[derive(Debug)]
+pub struct Secret {
+    pub name: Arc<str>,
+    pub content: SecretContent,
+}
+
+/// What a secret holds.
+#[derive(Clone, Debug)]
+pub enum SecretContent {
+    /// A certificate chain with its private key.
+    Certificate(Arc<CertifiedKey>),
+    /// Checks that one of some authorities issued a client's certificate.
+    Authorities(Arc<dyn ClientCertVerifier>),
+    /// The roots and revocations of another trust domain.
+    Federated(TrustBundle),
+}
+
+impl Secret {
+    pub(crate) fn compile(mut wire: WireSecret) -> Result<Self, Invalid> {
+        if let Some(domain) = federated_domain(&wire.name) {
+            let domain = TrustDomain::parse(domain).map_err(|error| Invalid::bad("name", error))?;
+            let (name, MeshRoots { roots, revocations }) = (wire.name.as_str().into(), MeshRoots::compile(wire)?);
+            let bundle = TrustBundle::federated(&domain, &roots, &revocations)
+                .map_err(|error| Invalid::bad("trusted_ca", error))?;
+            return Ok(Self { name, content: SecretContent::Federated(bundle) });
+        }
+        let content = match wire.r#type.take() {
+            Some(Type::TlsCertificate(certificate)) => SecretContent::certificate(certificate)?,
+            Some(Type::ValidationContext(context)) => SecretContent::authorities(context)?,
+            _ => return Err(Invalid::Unsupported("a secret other than a certificate or authorities".to_owned())),
+        };
+        Ok(Self { name: mem::take(&mut wire.name).into(), content })
+    }
+}
+
+impl SecretContent {
+    pub fn federated(&self) -> Option<&TrustBundle> {
+        if let Self::Federated(bundle) = self { Some(bundle) } else { None }
+    }
+
+    fn authorities(mut wire: CertificateValidationContext) -> Result<Self, Invalid> {
+        let roots = inline("trusted_ca", wire.trusted_ca.take())?;
+        let revocations = wire.crl.take().map(|lists| inline("crl", Some(lists))).transpose()?;
+        reject_unread_fields(&wire)?;
+        Self::authorities_of_pem(&roots, revocations.as_deref())
+    }
+
+    /// As in Envoy, revocation lists must be current, and there must be one of each authority of a chain, or none at all.
+    pub fn authorities_of_pem(roots: &[u8], revocations: Option<&[u8]>) -> Result<Self, Invalid> {
+        let lists = CertificateRevocationListDer::pem_slice_iter(revocations.unwrap_or_default());
+        let lists = lists.collect::<Result<Vec<_>, _>>().unwrap_or_default();
+        if revocations.is_some() && lists.is_empty() {
+            return Err(Invalid::bad("crl", "is not a PEM revocation list"));
+        }
+        let roots = tls::web::authorities(roots).map_err(|error| Invalid::bad("trusted_ca", error))?;
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), tls::provider());
+        let verifier = verifier.with_crls(lists).enforce_revocation_expiration().build();
+        verifier.map(Self::Authorities).map_err(|error| Invalid::bad("trusted_ca", error))
+    }
+
+    fn certificate(mut certificate: TlsCertificate) -> Result<Self, Invalid> {
+        let chain = inline("certificate_chain", certificate.certificate_chain.take())?;
+        let key = inline("private_key", certificate.private_key.take())?;
+        reject_unread_fields(&certificate)?;
+        Self::certificate_of_pem(&chain, &key)
+    }
+
+    pub fn certificate_of_pem(chain: &[u8], key: &[u8]) -> Result<Self, Invalid> {
+        let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<Vec<_>, _>>();
+        let chain = chain.ok().filter(|chain| !chain.is_empty());
+        let chain = chain.ok_or_else(|| Invalid::bad("certificate_chain", "is not a PEM certificate chain"))?;
+        let key = PrivateKeyDer::from_pem_slice(key);
+        let key = key.map_err(|_| Invalid::bad("private_key", "is not a PEM private key"))?;
+        let certificate = CertifiedKey::from_der(chain, key, &tls::provider());
+        let certificate = certificate.map_err(|error| Invalid::bad("private_key", error))?;
+        Ok(Self::Certificate(Arc::new(certificate)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::envoy::config::core::v3::{DataSource, data_source::Specifier};
+    use rcgen::generate_simple_self_signed;
+
+    use super::*;
+
+    #[test]
+    fn a_certificate_needs_its_own_key() {
+        let [one, other] = [(); 2].map(|()| generate_simple_self_signed(["shop.example".to_owned()]).expect("a key"));
+        let source =
+            |text: String| Some(DataSource { specifier: Some(Specifier::InlineString(text)), ..Default::default() });
+        let secret = |chain: String, key: String| {
+            let certificate =
+                TlsCertificate { certificate_chain: source(chain), private_key: source(key), ..Default::default() };
+            Secret::compile(WireSecret { name: "shop".to_owned(), r#type: Some(Type::TlsCertificate(certificate)) })
+        };
+        let (chain, key) = (one.cert.pem(), one.signing_key.serialize_pem());
+        let compiled = secret(chain.clone(), key.clone()).expect("valid");
+        let SecretContent::Certificate(certificate) = compiled.content else { panic!("{:?}", compiled.content) };
+        assert_eq!((&*compiled.name, &certificate.cert[0]), ("shop", one.cert.der()));
+        for (chain, key, reason) in [
+            (String::new(), key.clone(), "certificate_chain"),
+            (chain.clone(), String::new(), "private_key"),
+            (chain, other.signing_key.serialize_pem(), "private_key"),
+        ] {
+            let refused = secret(chain, key).expect_err("refused").to_string();
+            assert!(refused.starts_with(reason) && !refused.contains("BEGIN"), "{refused}");
+        }
+    }
+}

@@ -1,0 +1,391 @@
+//! TLS contexts: which certificate the proxy shows, and which peers it accepts.
+//!
+//! - A context refers to certificates by name. `default` is the proxy's own certificate and `ROOTCA` the roots of the
+//!   mesh. The proxy always has both.
+//! - Towards clients, a context may name any other certificate, which then comes by ADS or from a file. So do the authorities
+//!   that issue the certificates of such clients. These certificates prove no identity in the mesh.
+
+use std::{
+    mem,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use proto::envoy::{
+    config::core::v3::{
+        DataSource, TransportSocket, config_source::ConfigSourceSpecifier, data_source::Specifier,
+        transport_socket::ConfigType,
+    },
+    extensions::transport_sockets::{
+        raw_buffer::v3::RawBuffer,
+        tls::v3::{
+            CertificateValidationContext, CommonTlsContext, DownstreamTlsContext, SdsSecretConfig,
+            SubjectAltNameMatcher, TlsParameters, UpstreamTlsContext, common_tls_context::ValidationContextType,
+            subject_alt_name_matcher::SanType,
+        },
+    },
+    r#type::matcher::v3::string_matcher::MatchPattern,
+};
+use tls::web::Trust;
+use types::SpiffeId;
+
+use super::{
+    EdgeTls,
+    secret::{MESH_ROOTS, federated_domain},
+    wire::{Invalid, flag, inline, reject_unread_fields, unpack},
+};
+
+const OWN_CERTIFICATE: &str = "default";
+/// The file in which Envoy finds the authorities that its host trusts.
+const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
+
+/// How the proxy connects to an endpoint below HTTP.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Transport {
+    Plain,
+    Tls(UpstreamTls),
+    Web(WebTls),
+}
+
+impl Transport {
+    /// The secret with the roots of the endpoint's trust domain, if it is in another cluster.
+    pub(crate) fn federated_roots(&self) -> Option<&Arc<str>> {
+        if let Self::Tls(context) = self { context.peers.federated_roots() } else { None }
+    }
+}
+
+/// TLS towards a server outside of the mesh.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct WebTls {
+    pub(crate) sni: Option<String>,
+    pub trust: Trust,
+    /// The server's certificate must be valid for one of these DNS names and URIs. Empty: for the one in `sni`.
+    pub names: Vec<String>,
+    /// The files of the proxy's certificate and key.
+    pub(crate) identity: Option<(PathBuf, PathBuf)>,
+    /// The secret with the proxy's certificate and key, instead of files.
+    pub secret: Option<Arc<str>>,
+    /// The file with revocation lists, if `trust` is a file.
+    pub(crate) revocations: Option<PathBuf>,
+    pub(crate) alpn: Vec<Vec<u8>>,
+}
+
+/// Mutual TLS towards an endpoint.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct UpstreamTls {
+    pub(crate) sni: Option<String>,
+    /// The identities that an endpoint may have.
+    pub peers: Peers,
+    pub(crate) alpn: Vec<Vec<u8>>,
+}
+
+/// TLS towards a client.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum DownstreamTls {
+    /// With the proxy's own certificate. A client with a certificate must be one of `peers`.
+    Mesh {
+        require_client_certificate: bool,
+        peers: Peers,
+        alpn: Vec<Vec<u8>>,
+    },
+    Edge(Box<EdgeTls>),
+}
+
+impl DownstreamTls {
+    /// The identities that clients may have. `None` if their certificates prove no identity in the mesh.
+    pub fn peers(&self) -> Option<&Peers> {
+        if let Self::Mesh { peers, .. } = self { Some(peers) } else { None }
+    }
+}
+
+/// The certificate that the proxy shows.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Certificate {
+    /// The proxy's own, which proves its identity in the mesh.
+    Own,
+    /// The secret of this name.
+    Secret(Arc<str>),
+}
+
+/// The identities that are accepted.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Peers {
+    /// Every identity of the trust domain.
+    Any,
+    OneOf(Vec<SpiffeId>),
+    /// SPIFFE IDs with this prefix.
+    Under(String),
+    /// Identities of another trust domain.
+    Federated {
+        /// The secret with its roots, `spiffe://TRUST_DOMAIN`.
+        roots: Arc<str>,
+        among: Box<Self>,
+    },
+}
+
+impl Peers {
+    pub fn accept(&self, peer: &SpiffeId) -> bool {
+        match self {
+            Self::Any => true,
+            Self::OneOf(peers) => peers.contains(peer),
+            Self::Under(prefix) => peer.to_string().starts_with(prefix),
+            Self::Federated { roots, among } => {
+                federated_domain(roots) == Some(peer.trust_domain().as_str()) && among.accept(peer)
+            }
+        }
+    }
+
+    /// What the handshake demands. [`Self::accept`] decides the rest.
+    pub fn expect(&self) -> tls::Expect {
+        match self {
+            Self::Any | Self::Under(_) => tls::Expect::OwnTrustDomain,
+            Self::OneOf(peers) => tls::Expect::OneOf(peers.clone()),
+            Self::Federated { .. } => tls::Expect::AnyTrustDomain,
+        }
+    }
+
+    /// The secret with their roots, if they are of another trust domain.
+    pub(crate) fn federated_roots(&self) -> Option<&Arc<str>> {
+        if let Self::Federated { roots, .. } = self { Some(roots) } else { None }
+    }
+}
+
+/// Reads an upstream transport socket.
+pub(crate) fn upstream(mut socket: TransportSocket) -> Result<Transport, Invalid> {
+    let Some(ConfigType::TypedConfig(config)) = socket.config_type.take() else {
+        return match socket.name.as_str() {
+            "envoy.transport_sockets.raw_buffer" => Ok(Transport::Plain),
+            name => Err(Invalid::Unsupported(format!("transport socket {name:?}"))),
+        };
+    };
+    if unpack::<RawBuffer>(&config).is_ok() {
+        return Ok(Transport::Plain);
+    }
+    let mut context: UpstreamTlsContext = unpack(&config)?;
+    if context.common_tls_context.as_ref().is_some_and(is_web) {
+        return web(context).map(Transport::Web);
+    }
+    let common = common(context.common_tls_context.take().ok_or(Invalid::Missing("common_tls_context"))?)?;
+    if let Certificate::Secret(name) = common.certificate {
+        return Err(Invalid::Unsupported(format!("certificate {name:?} towards endpoints, other than \"default\",")));
+    }
+    let peers = match common.validation {
+        None => Peers::Any,
+        Some(Validation::Mesh(peers)) => peers,
+        Some(Validation::Secret(name)) => {
+            return Err(Invalid::Unsupported(format!("validation context {name:?} towards endpoints")));
+        }
+    };
+    let sni = Some(mem::take(&mut context.sni)).filter(|sni| !sni.is_empty());
+    reject_unread_fields(&context)?;
+    Ok(Transport::Tls(UpstreamTls { sni, peers, alpn: common.alpn }))
+}
+
+/// Whether a context is for servers outside of the mesh: it does not refer to the certificates of the mesh.
+fn is_web(common: &CommonTlsContext) -> bool {
+    let by_file = matches!(common.validation_context_type, None | Some(ValidationContextType::ValidationContext(_)));
+    by_file && common.tls_certificate_sds_secret_configs.iter().all(|secret| secret.sds_config.is_some())
+}
+
+fn web(mut context: UpstreamTlsContext) -> Result<WebTls, Invalid> {
+    let mut common = context.common_tls_context.take().unwrap_or_default();
+    let mut certificates = mem::take(&mut common.tls_certificates);
+    let identity = certificates.pop().map(|mut certificate| {
+        let files = (
+            file("certificate_chain", certificate.certificate_chain.take())?,
+            file("private_key", certificate.private_key.take())?,
+        );
+        reject_unread_fields(&certificate)?;
+        Ok::<_, Invalid>(files)
+    });
+    if !certificates.is_empty() {
+        return Err(Invalid::Unsupported("more than one certificate in a TLS context".to_owned()));
+    }
+    let secret = match common.tls_certificate_sds_secret_configs.pop().map(certificate).transpose()? {
+        Some(Certificate::Secret(name)) => Some(name),
+        Some(Certificate::Own) | None => None,
+    };
+    let ((trust, revocations), names) = match common.validation_context_type.take() {
+        Some(ValidationContextType::ValidationContext(mut validation)) => {
+            let trust = trust(&mut validation)?;
+            let names = mem::take(&mut validation.match_typed_subject_alt_names);
+            reject_unread_fields(&validation)?;
+            (trust, names.into_iter().map(server_name).collect::<Result<_, _>>()?)
+        }
+        _ => ((Trust::Unchecked, None), Vec::new()),
+    };
+    check_versions(common.tls_params.take())?;
+    let web = WebTls {
+        sni: Some(mem::take(&mut context.sni)).filter(|sni| !sni.is_empty()),
+        trust,
+        names,
+        secret,
+        revocations,
+        identity: identity.transpose()?,
+        alpn: mem::take(&mut common.alpn_protocols).into_iter().map(String::into_bytes).collect(),
+    };
+    reject_unread_fields(&common)?;
+    reject_unread_fields(&context)?;
+    Ok(web)
+}
+
+/// The authorities of servers, and the file with their revocation lists.
+fn trust(wire: &mut CertificateValidationContext) -> Result<(Trust, Option<PathBuf>), Invalid> {
+    let (roots, lists) = (wire.trusted_ca.take(), wire.crl.take());
+    // The lists are never used for authorities.
+    wire.only_verify_leaf_cert_crl = false;
+    let Ok(path) = file("trusted_ca", roots.clone()) else {
+        let (authorities, revocations) = (inline("trusted_ca", roots)?.into(), inline("crl", lists)?.into());
+        return Ok((Trust::Pem { authorities, revocations }, None));
+    };
+    let lists = lists.map(|lists| file("crl", Some(lists))).transpose()?;
+    Ok((if path == Path::new(SYSTEM_ROOTS) && lists.is_none() { Trust::System } else { Trust::File(path) }, lists))
+}
+
+pub(super) fn file(field: &'static str, source: Option<DataSource>) -> Result<PathBuf, Invalid> {
+    match source.and_then(|source| source.specifier) {
+        Some(Specifier::Filename(path)) => Ok(path.into()),
+        _ => Err(Invalid::Unsupported(format!("{field} other than a file"))),
+    }
+}
+
+fn server_name(name: SubjectAltNameMatcher) -> Result<String, Invalid> {
+    match name.matcher.and_then(|matcher| matcher.match_pattern) {
+        Some(MatchPattern::Exact(text)) if name.san_type == i32::from(SanType::Dns) => Ok(text),
+        Some(MatchPattern::Exact(text)) if name.san_type == i32::from(SanType::Uri) && text.contains("://") => Ok(text),
+        _ => Err(Invalid::Unsupported("a subject alternative name other than an exact DNS name or URI".to_owned())),
+    }
+}
+
+/// Reads a downstream transport socket. `None` is plain text.
+pub(crate) fn downstream(socket: Option<TransportSocket>) -> Result<Option<DownstreamTls>, Invalid> {
+    let Some(mut socket) = socket else { return Ok(None) };
+    let Some(ConfigType::TypedConfig(config)) = socket.config_type.take() else {
+        return match socket.name.as_str() {
+            "envoy.transport_sockets.raw_buffer" => Ok(None),
+            name => Err(Invalid::Unsupported(format!("transport socket {name:?}"))),
+        };
+    };
+    if unpack::<RawBuffer>(&config).is_ok() {
+        return Ok(None);
+    }
+    let mut context: DownstreamTlsContext = unpack(&config)?;
+    let mut wire = context.common_tls_context.take().ok_or(Invalid::Missing("common_tls_context"))?;
+    let require_client_certificate = flag(context.require_client_certificate.take());
+    reject_unread_fields(&context)?;
+    if EdgeTls::is_meant(&wire) {
+        return Ok(Some(DownstreamTls::Edge(Box::new(EdgeTls::compile(wire, require_client_certificate)?))));
+    }
+    // Cipher suites count up to TLS 1.2, which the proxy never speaks within the mesh.
+    wire.tls_params.get_or_insert_default().cipher_suites.clear();
+    let common = common(wire)?;
+    let peers = match common.validation {
+        None => Peers::Any,
+        Some(Validation::Mesh(peers)) => peers,
+        Some(Validation::Secret(name)) => {
+            return Err(Invalid::Unsupported(format!("validation context {name:?} with the proxy's own certificate")));
+        }
+    };
+    Ok(Some(DownstreamTls::Mesh { require_client_certificate, peers, alpn: common.alpn }))
+}
+
+struct Common {
+    certificate: Certificate,
+    validation: Option<Validation>,
+    alpn: Vec<Vec<u8>>,
+}
+
+/// By whose authorities a peer's certificate is checked.
+enum Validation {
+    Mesh(Peers),
+    /// Those of the secret with this name.
+    Secret(Arc<str>),
+}
+
+fn common(mut wire: CommonTlsContext) -> Result<Common, Invalid> {
+    check_versions(wire.tls_params.take())?;
+    let mut certificates = mem::take(&mut wire.tls_certificate_sds_secret_configs);
+    let certificate = certificates.pop().map_or(Ok(Certificate::Own), certificate)?;
+    if !certificates.is_empty() {
+        return Err(Invalid::Unsupported("more than one certificate in a TLS context".to_owned()));
+    }
+    let validation = match wire.validation_context_type.take() {
+        None => None,
+        Some(ValidationContextType::ValidationContextSdsSecretConfig(secret)) => Some(validation(secret)?),
+        Some(ValidationContextType::CombinedValidationContext(mut combined)) => {
+            let secret = combined.validation_context_sds_secret_config.take();
+            let secret = validation(secret.ok_or(Invalid::Missing("validation_context_sds_secret_config"))?)?;
+            let peers = peers(combined.default_validation_context.take().unwrap_or_default())?;
+            reject_unread_fields(&combined)?;
+            match secret {
+                Validation::Mesh(_) => Some(Validation::Mesh(peers)),
+                Validation::Secret(roots) if federated_domain(&roots).is_some() => {
+                    Some(Validation::Mesh(Peers::Federated { roots, among: Box::new(peers) }))
+                }
+                Validation::Secret(_) if peers == Peers::Any => Some(secret),
+                Validation::Secret(name) => {
+                    return Err(Invalid::Unsupported(format!("names of peers together with authorities {name:?}")));
+                }
+            }
+        }
+        Some(_) => return Err(Invalid::Unsupported("a validation context other than ROOTCA".to_owned())),
+    };
+    let alpn = mem::take(&mut wire.alpn_protocols).into_iter().map(String::into_bytes).collect();
+    reject_unread_fields(&wire)?;
+    Ok(Common { certificate, validation, alpn })
+}
+
+/// The proxy speaks TLS 1.3, so the context must allow it.
+fn check_versions(parameters: Option<TlsParameters>) -> Result<(), Invalid> {
+    let mut parameters = parameters.unwrap_or_default();
+    let least = mem::take(&mut parameters.tls_minimum_protocol_version);
+    let most = mem::take(&mut parameters.tls_maximum_protocol_version);
+    if !matches!(least, 0 | 3 | 4) || !matches!(most, 0 | 4) {
+        return Err(Invalid::Unsupported("TlsParameters without TLS 1.3".to_owned()));
+    }
+    reject_unread_fields(&parameters)
+}
+
+fn certificate(secret: SdsSecretConfig) -> Result<Certificate, Invalid> {
+    match secret.sds_config.map(|source| source.config_source_specifier) {
+        None if secret.name == OWN_CERTIFICATE => Ok(Certificate::Own),
+        None => Err(Invalid::Unsupported(format!("static certificate {:?}, other than \"default\",", secret.name))),
+        Some(Some(ConfigSourceSpecifier::Ads(_))) => Ok(Certificate::Secret(secret.name.into())),
+        Some(_) => Err(Invalid::Unsupported(format!("certificate {:?} from a source other than ADS", secret.name))),
+    }
+}
+
+fn validation(secret: SdsSecretConfig) -> Result<Validation, Invalid> {
+    match secret.sds_config.map(|source| source.config_source_specifier) {
+        None if secret.name == MESH_ROOTS => Ok(Validation::Mesh(Peers::Any)),
+        Some(Some(ConfigSourceSpecifier::Ads(_))) => Ok(Validation::Secret(secret.name.into())),
+        _ => Err(Invalid::Unsupported(format!(
+            "validation context {:?}, other than static \"ROOTCA\" or one from ADS,",
+            secret.name
+        ))),
+    }
+}
+
+fn peers(mut wire: CertificateValidationContext) -> Result<Peers, Invalid> {
+    let (mut exact, mut prefixes) = (Vec::new(), Vec::new());
+    for name in mem::take(&mut wire.match_typed_subject_alt_names) {
+        let pattern = name.matcher.and_then(|matcher| matcher.match_pattern);
+        match pattern.filter(|_| name.san_type == i32::from(SanType::Uri)) {
+            Some(MatchPattern::Exact(uri)) => {
+                let id = SpiffeId::parse(&uri).map_err(|error| Invalid::bad("match_typed_subject_alt_names", error))?;
+                exact.push(id);
+            }
+            Some(MatchPattern::Prefix(prefix)) => prefixes.push(prefix),
+            _ => return Err(Invalid::Unsupported("a subject alternative name other than a URI".to_owned())),
+        }
+    }
+    reject_unread_fields(&wire)?;
+    exact.sort();
+    exact.dedup();
+    match (exact.is_empty(), prefixes.pop()) {
+        (true, None) => Ok(Peers::Any),
+        (false, None) => Ok(Peers::OneOf(exact)),
+        (true, Some(prefix)) if prefixes.is_empty() => Ok(Peers::Under(prefix)),
+        _ => Err(Invalid::Unsupported("more than one prefix of subject alternative names".to_owned())),
+    }
+}

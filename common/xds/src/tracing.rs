@@ -1,0 +1,195 @@
+//! Tracing: which requests become spans, and what these say.
+
+use std::{mem, sync::Arc};
+
+use http::{HeaderName, HeaderValue};
+use proto::envoy::{
+    config::{
+        core::v3::{GrpcService, HeaderValue as WireHeader, grpc_service::TargetSpecifier},
+        trace::v3::{OpenTelemetryConfig, tracing::http::ConfigType},
+    },
+    extensions::filters::network::http_connection_manager::v3::http_connection_manager::Tracing as Wire,
+    r#type::{
+        tracing::v3::{CustomTag, custom_tag},
+        v3::Percent,
+    },
+};
+
+use super::{
+    Record,
+    format::Format,
+    matcher::Share,
+    wire::{Invalid, Within, flag, number, reject_unread_fields, unpack},
+};
+
+/// The cluster that stands for the member to which the proxy is connected.
+const MEMBERS: &str = "mesh";
+/// Envoy's longest path in a span, bytes.
+const PATH_BYTES_MAX: u32 = 256;
+
+/// How an HTTP connection manager traces.
+#[derive(Clone, Debug)]
+pub struct Tracing {
+    /// Of the requests that begin a trace.
+    random: Share,
+    /// Of the requests for whose trace the client asks.
+    client: Share,
+    /// Of all those.
+    overall: Share,
+    pub path_bytes_max: usize,
+    /// Spans for the request that arrives and for each that is sent, whatever the direction.
+    pub is_hop: bool,
+    /// Endpoints learn of the trace.
+    pub propagates: bool,
+    operation: Option<Format>,
+    upstream_operation: Option<Format>,
+    tags: Vec<(String, Format)>,
+    pub target: Arc<SpanTarget>,
+}
+
+/// Where spans go, and for whom.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct SpanTarget {
+    /// Empty: the proxy's workload.
+    pub service_name: String,
+    /// The metadata of each call.
+    pub metadata: Vec<(String, String)>,
+}
+
+impl Tracing {
+    /// `None` if no provider is named.
+    pub(crate) fn compile(mut wire: Wire) -> Result<Option<Self>, Invalid> {
+        let Some(provider) = wire.provider.take() else { return Ok(None) };
+        let Some(ConfigType::TypedConfig(config)) = provider.config_type else {
+            return Err(Invalid::Missing("provider.typed_config"));
+        };
+        let config = unpack(&config).within(|| format!("provider {:?}", provider.name))?;
+        let format = |text: String| (!text.is_empty()).then(|| Format::compile(&text)).transpose();
+        let tracing = Self {
+            random: share(wire.random_sampling.take()),
+            client: share(wire.client_sampling.take()),
+            overall: share(wire.overall_sampling.take()),
+            path_bytes_max: number(wire.max_path_tag_length.take()).unwrap_or(PATH_BYTES_MAX) as usize,
+            is_hop: flag(wire.spawn_upstream_span.take()),
+            propagates: !mem::take(&mut wire.no_context_propagation),
+            operation: format(mem::take(&mut wire.operation))?,
+            upstream_operation: format(mem::take(&mut wire.upstream_operation))?,
+            tags: mem::take(&mut wire.custom_tags).into_iter().map(tag).collect::<Result<_, _>>()?,
+            target: Arc::new(target(config)?),
+        };
+        // Spans have all that is known anyway.
+        wire.verbose = false;
+        reject_unread_fields(&wire)?;
+        Ok(Some(tracing))
+    }
+
+    /// Decides at random whether a request begins a trace that is recorded. `asked`: its client asks for that.
+    pub fn samples(&self, asked: bool) -> bool {
+        ((asked && self.client.draw()) || self.random.draw()) && self.overall.draw()
+    }
+
+    /// The configured name of a span. `sent`: of a request that the proxy sends.
+    pub fn operation(&self, record: &Record, sent: bool) -> Option<String> {
+        let format = if sent { &self.upstream_operation } else { &self.operation };
+        format.as_ref().map(|format| format.text(record, ""))
+    }
+
+    /// The custom tags that the record has.
+    pub fn tags(&self, record: &Record) -> impl Iterator<Item = (&str, String)> {
+        let tags = self.tags.iter().map(|(name, format)| (name.as_str(), format.text(record, "")));
+        tags.filter(|(_, value)| !value.is_empty())
+    }
+}
+
+fn share(percent: Option<Percent>) -> Share {
+    Share::percent(percent.map_or(100.0, |percent| percent.value))
+}
+
+fn target(mut wire: OpenTelemetryConfig) -> Result<SpanTarget, Invalid> {
+    let service = wire.grpc_service.take().ok_or(Invalid::Missing("grpc_service"))?;
+    let target = SpanTarget { service_name: mem::take(&mut wire.service_name), metadata: member_service(service)? };
+    // The proxy has a queue of its own.
+    wire.max_cache_size = None;
+    reject_unread_fields(&wire)?;
+    Ok(target)
+}
+
+/// Accepts a service that the members of the cluster offer. Returns the metadata of its calls.
+pub(super) fn member_service(mut wire: GrpcService) -> Result<Vec<(String, String)>, Invalid> {
+    match wire.target_specifier.take() {
+        Some(TargetSpecifier::EnvoyGrpc(service)) if service.cluster_name == MEMBERS => {}
+        _ => return Err(Invalid::Unsupported(format!("a grpc_service other than that of the cluster {MEMBERS:?}"))),
+    }
+    // The proxy's own connection to the member has its own timeouts.
+    wire.timeout = None;
+    let pair = |header: WireHeader| {
+        let valid = header.key.parse::<HeaderName>().is_ok() && HeaderValue::from_str(&header.value).is_ok();
+        if valid { Ok((header.key, header.value)) } else { Err(Invalid::bad("initial_metadata", header.key)) }
+    };
+    let metadata = mem::take(&mut wire.initial_metadata).into_iter().map(pair).collect::<Result<_, _>>()?;
+    reject_unread_fields(&wire)?;
+    Ok(metadata)
+}
+
+fn tag(wire: CustomTag) -> Result<(String, Format), Invalid> {
+    use custom_tag::Type;
+    let format = match wire.r#type {
+        Some(Type::Literal(literal)) => Format::literal(literal.value),
+        Some(Type::Environment(variable)) => {
+            Format::literal(std::env::var(&variable.name).unwrap_or(variable.default_value))
+        }
+        Some(Type::RequestHeader(header)) => Format::header(&header.name, header.default_value)?,
+        Some(Type::Value(format)) => Format::compile(&format)?,
+        Some(Type::Metadata(_)) | None => {
+            return Err(Invalid::Unsupported(format!("the type of the custom tag {:?}", wire.tag)));
+        }
+    };
+    Ok((wire.tag, format))
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::{Message, Name};
+    use proto::{
+        envoy::config::{core::v3::grpc_service::EnvoyGrpc, trace::v3::tracing::Http},
+        google::protobuf::Any,
+    };
+
+    use super::*;
+
+    fn wire(cluster: &str) -> Wire {
+        let grpc = EnvoyGrpc { cluster_name: cluster.to_owned(), ..EnvoyGrpc::default() };
+        let metadata = WireHeader { key: "x-to".to_owned(), value: "a".to_owned(), ..WireHeader::default() };
+        let service = GrpcService {
+            target_specifier: Some(TargetSpecifier::EnvoyGrpc(grpc)),
+            initial_metadata: vec![metadata],
+            ..GrpcService::default()
+        };
+        let config = OpenTelemetryConfig { grpc_service: Some(service), ..OpenTelemetryConfig::default() };
+        let config = Any { type_url: OpenTelemetryConfig::type_url(), value: config.encode_to_vec() };
+        let provider = Http { name: "otel".to_owned(), config_type: Some(ConfigType::TypedConfig(config)) };
+        Wire { provider: Some(provider), ..Wire::default() }
+    }
+
+    #[test]
+    fn sampling_is_a_share_of_requests_and_a_limit_for_all() {
+        let none = Some(Percent { value: 0.0 });
+        let compile = |wire| Tracing::compile(wire).expect("valid").expect("there is a provider");
+        let all = compile(wire("mesh"));
+        assert!(all.samples(false));
+        assert_eq!(all.target.metadata, [("x-to".to_owned(), "a".to_owned())]);
+        let asked = compile(Wire { random_sampling: none, ..wire("mesh") });
+        assert!(asked.samples(true) && !asked.samples(false));
+        let off = compile(Wire { overall_sampling: none, ..wire("mesh") });
+        assert!(!off.samples(true) && !off.samples(false));
+    }
+
+    #[test]
+    fn other_clusters_and_unknown_settings_are_refused() {
+        let reason = |wire| Tracing::compile(wire).expect_err("refused").to_string();
+        assert!(reason(wire("collector")).contains("\"mesh\""));
+        let tag = CustomTag { tag: "team".to_owned(), r#type: None };
+        assert!(reason(Wire { custom_tags: vec![tag], ..wire("mesh") }).contains("\"team\""));
+        assert!(Tracing::compile(Wire::default()).expect("valid").is_none());
+    }
+}

@@ -1,0 +1,70 @@
+//! Whether a proxy with certain filters would accept a request, without one that runs.
+
+use std::{net::SocketAddr, sync::Arc};
+
+use http::Request;
+use proto::envoy::extensions::filters::network::http_connection_manager::v3::HttpConnectionManager;
+
+use crate::{
+    Audited, ConnectionInfo, Decision, Decisive, Direction, FilterRequest, HttpConfig, Question,
+    normalize::{RequestRules, URI_BYTES_MAX, normalize},
+};
+
+/// What a proxy decides about a request.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Verdict {
+    /// Whether the request passes all filters.
+    pub is_allowed: bool,
+    /// The rules that decided, in order.
+    pub rules: Vec<String>,
+    /// The rules because of which a proxy asks another service, which may still refuse the request. They name its provider.
+    pub asking: Vec<String>,
+    /// The rules that audit the request.
+    pub auditing: Vec<String>,
+}
+
+/// Shows a request to the filters of an inbound port, as its proxy would after it has normalized the request. No service is
+/// asked. `caller`: its SPIFFE ID.
+///
+/// # Errors
+/// A text for people, if the request is malformed, or this release does not know a filter.
+pub fn verdict(
+    manager: HttpConnectionManager,
+    request: Request<()>,
+    caller: Option<&str>,
+    address: SocketAddr,
+) -> Result<Verdict, String> {
+    let (mut head, ()) = request.into_parts();
+    let config = HttpConfig::compile(manager, Direction::Inbound).map_err(|error| error.to_string())?;
+    let rules = RequestRules { uri_bytes_max: URI_BYTES_MAX, paths: config.paths };
+    normalize(&mut head, rules).map_err(|error| format!("the proxy refuses the request: {error}"))?;
+    let connection = ConnectionInfo {
+        peer_address: address,
+        local_address: address,
+        peer_identity: caller.map(Arc::from),
+        certificate: None,
+        tls: caller.is_some(),
+        server_name: None,
+    };
+    head.extensions.insert(Decisive::default());
+    let (mut is_allowed, mut asking) = (true, Vec::new());
+    for filter in config.filters.of_route(None) {
+        let mut request = FilterRequest { head: &mut head, connection: &connection, client: |_| None };
+        match filter.request(&mut request) {
+            Decision::Answer(answer) => {
+                is_allowed = false;
+                let details = answer.details.as_deref().map(str::to_owned);
+                head.extensions.get_or_insert_default::<Decisive>().0.extend(details);
+                break;
+            }
+            Decision::Ask(Question { authorizer, rule }) if !authorizer.is_trial => {
+                asking.push(rule.map_or_else(|| authorizer.asks.name.to_string(), |rule| rule.to_string()));
+            }
+            Decision::Ask(_) | Decision::Continue | Decision::Delay(..) | Decision::RouteAgain => {}
+        }
+    }
+    let rules = head.extensions.remove::<Decisive>().unwrap_or_default().0;
+    let audited = head.extensions.remove::<Audited>().unwrap_or_default().0;
+    let auditing = audited.iter().map(ToString::to_string).collect();
+    Ok(Verdict { is_allowed, rules, asking, auditing })
+}

@@ -1,0 +1,217 @@
+//! The xDS client: gets the configuration from the server and makes it serve.
+//!
+//! Owns: the delta ADS stream, the accepted resources, the current snapshot, and the copy on disk.
+//! In:   resources from the server, or from disk at start.
+//! Out:  a snapshot for `http` and `tcp`, listeners for `listener`, and an ACK or NACK for each response.
+//!
+//! - Resources of one response are accepted one by one: a bad one is refused by name, the good ones serve. Of a route
+//!   table, so are the virtual hosts.
+//! - A resource that arrives again unchanged changes nothing; connections stay open.
+//! - Without the server, the last accepted configuration serves, also after a restart.
+
+mod disk;
+mod node;
+mod on_demand;
+mod resources;
+mod session;
+mod snapshot;
+mod types;
+
+use std::{collections::BTreeSet, net::SocketAddr, pin::pin, sync::Arc, time::Instant};
+
+use proto::google::protobuf::Any;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use xds::{Invalid, MESH_ROOTS, MeshRoots, unpack};
+
+use crate::{
+    identity::Trust,
+    listener::Listeners,
+    servers::Links,
+    settings::Config,
+    state_dir::StateDir,
+    telemetry::{Part, SharedFlag},
+    worker::{Shared, Workers},
+};
+
+pub(crate) use disk::keep_on_disk;
+pub(crate) use node::node;
+pub(crate) use on_demand::AwaitedHosts;
+pub(crate) use resources::{NamedResource, Resources};
+pub(crate) use snapshot::{Refused, Snapshot, SnapshotBuilder};
+pub(crate) use types::{RESOURCE_TYPES, ResourceType};
+
+/// The xDS client. Nothing else changes the serving configuration.
+pub(crate) struct Client {
+    config: Config,
+    builder: SnapshotBuilder,
+    pub(crate) resources: Resources,
+    listeners: Listeners,
+    workers: Arc<Workers>,
+    shared: Arc<Shared>,
+    trust: Trust,
+    ready: Arc<SharedFlag>,
+    open: watch::Sender<BTreeSet<SocketAddr>>,
+    /// When to apply the configuration again without a message from the server.
+    apply_again: Option<Instant>,
+    /// Whether the log has said that no Service uses a port.
+    was_unserved: bool,
+}
+
+impl Client {
+    pub(crate) fn new(
+        config: Config,
+        builder: SnapshotBuilder,
+        workers: Arc<Workers>,
+        shared: Arc<Shared>,
+        trust: Trust,
+        ready: Arc<SharedFlag>,
+    ) -> Self {
+        let (listeners, resources) = (Listeners::new(shared.clone(), &config), Resources::default());
+        let open = watch::Sender::default();
+        Self {
+            config,
+            builder,
+            resources,
+            listeners,
+            workers,
+            shared,
+            trust,
+            ready,
+            open,
+            apply_again: None,
+            was_unserved: false,
+        }
+    }
+
+    /// The addresses of the open listeners.
+    pub(crate) fn open_listeners(&self) -> watch::Receiver<BTreeSet<SocketAddr>> {
+        self.open.subscribe()
+    }
+
+    /// Serves the configuration on disk until the server sends a newer one.
+    pub(crate) fn restore(&mut self, dir: &StateDir) {
+        let saved = match disk::load(dir) {
+            Ok(saved) => saved,
+            Err(error) => {
+                return tracing::warn!(%error, "cannot read the saved configuration, waiting for the server's");
+            }
+        };
+        if saved.is_empty() {
+            return;
+        }
+        // The roots are restored from their own file, and sent again.
+        for resource in saved.into_iter().filter(|resource| !resource.is_roots()) {
+            let name = resource.name.clone();
+            if let Err(error) = self.accept(resource) {
+                tracing::warn!(resource = name, %error, "saved resource refused");
+            }
+        }
+        self.apply();
+        tracing::info!("serving the saved configuration");
+    }
+
+    /// Follows the server until `stop`, then closes the listeners.
+    pub(crate) async fn run(mut self, mut links: Links, stop: CancellationToken) {
+        while let Some(link) = self.apply_while(links.next(), &stop).await {
+            let end = session::run(&mut self, &link, &stop).await;
+            self.shared.telemetry.gauges.xds_connected.set(false);
+            match end {
+                Ok(()) => break,
+                Err(_) if link.has_expired() => {}
+                Err(error) => tracing::warn!(%error, "configuration stream ended, serving the last configuration"),
+            }
+            link.lost.cancel();
+        }
+        self.listeners.close();
+    }
+
+    /// Waits for `work`, and applies the configuration whenever it is due meanwhile. `None` after `stop`.
+    async fn apply_while<T>(&mut self, work: impl Future<Output = T>, stop: &CancellationToken) -> Option<T> {
+        let mut work = pin!(work);
+        let endpoints_changed = self.builder.endpoints_changed();
+        loop {
+            tokio::select! {
+                () = stop.cancelled() => return None,
+                done = &mut work => return Some(done),
+                () = endpoints_changed.notified() => {}
+                () = sleep_until(self.apply_again) => {}
+            }
+            self.apply();
+        }
+    }
+
+    fn accept(&mut self, mut resource: NamedResource) -> Result<(), Refused> {
+        if resource.is_roots() {
+            accept_roots(&self.trust, &resource.any)?;
+            self.resources.insert(resource);
+            return Ok(());
+        }
+        let NamedResource { resource_type, name, any, .. } = &resource;
+        let mut refused = None;
+        if !self.resources.contains(resource_type, name, any) {
+            match self.builder.accept(resource_type, name, any, Instant::now()) {
+                Err(Refused::Whole(reason)) => return Err(reason.into()),
+                outcome => refused = outcome.err(),
+            }
+        }
+        if refused.is_some() {
+            // Without a version, the next session gets the resource again, and refuses its parts again.
+            resource.version.clear();
+        }
+        self.resources.insert(resource);
+        refused.map_or(Ok(()), Err)
+    }
+
+    fn remove(&mut self, resource_type: &ResourceType, name: &str) {
+        self.builder.remove(resource_type, name);
+        self.resources.remove(resource_type, name);
+    }
+
+    /// Makes the accepted resources serve.
+    fn apply(&mut self) {
+        let built = self.builder.build(Instant::now());
+        let federated = built.snapshot.secrets.values().filter_map(|secret| secret.federated().cloned());
+        self.shared.credentials.replace_federated(&federated.collect::<Vec<_>>());
+        self.shared.snapshot.store(built.snapshot);
+        self.shared.awaited_hosts.snapshot_replaced.notify_waiters();
+        let unused = |port| format!("no Service uses inbound port {port}: check its selector, --labels and --inbound");
+        let unserved: Vec<_> = self.builder.unserved_ports().collect();
+        // A Service that the server creates comes with the registration.
+        if !unserved.is_empty() && !self.config.asks_for_service() && !std::mem::replace(&mut self.was_unserved, true) {
+            tracing::warn!(
+                port = unserved.join(", "),
+                "no Service sends requests to this port of the workload: a Service needs the workload's labels as its \
+                 selector, and the name or number of an --inbound port as a targetPort"
+            );
+        }
+        self.shared.telemetry.problems.set(Part::Service, unserved.into_iter().map(unused));
+        let bind_again = self.listeners.apply(&self.workers, &built.listeners);
+        self.apply_again = built.build_again.into_iter().chain(bind_again).min();
+        let has_listeners = !built.listeners.is_empty() || !self.config.has_ports();
+        let complete = self.apply_again.is_none() && has_listeners;
+        if complete && !self.ready.get() {
+            self.ready.set(true);
+            tracing::info!(listeners = ?self.listeners.names(), "ready");
+            self.listeners.close_unused();
+            self.config.ready.cancel();
+        }
+        self.resources.mark_changed();
+        let open = self.listeners.addresses();
+        self.open.send_if_modified(|known| std::mem::replace(known, open) != *known);
+    }
+}
+
+/// Takes over the secret [`MESH_ROOTS`], and saves it.
+pub(crate) fn accept_roots(trust: &Trust, any: &Any) -> Result<(), Invalid> {
+    let MeshRoots { roots, revocations } = MeshRoots::compile(unpack(any)?)?;
+    trust.replace(&roots, &revocations).map_err(|error| Invalid::bad(MESH_ROOTS, error))
+}
+
+/// Sleeps until `time`, or for ever without one.
+async fn sleep_until(time: Option<Instant>) {
+    match time {
+        Some(time) => tokio::time::sleep_until(time.into()).await,
+        None => std::future::pending().await,
+    }
+}

@@ -1,0 +1,209 @@
+//! Loads the hosts of a large mesh when the workload calls them.
+//!
+//! Owns: the hosts that requests wait for, the subscribed ones, and when each was used.
+//! In:   [`Shared::load_host`] from requests, captured connections and DNS questions.
+//! Out:  subscriptions to route tables `http_proxy/HOST`. The server adds the clusters that they name.
+//!
+//! - The server decides: if its table `http_proxy` lists no domains of the mesh, it is complete.
+//! - A name that may be of the mesh is never treated as an outside one. Without the server's answer, the call fails.
+//! - A host that is loaded, and a name outside of the mesh, need no server and take no lock.
+//! - Of too many hosts, the least recently used one is dropped.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+};
+
+use parking_lot::Mutex;
+use tokio::{sync::Notify, time::timeout};
+use xds::{RouteTable, Routes, without_port};
+
+use super::Snapshot;
+use crate::{resolve::HostFailure, worker::Shared};
+
+/// The route table of the workload's outgoing requests.
+const BASE_TABLE: &str = "http_proxy";
+/// Names that are kept although the mesh has no such host. A program may make up any number of them.
+const UNKNOWN_NAMES_MAX: usize = 32;
+
+/// The host whose routes a table has, if it is loaded on demand.
+pub(super) fn host_of_table(table: &str) -> Option<&str> {
+    table.strip_prefix(BASE_TABLE)?.strip_prefix('/')
+}
+
+fn host_of_authority(authority: &str) -> &str {
+    let host = without_port(authority);
+    host.strip_suffix('.').unwrap_or(host)
+}
+
+impl Shared {
+    /// A snapshot that has all that the mesh knows about the host of `authority`, which is in lower case and may have a port.
+    /// The first call of a host waits for the server.
+    ///
+    /// # Errors
+    /// The host may be of the mesh, and no server has answered in time.
+    pub(crate) async fn load_host(&self, authority: &str) -> Result<Arc<Snapshot>, HostFailure> {
+        let snapshot = self.snapshot.load_full();
+        if !snapshot.lacks(authority) {
+            return Ok(snapshot);
+        }
+        // Boxed, so that the future of every request does not grow by it.
+        let loaded = Box::pin(timeout(self.limits.host_load_timeout, self.await_host(authority))).await;
+        loaded.map_err(|_| HostFailure::NotLoaded(host_of_authority(authority).to_owned()))
+    }
+
+    async fn await_host(&self, authority: &str) -> Arc<Snapshot> {
+        loop {
+            let replaced = self.awaited_hosts.snapshot_replaced.notified();
+            let snapshot = self.snapshot.load_full();
+            if !snapshot.lacks(authority) {
+                return snapshot;
+            }
+            self.awaited_hosts.add(host_of_authority(authority), self.limits.loaded_hosts_max);
+            replaced.await;
+        }
+    }
+}
+
+impl Snapshot {
+    /// The table that routes requests for `authority`. `None` if it is missing: see [`Shared::load_host`].
+    pub(crate) fn route_table<'a>(&'a self, routes: &'a Routes, authority: &str) -> Option<&'a Arc<RouteTable>> {
+        let table = match routes {
+            Routes::Named(name) => self.routes.get(name)?,
+            Routes::Inline(table) => table,
+        };
+        let (Some(domains), Some(loaded)) = (&table.on_demand, &self.loaded) else { return Some(table) };
+        let host = host_of_authority(authority);
+        match loaded.table(host) {
+            Some(own) if own.has_virtual_host(authority) => Some(own),
+            None if domains.contains(host) => None,
+            _ => Some(table),
+        }
+    }
+
+    /// Whether the host of `authority` may be of the mesh, and is not loaded.
+    pub(crate) fn lacks(&self, authority: &str) -> bool {
+        let Some(loaded) = &self.loaded else { return false };
+        let host = host_of_authority(authority);
+        loaded.table(host).is_none() && loaded.base.on_demand.as_ref().is_some_and(|domains| domains.contains(host))
+    }
+}
+
+/// The hosts that calls wait for, on their way from the workers to the xDS client.
+#[derive(Debug, Default)]
+pub(crate) struct AwaitedHosts {
+    hosts: Mutex<HashSet<Arc<str>>>,
+    pub(super) added: Notify,
+    pub(super) snapshot_replaced: Notify,
+}
+
+impl AwaitedHosts {
+    /// If there are too many, the caller tries again with the next snapshot.
+    fn add(&self, host: &str, hosts_max: usize) {
+        let mut hosts = self.hosts.lock();
+        if hosts.len() < hosts_max {
+            hosts.insert(host.into());
+        }
+        drop(hosts);
+        self.added.notify_one();
+    }
+
+    pub(super) fn take(&self) -> HashSet<Arc<str>> {
+        std::mem::take(&mut self.hosts.lock())
+    }
+}
+
+/// When a host was used last, counted in snapshots. So requests read no clock, and rarely write.
+type LastUse = Arc<AtomicU64>;
+
+/// The loaded hosts of a snapshot.
+#[derive(Debug)]
+pub(super) struct LoadedHosts {
+    base: Arc<RouteTable>,
+    hosts: HashMap<Arc<str>, (Arc<RouteTable>, LastUse)>,
+    now: u64,
+}
+
+impl LoadedHosts {
+    /// The table of a host, which counts as used.
+    fn table(&self, host: &str) -> Option<&Arc<RouteTable>> {
+        let (table, used) = self.hosts.get(host)?;
+        if used.load(Relaxed) < self.now {
+            used.store(self.now, Relaxed);
+        }
+        Some(table)
+    }
+}
+
+/// The hosts that the proxy subscribes to.
+#[derive(Debug, Default)]
+pub(super) struct SubscribedHosts {
+    hosts: HashMap<Arc<str>, LastUse>,
+    now: u64,
+}
+
+impl SubscribedHosts {
+    /// Returns whether the host is new.
+    pub(super) fn add(&mut self, host: &str) -> bool {
+        let is_new = !self.hosts.contains_key(host);
+        if is_new {
+            self.hosts.insert(host.into(), Arc::new(AtomicU64::new(self.now + 1)));
+        }
+        is_new
+    }
+
+    pub(super) fn contains(&self, host: &str) -> bool {
+        self.hosts.contains_key(host)
+    }
+
+    /// Keeps the hosts whose route tables `keep` accepts by name.
+    pub(super) fn retain(&mut self, keep: impl Fn(&str) -> bool) {
+        self.hosts.retain(|host, _| keep(&table_of(host)));
+    }
+
+    /// Drops the least recently used hosts of too many. `snapshot` tells which names the mesh does not know.
+    pub(super) fn limit(&mut self, hosts_max: usize, snapshot: &Snapshot) {
+        let table = |host: &str| snapshot.loaded.as_ref()?.hosts.get(host);
+        self.truncate(UNKNOWN_NAMES_MAX, |host| table(host).is_some_and(|(table, _)| table.is_empty()));
+        self.truncate(hosts_max, |_| true);
+    }
+
+    fn truncate(&mut self, max: usize, counts: impl Fn(&str) -> bool) {
+        if self.hosts.len() <= max {
+            return;
+        }
+        let counted = self.hosts.iter().filter(|(host, _)| counts(host));
+        let mut by_use: Vec<_> = counted.map(|(host, used)| (used.load(Relaxed), host.clone())).collect();
+        by_use.sort_unstable();
+        for (_, host) in by_use.iter().rev().skip(max) {
+            self.hosts.remove(host);
+        }
+    }
+
+    /// The names of their route tables.
+    pub(super) fn tables(&self) -> impl Iterator<Item = Arc<str>> {
+        self.hosts.keys().map(|host| table_of(host).into())
+    }
+
+    /// The hosts of the next snapshot, which has these tables. `None` if it has the whole mesh: then all subscriptions end.
+    pub(super) fn loaded(&mut self, tables: &HashMap<Arc<str>, Arc<RouteTable>>) -> Option<LoadedHosts> {
+        let base = tables.get(BASE_TABLE)?;
+        if base.on_demand.is_none() {
+            self.hosts.clear();
+            return None;
+        }
+        self.now += 1;
+        let hosts = tables.iter().filter_map(|(name, table)| {
+            let (host, used) = self.hosts.get_key_value(host_of_table(name)?)?;
+            Some((host.clone(), (table.clone(), used.clone())))
+        });
+        Some(LoadedHosts { base: base.clone(), hosts: hosts.collect(), now: self.now })
+    }
+}
+
+fn table_of(host: &str) -> String {
+    format!("{BASE_TABLE}/{host}")
+}

@@ -1,0 +1,106 @@
+//! The accepted resources as they were received: for the disk, for reconnecting, and for the admin server.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+};
+
+use parking_lot::Mutex;
+use prost::Name;
+use proto::{envoy::extensions::transport_sockets::tls::v3::Secret, google::protobuf::Any};
+use serde_json::{Value, json};
+use tokio::sync::watch;
+use xds::MESH_ROOTS;
+
+use super::{RESOURCE_TYPES, ResourceType};
+
+/// Accepted resources by type URL and name. Clones share them. Requests never take the lock.
+#[derive(Clone)]
+pub(crate) struct Resources {
+    accepted: Arc<Mutex<BTreeMap<&'static str, BTreeMap<String, Versioned>>>>,
+    changed: watch::Sender<()>,
+}
+
+struct Versioned {
+    version: String,
+    any: Any,
+}
+
+/// One resource with its name and version.
+pub(crate) struct NamedResource {
+    pub(crate) resource_type: &'static ResourceType,
+    pub(crate) name: String,
+    pub(crate) version: String,
+    pub(crate) any: Any,
+}
+
+impl NamedResource {
+    /// Whether it holds the roots of the mesh, which belong to the proxy's identity.
+    pub(crate) fn is_roots(&self) -> bool {
+        self.name == MESH_ROOTS && self.any.type_url == Secret::type_url()
+    }
+}
+
+impl Default for Resources {
+    fn default() -> Self {
+        Self { accepted: Arc::default(), changed: watch::Sender::new(()) }
+    }
+}
+
+impl Resources {
+    /// Whether exactly this content was accepted under the name, with all its parts.
+    pub(crate) fn contains(&self, resource_type: &ResourceType, name: &str, any: &Any) -> bool {
+        let accepted = self.accepted.lock();
+        accepted
+            .get(resource_type.type_url)
+            .and_then(|accepted| accepted.get(name))
+            .is_some_and(|old| !old.version.is_empty() && old.any == *any)
+    }
+
+    pub(crate) fn insert(&self, resource: NamedResource) {
+        let NamedResource { resource_type, name, version, any } = resource;
+        self.accepted.lock().entry(resource_type.type_url).or_default().insert(name, Versioned { version, any });
+    }
+
+    pub(crate) fn remove(&self, resource_type: &ResourceType, name: &str) {
+        if let Some(accepted) = self.accepted.lock().get_mut(resource_type.type_url) {
+            accepted.remove(name);
+        }
+    }
+
+    /// Names and versions, which a client sends when it reconnects.
+    pub(crate) fn versions(&self, resource_type: &ResourceType) -> HashMap<String, String> {
+        let accepted = self.accepted.lock();
+        let accepted = accepted.get(resource_type.type_url).into_iter().flatten();
+        accepted.map(|(name, resource)| (name.clone(), resource.version.clone())).collect()
+    }
+
+    /// All resources, for the disk.
+    pub(crate) fn all(&self) -> Vec<NamedResource> {
+        let accepted = self.accepted.lock();
+        let of_type = |resource_type: &'static ResourceType| {
+            let accepted = accepted.get(resource_type.type_url).into_iter().flatten();
+            accepted.map(move |(name, resource)| NamedResource {
+                resource_type,
+                name: name.clone(),
+                version: resource.version.clone(),
+                any: resource.any.clone(),
+            })
+        };
+        RESOURCE_TYPES.iter().flat_map(of_type).collect()
+    }
+
+    /// Names and versions by type URL, for the admin server.
+    pub(crate) fn summary(&self) -> Value {
+        let versions = |resource_type| -> BTreeMap<_, _> { self.versions(resource_type).into_iter().collect() };
+        RESOURCE_TYPES.iter().map(|known| (known.type_url.to_owned(), json!(versions(known)))).collect()
+    }
+
+    pub(crate) fn mark_changed(&self) {
+        self.changed.send_replace(());
+    }
+
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
+        self.changed.subscribe()
+    }
+}

@@ -1,0 +1,333 @@
+//! The accepted resources, and the configuration that they make up.
+//!
+//! - A snapshot is never changed, only replaced. A request uses one snapshot from start to end.
+//! - Make before break: a new route table waits for the clusters that it names, and the old table serves meanwhile. So
+//!   does a listener for its route tables and secrets. A cluster that a serving route table or listener names stays
+//!   until they are replaced, even if it was removed.
+
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use proto::{envoy::config::endpoint::v3::ClusterLoadAssignment, google::protobuf::Any};
+use tokio::sync::Notify;
+use xds::{
+    ClusterConfig, Discovery, EndpointConfig, Invalid, ListenerConfig, MESH_ROOTS, RouteTable, Secret, SecretContent,
+    endpoints, unpack,
+};
+
+use super::{
+    ResourceType,
+    on_demand::{LoadedHosts, SubscribedHosts, host_of_table},
+};
+use crate::{
+    resolve::Names,
+    upstream::{Cluster, ClusterBuilder},
+};
+
+/// What connections and requests use.
+#[derive(Debug, Default)]
+pub(crate) struct Snapshot {
+    pub(crate) clusters: HashMap<Arc<str>, Arc<Cluster>>,
+    pub(crate) routes: HashMap<Arc<str>, Arc<RouteTable>>,
+    pub(crate) secrets: HashMap<Arc<str>, SecretContent>,
+    /// `None` if the proxy has all hosts that it can call.
+    pub(super) loaded: Option<LoadedHosts>,
+}
+
+/// Accepted resources of one type by name, and when each was accepted.
+type Accepted<T> = BTreeMap<Arc<str>, (Arc<T>, Instant)>;
+
+/// Why a resource, or a part of it, does not serve.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub(crate) enum Refused {
+    /// The version accepted before stays.
+    #[error(transparent)]
+    Whole(#[from] Invalid),
+    /// The other parts serve.
+    #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
+    Parts(Vec<Invalid>),
+}
+
+/// Keeps the accepted resources, and builds snapshots from them.
+pub(crate) struct SnapshotBuilder {
+    cluster_builder: ClusterBuilder,
+    names: Names,
+    /// How long one resource waits for another.
+    warming: Duration,
+    pub(super) clusters: Accepted<ClusterConfig>,
+    pub(super) endpoints: BTreeMap<Arc<str>, Arc<Vec<EndpointConfig>>>,
+    pub(super) routes: Accepted<RouteTable>,
+    pub(super) listeners: Accepted<ListenerConfig>,
+    pub(super) secrets: HashMap<Arc<str>, SecretContent>,
+    pub(super) hosts: SubscribedHosts,
+    /// The last snapshot and its listeners.
+    current: Arc<Snapshot>,
+    current_listeners: BTreeMap<Arc<str>, Arc<ListenerConfig>>,
+    /// Clusters that did not arrive within `warming`. Nothing waits for them again until they do.
+    given_up: HashSet<Arc<str>>,
+}
+
+/// A snapshot and the listeners that belong to it.
+pub(crate) struct Built {
+    pub(crate) snapshot: Arc<Snapshot>,
+    pub(crate) listeners: Vec<Arc<ListenerConfig>>,
+    /// When a resource that waits for another stops waiting. Build again then.
+    pub(crate) build_again: Option<Instant>,
+}
+
+impl SnapshotBuilder {
+    pub(crate) fn new(cluster_builder: ClusterBuilder, names: Names, warming: Duration) -> Self {
+        Self {
+            cluster_builder,
+            names,
+            warming,
+            clusters: BTreeMap::new(),
+            endpoints: BTreeMap::new(),
+            routes: BTreeMap::new(),
+            listeners: BTreeMap::new(),
+            secrets: HashMap::new(),
+            hosts: SubscribedHosts::default(),
+            current: Arc::default(),
+            current_listeners: BTreeMap::new(),
+            given_up: HashSet::new(),
+        }
+    }
+
+    /// Accepts a resource. If it is refused, the version accepted before stays.
+    pub(crate) fn accept(
+        &mut self,
+        resource_type: &ResourceType,
+        name: &str,
+        any: &Any,
+        now: Instant,
+    ) -> Result<(), Refused> {
+        (resource_type.accept)(self, name, any, now)
+    }
+
+    pub(crate) fn remove(&mut self, resource_type: &ResourceType, name: &str) {
+        (resource_type.remove)(self, name);
+    }
+
+    pub(super) fn accept_cluster(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), Refused> {
+        let config = ClusterConfig::compile(unpack(any)?)?;
+        same_name(name, &config.name)?;
+        self.given_up.remove(&config.name);
+        self.clusters.insert(config.name.clone(), (Arc::new(config), now));
+        Ok(())
+    }
+
+    /// The inbound ports of the workload that no Service uses.
+    pub(crate) fn unserved_ports(&self) -> impl Iterator<Item = &str> {
+        self.clusters.values().filter_map(|(config, _)| config.unserved_port())
+    }
+
+    pub(super) fn accept_endpoints(&mut self, name: &str, any: &Any, _now: Instant) -> Result<(), Refused> {
+        let wire: ClusterLoadAssignment = unpack(any)?;
+        same_name(name, &wire.cluster_name)?;
+        self.endpoints.insert(name.into(), Arc::new(endpoints(wire)?));
+        Ok(())
+    }
+
+    pub(super) fn accept_listener(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), Refused> {
+        let config = ListenerConfig::compile(unpack(any)?)?;
+        same_name(name, &config.name)?;
+        self.listeners.insert(config.name.clone(), (Arc::new(config), now));
+        Ok(())
+    }
+
+    pub(super) fn accept_routes(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), Refused> {
+        let earlier = self.routes.get(name).map(|(table, _)| &**table);
+        let mut table = RouteTable::compile(unpack(any)?, earlier)?;
+        same_name(name, &table.name)?;
+        let refused = std::mem::take(&mut table.refused);
+        // By this, the hosts of an earlier run are subscribed to again.
+        if let Some(host) = host_of_table(name) {
+            self.hosts.add(host);
+        }
+        self.routes.insert(table.name.clone(), (Arc::new(table), now));
+        if refused.is_empty() { Ok(()) } else { Err(Refused::Parts(refused)) }
+    }
+
+    pub(super) fn accept_secret(&mut self, name: &str, any: &Any, _now: Instant) -> Result<(), Refused> {
+        let secret = Secret::compile(unpack(any)?)?;
+        same_name(name, &secret.name)?;
+        self.secrets.insert(secret.name, secret.content);
+        Ok(())
+    }
+
+    /// The load assignments that accepted clusters refer to.
+    pub(super) fn endpoint_names(&self) -> HashSet<Arc<str>> {
+        let name = |config: &ClusterConfig| match &config.discovery {
+            Discovery::Eds(name) => Some(name.clone()),
+            Discovery::Static(_) | Discovery::Dns(_) | Discovery::Requested(_) => None,
+        };
+        self.clusters.values().filter_map(|(config, _)| name(config)).collect()
+    }
+
+    /// The route tables that accepted listeners refer to, and those of the hosts that the workload calls.
+    pub(super) fn route_names(&self) -> HashSet<Arc<str>> {
+        self.listeners.values().flat_map(|(config, _)| config.route_names()).chain(self.hosts.tables()).collect()
+    }
+
+    /// Ends the subscriptions to hosts whose routes have not arrived.
+    pub(super) fn forget_unanswered_hosts(&mut self) {
+        self.hosts.retain(|table| self.routes.contains_key(table));
+    }
+
+    /// The roots of the mesh, and the secrets that accepted listeners and clusters refer to.
+    pub(super) fn secret_names(&self) -> HashSet<Arc<str>> {
+        let referred = self.listeners.values().flat_map(|(config, _)| config.secret_names());
+        let of_clusters = self.clusters.values().flat_map(|(config, _)| config.secret_names().cloned());
+        referred.chain(of_clusters).chain([MESH_ROOTS.into()]).collect()
+    }
+
+    /// Notified when DNS has found other endpoints. Build again then.
+    pub(crate) fn endpoints_changed(&self) -> Arc<Notify> {
+        self.names.changed()
+    }
+
+    /// Builds the snapshot that serves from now on.
+    pub(crate) fn build(&mut self, now: Instant) -> Built {
+        let mut build_again: Option<Instant> = None;
+        let mut may_wait = |since: Instant| {
+            let until = since + self.warming;
+            if until > now {
+                build_again = Some(build_again.map_or(until, |other| other.min(until)));
+            }
+            until > now
+        };
+        for (name, (config, _)) in &self.clusters {
+            if let Discovery::Dns(dns) = &config.discovery {
+                self.names.find(name, dns);
+            }
+        }
+        self.cluster_builder.certificates.replace(&self.secrets);
+        let sources = Sources { builder: &self.cluster_builder, endpoints: &self.endpoints, names: &self.names };
+        let mut clusters = build_clusters(&sources, &self.clusters, &self.current, &mut may_wait);
+        let routes =
+            choose_routes(&self.routes, &self.clusters, &clusters, &self.current, &mut self.given_up, &mut may_wait);
+        let complete = |listener: &ListenerConfig| {
+            listener.route_names().iter().all(|name| routes.contains_key(name))
+                && listener.secret_names().iter().all(|name| self.secrets.contains_key(name))
+        };
+        let listeners = choose_listeners(&self.listeners, complete, &self.current_listeners, &mut may_wait);
+        // A removed cluster stays while a serving route table or listener names it.
+        let named = routes.values().flat_map(|table| table.clusters.iter().cloned());
+        for name in named.chain(listeners.values().flat_map(|listener| listener.clusters())) {
+            if let (false, Some(old)) = (clusters.contains_key(&name), self.current.clusters.get(&name)) {
+                clusters.insert(name, sources.cluster(&old.config, Some(old)).unwrap_or_else(|| old.clone()));
+            }
+        }
+        let uses_dns = |config: &ClusterConfig| matches!(config.discovery, Discovery::Dns(_));
+        self.names.retain(|name| {
+            let accepted = self.clusters.get(name).is_some_and(|(config, _)| uses_dns(config));
+            accepted || clusters.get(name).is_some_and(|cluster| uses_dns(&cluster.config))
+        });
+        let loaded = self.hosts.loaded(&routes);
+        self.current = Arc::new(Snapshot { clusters, routes, loaded, secrets: self.secrets.clone() });
+        self.current_listeners = listeners;
+        let listeners = self.current_listeners.values().cloned().collect();
+        Built { snapshot: self.current.clone(), listeners, build_again }
+    }
+}
+
+/// Refuses a resource whose content has another name than its envelope.
+fn same_name(envelope: &str, content: &str) -> Result<(), Invalid> {
+    if envelope == content { Ok(()) } else { Err(Invalid::bad("name", format!("is {content:?}, not {envelope:?}"))) }
+}
+
+/// What clusters are built from.
+struct Sources<'a> {
+    builder: &'a ClusterBuilder,
+    endpoints: &'a BTreeMap<Arc<str>, Arc<Vec<EndpointConfig>>>,
+    names: &'a Names,
+}
+
+impl Sources<'_> {
+    /// The cluster of this configuration; `None` while its endpoints or its secrets are not known.
+    fn cluster(&self, config: &Arc<ClusterConfig>, old: Option<&Arc<Cluster>>) -> Option<Arc<Cluster>> {
+        if config.secret_names().any(|name| !self.builder.certificates.contains(name)) {
+            return None;
+        }
+        let endpoints = match &config.discovery {
+            Discovery::Static(endpoints) => Some(endpoints.clone()),
+            Discovery::Eds(service) => self.endpoints.get(service).cloned(),
+            Discovery::Dns(dns) => self.names.endpoints(&config.name, dns),
+            // Each host gets a cluster of its own.
+            Discovery::Requested(_) => Some(Arc::default()),
+        };
+        endpoints.map(|endpoints| self.builder.cluster(config, &endpoints, old))
+    }
+}
+
+fn build_clusters(
+    sources: &Sources<'_>,
+    accepted: &Accepted<ClusterConfig>,
+    current: &Snapshot,
+    may_wait: &mut impl FnMut(Instant) -> bool,
+) -> HashMap<Arc<str>, Arc<Cluster>> {
+    let mut clusters = HashMap::with_capacity(accepted.len());
+    for (name, (config, since)) in accepted {
+        let old = current.clusters.get(name);
+        let cluster = match (sources.cluster(config, old), old) {
+            (Some(cluster), _) => Some(cluster),
+            (None, old) if may_wait(*since) => old.cloned(),
+            (None, old) => Some(sources.builder.cluster(config, &Arc::default(), old)),
+        };
+        if let Some(cluster) = cluster {
+            clusters.insert(name.clone(), cluster);
+        }
+    }
+    clusters
+}
+
+fn choose_routes(
+    accepted: &Accepted<RouteTable>,
+    accepted_clusters: &Accepted<ClusterConfig>,
+    clusters: &HashMap<Arc<str>, Arc<Cluster>>,
+    current: &Snapshot,
+    given_up: &mut HashSet<Arc<str>>,
+    may_wait: &mut impl FnMut(Instant) -> bool,
+) -> HashMap<Arc<str>, Arc<RouteTable>> {
+    let mut routes = HashMap::with_capacity(accepted.len());
+    for (name, (table, since)) in accepted {
+        let exists = |name: &&Arc<str>| clusters.contains_key(*name) || current.clusters.contains_key(*name);
+        // A call waits for the first table of a host. The server has sent its clusters before it, so no others will come.
+        let is_awaited =
+            host_of_table(name).is_some() && current.routes.get(name).is_none_or(|old| Arc::ptr_eq(old, table));
+        let may_come =
+            |name: &&Arc<str>| !given_up.contains(*name) && (!is_awaited || accepted_clusters.contains_key(*name));
+        let missing: Vec<_> = table.clusters.iter().filter(|name| !exists(name) && may_come(name)).cloned().collect();
+        let chosen = match (missing.is_empty(), current.routes.get(name)) {
+            (true, _) => Some(table),
+            (false, old) if may_wait(*since) => old,
+            (false, _) => {
+                given_up.extend(missing);
+                Some(table)
+            }
+        };
+        if let Some(table) = chosen {
+            routes.insert(name.clone(), table.clone());
+        }
+    }
+    routes
+}
+
+fn choose_listeners(
+    accepted: &Accepted<ListenerConfig>,
+    complete: impl Fn(&ListenerConfig) -> bool,
+    current: &BTreeMap<Arc<str>, Arc<ListenerConfig>>,
+    may_wait: &mut impl FnMut(Instant) -> bool,
+) -> BTreeMap<Arc<str>, Arc<ListenerConfig>> {
+    let mut listeners = BTreeMap::new();
+    for (name, (config, since)) in accepted {
+        let chosen = if complete(config) || !may_wait(*since) { Some(config) } else { current.get(name) };
+        if let Some(listener) = chosen {
+            listeners.insert(name.clone(), listener.clone());
+        }
+    }
+    listeners
+}
