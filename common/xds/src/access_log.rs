@@ -38,12 +38,14 @@ const OWN_LOG: &str = "meshstore";
 #[derive(Clone, Debug)]
 pub struct LogConfig {
     filter: Option<Filter>,
+    /// Where its entries go.
     pub target: LogTarget,
 }
 
 /// Where entries go.
 #[derive(Clone, Debug)]
 pub enum LogTarget {
+    /// A file by its path, and the format of its lines.
     File(Arc<str>, LineFormat),
     /// The member that the proxy is connected to passes them on to this back end.
     Backend(Arc<str>),

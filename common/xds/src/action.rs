@@ -18,20 +18,22 @@ use proto::envoy::{
 use regex::bytes::Regex;
 
 use super::{
-    cluster::route_timeout,
-    matcher::part_regex,
+    hosts::without_port,
+    matcher::{PathMatch, part_regex},
     mirror::Mirror,
     mutation::Mutations,
     retry::RetryPolicy,
-    route::PathMatch,
-    wire::{Invalid, duration, flag, inline, number, reject_unread_fields},
+    wire::{Invalid, duration, enabled, inline, number, reject_unread_fields},
 };
 
 /// The action of a route.
 #[derive(Debug)]
 pub enum Action {
+    /// Send the request to a cluster.
     Forward(Box<Forward>),
+    /// Answer with a redirect.
     Redirect(Redirect),
+    /// Answer with a fixed response.
     Direct(Direct),
 }
 
@@ -40,23 +42,31 @@ pub enum Action {
 pub struct Forward {
     targets: Targets,
     /// Limits the time of all attempts together, including the whole response.
-    pub(crate) timeout: Option<Duration>,
-    pub(crate) retry: Option<Arc<RetryPolicy>>,
+    pub timeout: Option<Duration>,
+    /// `None` if requests are not retried.
+    pub retry: Option<Arc<RetryPolicy>>,
+    /// How the path is rewritten.
     pub path: Option<PathRewrite>,
+    /// The new `host` header.
     pub host: Option<HeaderValue>,
     /// Whether `x-forwarded-host` gets the host that is rewritten.
-    pub(crate) tells_forwarded_host: bool,
-    pub(crate) mirrors: Vec<Mirror>,
+    pub tells_forwarded_host: bool,
+    /// The clusters that get copies of requests.
+    pub mirrors: Vec<Mirror>,
     /// The response's status if the cluster does not exist.
-    pub(crate) no_cluster: StatusCode,
+    pub no_cluster: StatusCode,
 }
 
 /// A cluster, and the changes to requests that go there.
 #[derive(Debug)]
 pub struct Target {
+    /// The name of the xDS cluster.
     pub cluster: Arc<str>,
+    /// Changes to the request's headers.
     pub request: Mutations,
-    pub(crate) response: Mutations,
+    /// Changes to the response's headers.
+    pub response: Mutations,
+    /// The new `host` header.
     pub host: Option<HeaderValue>,
 }
 
@@ -75,11 +85,16 @@ enum Targets {
 pub enum PathRewrite {
     /// Replaces the part of the path that the route matched.
     Consumed {
+        /// The route's matcher.
         by: PathMatch,
+        /// The replacement.
         to: Box<str>,
     },
+    /// Replaces each match.
     Regex {
+        /// What is replaced.
         pattern: Regex,
+        /// The replacement.
         to: Box<str>,
     },
 }
@@ -87,6 +102,7 @@ pub enum PathRewrite {
 /// Answers with a redirect.
 #[derive(Debug)]
 pub struct Redirect {
+    /// One of 301, 302, 303, 307 and 308.
     pub status: StatusCode,
     scheme: Option<Box<str>>,
     host: Option<Box<str>>,
@@ -105,13 +121,15 @@ enum RedirectPath {
 /// Answers with a fixed response.
 #[derive(Debug)]
 pub struct Direct {
+    /// The response's status.
     pub status: StatusCode,
-    pub(crate) body: Bytes,
+    /// It may be empty.
+    pub body: Bytes,
 }
 
 impl Action {
     /// Every cluster that the action names.
-    pub(crate) fn clusters(&self) -> impl Iterator<Item = &Arc<str>> {
+    pub fn clusters(&self) -> impl Iterator<Item = &Arc<str>> {
         let mirrors = if let Self::Forward(forward) = self { &forward.mirrors[..] } else { &[] };
         self.targets().map(|target| &target.cluster).chain(mirrors.iter().map(|mirror| &mirror.cluster))
     }
@@ -131,7 +149,7 @@ impl Action {
 
 impl Forward {
     /// A random target, by weight.
-    pub(crate) fn target(&self) -> &Target {
+    pub fn target(&self) -> &Target {
         match &self.targets {
             Targets::One(target) => target,
             Targets::Weighted { targets, total } => {
@@ -144,6 +162,7 @@ impl Forward {
 }
 
 impl PathRewrite {
+    /// The rewritten path.
     pub fn apply<'a>(&self, path: &'a str) -> Cow<'a, str> {
         match self {
             Self::Consumed { by, to } => Cow::Owned(format!("{to}{}", &path[by.consumed(path).min(path.len())..])),
@@ -157,13 +176,13 @@ impl PathRewrite {
 
 impl Redirect {
     /// The `location` header of the redirect.
-    pub(crate) fn location(&self, scheme: &str, authority: &str, path: &str, query: Option<&str>) -> String {
-        let host = self.host.as_deref().unwrap_or_else(|| super::route::without_port(authority));
+    pub fn location(&self, scheme: &str, authority: &str, path: &str, query: Option<&str>) -> String {
+        let host = self.host.as_deref().unwrap_or_else(|| without_port(authority));
         let port = match self.port {
             Some(port) => format!(":{port}"),
             // The request's port does not fit another scheme or host.
             None if self.scheme.is_some() || self.host.is_some() => String::new(),
-            None => authority[super::route::without_port(authority).len()..].to_owned(),
+            None => authority[without_port(authority).len()..].to_owned(),
         };
         let rewritten = match &self.path {
             None => Cow::Borrowed(path),
@@ -365,7 +384,10 @@ pub(crate) fn to_https() -> Redirect {
     }
 }
 
-/// A flag that is true by default.
-pub(crate) fn enabled(wire: Option<proto::google::protobuf::BoolValue>) -> bool {
-    wire.is_none() || flag(wire)
+/// A route's timeout. If absent, it is Envoy's default; 0 means no timeout.
+fn route_timeout(wire: Option<proto::google::protobuf::Duration>) -> Result<Option<Duration>, Invalid> {
+    match wire {
+        None => Ok(Some(Duration::from_secs(15))),
+        Some(wire) => Ok(Some(duration("timeout", wire)?).filter(|timeout| !timeout.is_zero())),
+    }
 }

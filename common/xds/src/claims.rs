@@ -10,10 +10,12 @@ use proto::envoy::r#type::matcher::v3::{
 use serde_json::Value;
 
 use super::{
-    http_filters::jwt_authn::{CLAIMS, Claims, find},
-    matcher::Text,
+    matcher::{Claims, Text},
     wire::{Invalid, reject_unread_fields},
 };
+
+/// The name under which Envoy's filter gives the claims to others.
+pub(crate) const CLAIMS: &str = "payload";
 
 /// A condition on one claim.
 #[derive(Debug)]
@@ -83,4 +85,9 @@ impl Test {
             Self::Any(tests) => tests.iter().any(|test| test.matches(claim)),
         }
     }
+}
+
+/// The claim at the end of a path of names.
+pub(crate) fn find<'a>(claims: &'a Value, path: &[String]) -> Option<&'a Value> {
+    path.iter().try_fold(claims, |claims, name| claims.get(name))
 }

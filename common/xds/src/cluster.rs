@@ -1,6 +1,7 @@
 //! Reads xDS clusters and their endpoints. `upstream` uses them.
 
 mod balancing;
+mod dns;
 mod hash_key;
 mod health_check;
 mod limits;
@@ -9,40 +10,43 @@ mod options;
 use std::{collections::BTreeMap, mem, net::SocketAddr, sync::Arc, time::Duration};
 
 use prost::Name;
-use proto::envoy::{
-    config::{
-        cluster::v3::{
-            Cluster, UpstreamConnectionOptions,
-            cluster::{ClusterDiscoveryType, CustomClusterType, DiscoveryType},
+use proto::{
+    envoy::{
+        config::{
+            cluster::v3::{
+                Cluster, UpstreamConnectionOptions,
+                cluster::{ClusterDiscoveryType, CustomClusterType, DiscoveryType},
+            },
+            core::v3::{Address, HealthStatus, Metadata},
+            endpoint::v3::{ClusterLoadAssignment, LbEndpoint, lb_endpoint::HostIdentifier},
         },
-        core::v3::{Address, HealthStatus, Metadata},
-        endpoint::v3::{ClusterLoadAssignment, LbEndpoint, lb_endpoint::HostIdentifier},
+        extensions::clusters::dynamic_forward_proxy::v3::{
+            ClusterConfig as ForwardProxy, cluster_config::ClusterImplementationSpecifier,
+        },
     },
-    extensions::clusters::dynamic_forward_proxy::v3::{
-        ClusterConfig as ForwardProxy, cluster_config::ClusterImplementationSpecifier,
-    },
+    google::protobuf::{UInt32Value, Value, value::Kind},
 };
-use proto::google::protobuf::{UInt32Value, Value, value::Kind};
 
-pub use self::{
-    balancing::{Algorithm, Balancing, HashTable},
-    hash_key::{hash_of_ip, xxhash},
-    health_check::{ActiveCheck, CheckMethod, HttpCheck},
-    limits::{Outlier, RetryBudget, Thresholds},
-    options::{Protocol, TcpTimeouts},
-};
 use self::{
     limits::{outlier, thresholds},
     options::{HttpOptions, TcpOptions},
 };
 use super::{
     ProxyProtocol,
-    dns::{self, Dns, DnsType, Family},
     tls_context::{self, Transport},
     wire::{
-        Invalid, Within, duration, metadata_strings, number, optional_duration, reject_unread_fields, socket_address,
+        Invalid, Within, metadata_strings, number, optional_duration, reject_unread_fields, socket_address,
         struct_strings, unpack,
     },
+};
+
+pub use self::{
+    balancing::{Algorithm, Balancing, HashTable},
+    dns::{Dns, DnsType, Family, HostPort, Refresh},
+    hash_key::{hash_of_ip, xxhash},
+    health_check::{ActiveCheck, CheckMethod, HttpCheck},
+    limits::{Outlier, RetryBudget, Thresholds},
+    options::{Protocol, TcpTimeouts},
 };
 
 /// Envoy's default connect timeout.
@@ -54,21 +58,33 @@ const KEEPALIVE_SECONDS_MAX: u32 = 32_767;
 /// One xDS cluster.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ClusterConfig {
+    /// The name by which routes refer to it.
     pub name: Arc<str>,
-    pub(crate) discovery: Discovery,
-    pub(crate) balancing: Balancing,
-    pub(crate) connect_timeout: Duration,
-    pub(crate) keepalive: Option<Keepalive>,
+    /// Where its endpoints come from.
+    pub discovery: Discovery,
+    /// How an endpoint is chosen.
+    pub balancing: Balancing,
+    /// Includes the TLS handshake.
+    pub connect_timeout: Duration,
+    /// `None`: the proxy's default.
+    pub keepalive: Option<Keepalive>,
+    /// The settings for requests.
     pub http: HttpOptions,
+    /// The settings for other connections.
     pub tcp: TcpOptions,
     /// The first entry whose labels an endpoint has decides its transport.
-    pub(crate) transport_matches: Vec<TransportMatch>,
-    pub(crate) transport: Transport,
+    pub transport_matches: Vec<TransportMatch>,
+    /// For endpoints without a transport socket match.
+    pub transport: Transport,
     /// For the endpoints with `transport`.
     pub proxy_protocol: Option<ProxyProtocol>,
+    /// Its circuit breakers.
     pub thresholds: Thresholds,
-    pub(crate) outlier: Option<Outlier>,
-    pub(crate) health_check: Option<Arc<ActiveCheck>>,
+    /// `None` without outlier detection.
+    pub outlier: Option<Outlier>,
+    /// `None` without active health checks.
+    pub health_check: Option<Arc<ActiveCheck>>,
+    /// The service that it belongs to.
     pub service: Service,
 }
 
@@ -80,6 +96,7 @@ type TransportMatch = (BTreeMap<String, String>, Transport);
 pub enum Discovery {
     /// By EDS, under this name.
     Eds(Arc<str>),
+    /// From the cluster itself.
     Static(Arc<Vec<EndpointConfig>>),
     /// By DNS.
     Dns(Arc<Dns>),
@@ -90,52 +107,71 @@ pub enum Discovery {
 /// TCP keepalive. Absent values keep the system's defaults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Keepalive {
-    pub(crate) probes: Option<u32>,
+    /// Unanswered probes after which the connection is closed.
+    pub probes: Option<u32>,
+    /// Time without traffic before the first probe.
     pub idle: Option<Duration>,
-    pub(crate) interval: Option<Duration>,
+    /// Time between probes.
+    pub interval: Option<Duration>,
 }
 
 /// The service of a cluster, as telemetry labels it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Service {
+    /// The full host name.
     pub host: String,
+    /// The name of the Service.
     pub name: String,
+    /// The namespace of the Service.
     pub namespace: String,
 }
 
 /// One endpoint. `A` is the type of its address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EndpointConfig<A = SocketAddr> {
+    /// Where the proxy connects.
     pub address: A,
-    pub(crate) weight: u32,
-    pub(crate) locality: Locality,
+    /// At least 1.
+    pub weight: u32,
+    /// Its group in the load assignment.
+    pub locality: Locality,
+    /// What the control plane says.
     pub healthy: bool,
     /// The labels that choose the transport.
-    pub(crate) transport_labels: BTreeMap<String, String>,
+    pub transport_labels: BTreeMap<String, String>,
+    /// The workload behind it.
     pub workload: Workload,
 }
 
 /// The group of an endpoint in its load assignment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Locality {
-    pub(crate) priority: u32,
+    /// 0 is the highest.
+    pub priority: u32,
     /// Its place in the assignment.
-    pub(crate) index: usize,
-    pub(crate) weight: u32,
+    pub index: usize,
+    /// For locality weighted load balancing; 0 if none is given.
+    pub weight: u32,
 }
 
 /// The workload of an endpoint, as telemetry labels it. Empty fields are unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Workload {
+    /// The workload's name.
     pub name: String,
+    /// Its namespace.
     pub namespace: String,
+    /// Its label `app`.
     pub app: String,
+    /// Its label `version`.
     pub version: String,
+    /// The cluster of the mesh that it runs in.
     pub cluster: String,
 }
 
 impl ClusterConfig {
-    pub(crate) fn compile(mut wire: Cluster) -> Result<Self, Invalid> {
+    /// Reads a CDS resource.
+    pub fn compile(mut wire: Cluster) -> Result<Self, Invalid> {
         let name: Arc<str> = mem::take(&mut wire.name).into();
         let discovery = discovery(&name, &mut wire)?;
         let config = Self {
@@ -166,20 +202,41 @@ impl ClusterConfig {
     }
 
     /// The port of the proxy's own workload, if this is its cluster and no service uses it.
-    pub(crate) fn unserved_port(&self) -> Option<&str> {
+    pub fn unserved_port(&self) -> Option<&str> {
         let (port, _) = self.name.strip_prefix("inbound|")?.split_once('|')?;
         self.service.host.is_empty().then_some(port)
     }
 
     /// The secret with the certificate that the proxy shows to the endpoints, and those with the roots of other clusters.
-    pub(crate) fn secret_names(&self) -> impl Iterator<Item = &Arc<str>> {
+    pub fn secret_names(&self) -> impl Iterator<Item = &Arc<str>> {
         let certificate = if let Transport::Web(web) = &self.transport { web.secret.as_ref() } else { None };
         let transports = self.transport_matches.iter().map(|(_, transport)| transport).chain([&self.transport]);
         transports.filter_map(Transport::federated_roots).chain(certificate)
     }
 
+    /// The transport to the host that a request names.
+    pub fn transport_to(&self, host: &str) -> Transport {
+        let Transport::Web(mut tls) = self.transport.clone() else { return self.transport.clone() };
+        let host = host.trim_matches(['[', ']']);
+        if self.http.sends_host {
+            tls.sni = Some(host.to_owned());
+        }
+        if self.http.checks_host {
+            tls.names = vec![host.to_owned()];
+        }
+        Transport::Web(tls)
+    }
+
+    /// The address family to look up, if the endpoints are the hosts that requests name.
+    pub fn requested(&self) -> Option<Family> {
+        match self.discovery {
+            Discovery::Requested(family) => Some(family),
+            Discovery::Eds(_) | Discovery::Static(_) | Discovery::Dns(_) => None,
+        }
+    }
+
     /// The transport of an endpoint with these labels.
-    pub(crate) fn transport_of(&self, labels: &BTreeMap<String, String>) -> &Transport {
+    pub fn transport_of(&self, labels: &BTreeMap<String, String>) -> &Transport {
         let has = |wanted: &BTreeMap<String, String>| wanted.iter().all(|(key, value)| labels.get(key) == Some(value));
         let found = self.transport_matches.iter().find(|(wanted, _)| has(wanted));
         found.map_or(&self.transport, |(_, transport)| transport)
@@ -278,7 +335,7 @@ pub fn endpoints(wire: ClusterLoadAssignment) -> Result<Vec<EndpointConfig>, Inv
 }
 
 /// Reads a load assignment. `place` reads the address of an endpoint.
-pub(super) fn endpoints_at<A>(
+fn endpoints_at<A>(
     mut wire: ClusterLoadAssignment,
     place: impl Fn(Option<Address>) -> Result<A, Invalid>,
 ) -> Result<Vec<EndpointConfig<A>>, Invalid> {
@@ -327,7 +384,7 @@ fn endpoint_config<A>(
 
 impl<A> EndpointConfig<A> {
     /// The same endpoint with another address.
-    pub(crate) fn at(&self, address: SocketAddr) -> EndpointConfig {
+    pub fn at(&self, address: SocketAddr) -> EndpointConfig {
         EndpointConfig {
             address,
             weight: self.weight,
@@ -345,13 +402,5 @@ impl Workload {
         let mut parts = text.unwrap_or_default().split(';').map(str::to_owned);
         let mut next = || parts.next().unwrap_or_default();
         Self { name: next(), namespace: next(), app: next(), version: next(), cluster: next() }
-    }
-}
-
-/// A route's timeout. If absent, it is Envoy's default; 0 means no timeout.
-pub(crate) fn route_timeout(wire: Option<proto::google::protobuf::Duration>) -> Result<Option<Duration>, Invalid> {
-    match wire {
-        None => Ok(Some(Duration::from_secs(15))),
-        Some(wire) => Ok(Some(duration("timeout", wire)?).filter(|timeout| !timeout.is_zero())),
     }
 }

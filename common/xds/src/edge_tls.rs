@@ -14,20 +14,21 @@ use proto::envoy::{
 
 use super::{
     ClientCertificate,
-    tls_context::file,
     tls_parameters::TlsParameters,
-    wire::{Invalid, reject_unread_fields},
+    wire::{Invalid, file, reject_unread_fields},
 };
 
 /// A TLS context whose certificates prove no identity in the mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct EdgeTls {
     /// At least one.
-    pub(crate) certificates: Vec<SecretSource>,
+    pub certificates: Vec<SecretSource>,
     /// `None`: the proxy asks clients for no certificate.
-    pub(crate) clients: Option<ClientRules>,
-    pub(crate) parameters: TlsParameters,
-    pub(crate) alpn: Vec<Vec<u8>>,
+    pub clients: Option<ClientRules>,
+    /// The allowed versions and algorithms.
+    pub parameters: TlsParameters,
+    /// The protocols that the proxy accepts.
+    pub alpn: Vec<Vec<u8>>,
 }
 
 /// Where a certificate comes from, or the authorities of clients.
@@ -35,24 +36,38 @@ pub struct EdgeTls {
 pub enum SecretSource {
     /// By ADS, under this name.
     Named(Arc<str>),
+    /// From the proxy's machine.
     Files(SecretFiles),
 }
 
 /// PEM files on the proxy's machine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum SecretFiles {
-    Certificate { chain: PathBuf, key: PathBuf },
-    Authorities { roots: PathBuf, revocations: Option<PathBuf> },
+    /// A certificate to show.
+    Certificate {
+        /// The leaf comes first.
+        chain: PathBuf,
+        /// The private key.
+        key: PathBuf,
+    },
+    /// The CAs of clients.
+    Authorities {
+        /// Their certificates.
+        roots: PathBuf,
+        /// Their revocation lists.
+        revocations: Option<PathBuf>,
+    },
 }
 
 /// Which certificates of clients are accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ClientRules {
+    /// The CAs that may issue them.
     pub authorities: SecretSource,
     /// Whether a client without a certificate is refused.
-    pub(crate) is_required: bool,
+    pub is_required: bool,
     /// Whether a certificate that fails the checks is accepted all the same.
-    pub(crate) accepts_untrusted: bool,
+    pub accepts_untrusted: bool,
     names: Vec<(SanType, String)>,
     /// SHA-256 of certificates, in hexadecimal digits in lower case.
     fingerprints: Vec<String>,
@@ -109,7 +124,7 @@ impl ClientRules {
     }
 
     /// Whether a certificate has one of the names, and one of the hashes. Without a list, any will do.
-    pub(crate) fn lists(&self, certificate: &ClientCertificate) -> bool {
+    pub fn lists(&self, certificate: &ClientCertificate) -> bool {
         let has_name = |(kind, name): &(SanType, String)| {
             let fits = |shown: &String| if *kind == SanType::Dns { covers(shown, name) } else { shown == name };
             certificate.names(*kind).iter().any(fits)

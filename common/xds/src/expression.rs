@@ -30,6 +30,11 @@ const ROOTS: [Root; 7] = [
     ("xds", xds),
 ];
 
+/// The outermost names of the attributes.
+pub(crate) fn roots() -> impl Iterator<Item = &'static str> {
+    ROOTS.iter().map(|(name, _)| *name)
+}
+
 type Attributes = HashMap<Key, Value>;
 
 /// One expression.

@@ -7,10 +7,10 @@ pub struct Flags(u16);
 macro_rules! flags {
     ($($name:ident = $bit:literal, $text:literal;)*) => {
         impl Flags {
-            $(pub const $name: Self = Self(1 << $bit);)*
+            $(#[doc = concat!("`", $text, "`")] pub const $name: Self = Self(1 << $bit);)*
 
             /// Their codes.
-            pub fn names(self) -> impl Iterator<Item = &'static str> {
+            pub(crate) fn names(self) -> impl Iterator<Item = &'static str> {
                 [$((Self::$name, $text)),*].into_iter().filter(move |(flag, _)| self.0 & flag.0 != 0).map(|(_, text)| text)
             }
         }
@@ -37,6 +37,7 @@ flags! {
 }
 
 impl Flags {
+    /// Sets the flags of `other`, too.
     pub fn add(&mut self, other: Self) {
         self.0 |= other.0;
     }

@@ -1,20 +1,22 @@
-//! Reads Envoy's resources.
+//! Reads Envoy's resources, and says what a request meets.
 //!
 //! Owns: what each resource means, and every decision that needs nothing but the configuration and the request.
-//! In:   resources from `xds`.
-//! Out:  compiled clusters, endpoints, listeners, route tables and secrets.
+//! In:   xDS resources, from the proxy's ADS client or from the control plane's compiler.
+//! Out:  compiled clusters, endpoints, listeners, route tables and secrets for the proxy; [`verdict`], [`check_log_format`] and
+//!       [`check_expression`] for the control plane.
 //!
 //! - A resource is accepted as a whole or refused with a reason. A setting that the proxy cannot honour is refused by
 //!   name, never ignored.
 //! - Compiled resources are immutable.
-//! - This module uses no other module of the proxy, so that the control plane can ask what a request would meet.
+//! - This crate needs no runtime and opens no connection, so the control plane can ask the proxy's own reader.
 
 mod access_log;
 mod action;
+mod check;
 mod claims;
 mod client_certificate;
 mod cluster;
-mod dns;
+mod connection;
 mod edge_tls;
 mod expression;
 mod ext_authz;
@@ -37,6 +39,7 @@ mod proxy_protocol;
 mod query;
 mod rbac;
 mod record;
+mod request;
 mod retry;
 mod route;
 mod secret;
@@ -48,35 +51,35 @@ mod wire;
 
 pub use access_log::{LogConfig, LogTarget};
 pub use action::{Action, Direct, Forward, Redirect, Target};
+pub use check::{CheckError, UnknownName, check_expression, check_log_format};
 pub use client_certificate::ClientCertificate;
 pub use cluster::{
-    ActiveCheck, Algorithm, Balancing, CheckMethod, ClusterConfig, Discovery, EndpointConfig, HashTable, HttpCheck,
-    Keepalive, Locality, Outlier, Protocol, RetryBudget, Service, TcpTimeouts, Thresholds, Workload, endpoints,
-    hash_of_ip, xxhash,
+    ActiveCheck, Algorithm, Balancing, CheckMethod, ClusterConfig, Discovery, Dns, DnsType, EndpointConfig, Family,
+    HashTable, HostPort, HttpCheck, Keepalive, Locality, Outlier, Protocol, Refresh, RetryBudget, Service, TcpTimeouts,
+    Thresholds, Workload, endpoints, hash_of_ip, xxhash,
 };
-pub use dns::{Dns, DnsType, Family, HostPort, Refresh};
+pub use connection::{ConnectionInfo, Direction};
 pub use edge_tls::{ClientRules, EdgeTls, SecretFiles, SecretSource};
-pub use ext_authz::{AskedCluster, Authorizer, ConnectionAuthorizer, Failed, Reply, ShownBody, change_response};
+pub use ext_authz::{AskedCluster, Failed, Reply, ShownBody, change_response};
 pub use flags::Flags;
-pub use http_filters::{
-    Answer, Audited, Decision, Decisive, DryRun, FilterRequest, GrpcWebCall, Question, WebEncoding,
-};
+pub use hosts::without_port;
+pub use http_filters::{Audited, Decision, GrpcWebCall, Question, WebEncoding};
 pub use listener::{
-    ClientStart, Codec, Direction, EscapedSlashes, FilterChain, HttpConfig, ListenerConfig, PathRules, Routes,
-    TcpConfig, TerminalFilter, TransportProtocol,
+    ClientStart, Codec, EscapedSlashes, FilterChain, HttpConfig, ListenerConfig, PathRules, Routes, TcpConfig,
+    TerminalFilter, TransportProtocol,
 };
 pub use matcher::{RequestView, X_FORWARDED_PROTO};
 pub use metrics::{Labels, Metric, MetricOverrides};
-pub use mutation::Mutations;
-pub use network_filters::{Admission, ConnectionInfo, Notes};
+pub use network_filters::{Admission, Notes};
 pub use normalize::{Malformed, RequestRules, URI_BYTES_MAX, normalize};
 pub use peer::PeerLabels;
 pub use proxy_protocol::ProxyProtocol;
 pub use record::{HttpRecord, Record};
+pub use request::{Answer, DryRun, FilterRequest};
 pub use retry::RetryPolicy;
-pub use route::{Route, RouteTable, is_grpc, without_port};
+pub use route::{Route, RouteTable, is_grpc};
 pub use secret::{MESH_ROOTS, MeshRoots, Secret, SecretContent};
 pub use tls_context::{DownstreamTls, Transport, WebTls};
 pub use tracing::{SpanTarget, Tracing};
-pub use verdict::{Verdict, verdict};
+pub use verdict::{Verdict, VerdictError, verdict};
 pub use wire::{Invalid, unpack};

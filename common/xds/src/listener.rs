@@ -29,19 +29,21 @@ use proto::{
 };
 
 use super::{
-    LogConfig, MetricOverrides, Tracing, access_log, action,
+    Direction, LogConfig, MetricOverrides, Tracing, access_log,
     http_filters::HttpFilters,
     network_filters::{self, NetworkFilter},
     proxy_headers::ProxyHeaders,
     route::RouteTable,
     tls_context::{self, DownstreamTls},
-    wire::{Invalid, Within, flag, number, optional_duration, reject_unread_fields, socket_address, unpack},
+    wire::{Invalid, Within, enabled, flag, number, optional_duration, reject_unread_fields, socket_address, unpack},
 };
 
 /// One listener.
 #[derive(Debug)]
 pub struct ListenerConfig {
+    /// The name of the resource.
     pub name: Arc<str>,
+    /// Where the proxy listens.
     pub address: SocketAddr,
     /// How long the proxy waits for a connection's first byte, which decides the filter chain. `None`: the proxy's
     /// default.
@@ -54,20 +56,15 @@ pub struct ListenerConfig {
     default_chain: Option<Arc<FilterChain>>,
 }
 
-/// Which side of the workload a listener is on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Direction {
-    Inbound,
-    Outbound,
-}
-
 /// A filter chain: what happens to the connections that it matches.
 #[derive(Debug)]
 pub struct FilterChain {
     matches: ChainMatch,
+    /// `None` if the proxy does not terminate TLS.
     pub tls: Option<DownstreamTls>,
     /// In order; each connection passes them before `terminal`.
     pub filters: Vec<Arc<dyn NetworkFilter>>,
+    /// The filter that serves the connection.
     pub terminal: TerminalFilter,
 }
 
@@ -84,6 +81,7 @@ struct ChainMatch {
 /// What a client shows before the proxy answers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientStart {
+    /// What its first byte shows.
     pub protocol: TransportProtocol,
     /// The name that it asks for by TLS, in lower case; `None` if no chain depends on it.
     pub server_name: Option<String>,
@@ -94,7 +92,9 @@ pub struct ClientStart {
 /// What a connection's first byte shows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TransportProtocol {
+    /// A TLS handshake.
     Tls,
+    /// Anything else.
     #[default]
     Raw,
 }
@@ -102,27 +102,40 @@ pub enum TransportProtocol {
 /// The filter that ends a chain and serves the connection.
 #[derive(Debug)]
 pub enum TerminalFilter {
+    /// An HTTP connection manager.
     Http(Arc<HttpConfig>),
+    /// A TCP proxy.
     Tcp(Arc<TcpConfig>),
 }
 
 /// An HTTP connection manager.
 #[derive(Debug)]
 pub struct HttpConfig {
+    /// Where its route table comes from.
     pub routes: Routes,
+    /// The filters that each request passes.
     pub filters: HttpFilters,
-    pub(crate) codec: Codec,
-    pub(crate) upgrades: Upgrades,
+    /// The HTTP versions that clients may speak.
+    pub codec: Codec,
+    /// The protocols to which clients may switch.
+    pub upgrades: Upgrades,
+    /// The headers that the proxy adds.
     pub headers: ProxyHeaders,
     /// Requests come from outside of the mesh: the proxy tells endpoints the address of its peer.
     pub edge: bool,
     /// The number of proxies in front of this one whose `x-forwarded-for` entries are true.
-    pub(crate) trusted_proxies: u32,
+    pub trusted_proxies: u32,
+    /// How paths are normalized.
     pub paths: PathRules,
+    /// `None`: the proxy's default.
     pub idle_timeout: Option<Duration>,
+    /// That of the listener.
     pub direction: Direction,
+    /// `None` if no request is traced.
     pub tracing: Option<Tracing>,
+    /// Its access logs.
     pub logs: Arc<[LogConfig]>,
+    /// The listener's changes to metrics.
     pub metrics: Option<Arc<MetricOverrides>>,
 }
 
@@ -130,17 +143,21 @@ pub struct HttpConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PathRules {
     /// Resolves dot segments.
-    pub(crate) normalize: bool,
+    pub normalize: bool,
     /// Replaces `//` by `/`.
     pub merge_slashes: bool,
-    pub(crate) escaped_slashes: EscapedSlashes,
+    /// What happens to `%2F` and `%5C`.
+    pub escaped_slashes: EscapedSlashes,
 }
 
 /// What happens to `%2F` and `%5C` in paths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EscapedSlashes {
+    /// They stay as they are.
     Keep,
+    /// They are decoded.
     Decode,
+    /// The request gets status 400.
     Refuse,
 }
 
@@ -149,14 +166,18 @@ pub enum EscapedSlashes {
 pub enum Routes {
     /// By RDS, under this name.
     Named(Arc<str>),
+    /// From the listener itself.
     Inline(Arc<RouteTable>),
 }
 
 /// Which HTTP a client may speak.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Codec {
+    /// Either version, by ALPN or by the first bytes.
     Detect,
+    /// HTTP/1.x only.
     Http1,
+    /// HTTP/2 only.
     Http2,
 }
 
@@ -167,13 +188,17 @@ pub struct TcpConfig {
     targets: Vec<(u64, Arc<str>)>,
     /// `None`: the proxy's default.
     pub idle_timeout: Option<Duration>,
+    /// That of the listener.
     pub direction: Direction,
+    /// Its access logs.
     pub logs: Arc<[LogConfig]>,
+    /// The listener's changes to metrics.
     pub metrics: Option<Arc<MetricOverrides>>,
 }
 
 impl ListenerConfig {
-    pub(crate) fn compile(mut wire: Listener) -> Result<Self, Invalid> {
+    /// Reads an LDS resource.
+    pub fn compile(mut wire: Listener) -> Result<Self, Invalid> {
         let direction = match TrafficDirection::try_from(mem::take(&mut wire.traffic_direction)) {
             Ok(TrafficDirection::Inbound) => Direction::Inbound,
             _ => Direction::Outbound,
@@ -232,12 +257,12 @@ impl ListenerConfig {
     }
 
     /// The TLS contexts of its chains.
-    pub(crate) fn tls_contexts(&self) -> impl Iterator<Item = &DownstreamTls> {
+    pub fn tls_contexts(&self) -> impl Iterator<Item = &DownstreamTls> {
         self.chains.iter().chain(&self.default_chain).filter_map(|chain| chain.tls.as_ref())
     }
 
     /// The xDS clusters that its filters name.
-    pub(crate) fn clusters(&self) -> impl Iterator<Item = Arc<str>> {
+    pub fn clusters(&self) -> impl Iterator<Item = Arc<str>> {
         let named = |chain: &Arc<FilterChain>| {
             let asked = chain.filters.iter().filter_map(|filter| filter.cluster());
             let last: Vec<_> = match &chain.terminal {
@@ -250,7 +275,7 @@ impl ListenerConfig {
     }
 
     /// The names of the secrets that its TLS contexts refer to.
-    pub(crate) fn secret_names(&self) -> HashSet<Arc<str>> {
+    pub fn secret_names(&self) -> HashSet<Arc<str>> {
         let named = self.tls_contexts().flat_map(|context| match context {
             DownstreamTls::Mesh { peers, .. } => Vec::from_iter(peers.federated_roots()),
             DownstreamTls::Edge(edge) => edge.secret_names().collect(),
@@ -259,7 +284,7 @@ impl ListenerConfig {
     }
 
     /// The names of the route tables that it refers to.
-    pub(crate) fn route_names(&self) -> HashSet<Arc<str>> {
+    pub fn route_names(&self) -> HashSet<Arc<str>> {
         let named = |chain: &Arc<FilterChain>| match &chain.terminal {
             TerminalFilter::Http(http) => match &http.routes {
                 Routes::Named(name) => Some(name.clone()),
@@ -381,9 +406,10 @@ fn terminal_filter(
 /// The protocols to which clients may switch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Upgrades {
-    pub(crate) websocket: bool,
+    /// By `Upgrade`, or by extended CONNECT.
+    pub websocket: bool,
     /// Tunnels that CONNECT opens.
-    pub(crate) connect: bool,
+    pub connect: bool,
 }
 
 impl HttpConfig {
@@ -404,7 +430,7 @@ impl HttpConfig {
             trusted_proxies: mem::take(&mut wire.xff_num_trusted_hops),
             paths: PathRules {
                 // Without a setting, Envoy would route dot segments unchanged. Endpoints resolve them.
-                normalize: action::enabled(wire.normalize_path.take()),
+                normalize: enabled(wire.normalize_path.take()),
                 merge_slashes: mem::take(&mut wire.merge_slashes),
                 escaped_slashes: escaped_slashes(&mut wire)?,
             },
@@ -426,7 +452,7 @@ impl HttpConfig {
 
 impl HttpConfig {
     /// Whether logs or metrics need more of each request than what is counted.
-    pub(crate) fn records_requests(&self) -> bool {
+    pub fn records_requests(&self) -> bool {
         !self.logs.is_empty() || self.metrics.as_ref().is_some_and(|metrics| metrics.has_values())
     }
 }
@@ -454,7 +480,7 @@ fn upgrades(wire: &mut HttpConnectionManager) -> Result<Upgrades, Invalid> {
             "connect" if upgrade.filters.is_empty() => &mut allowed.connect,
             _ => return Err(Invalid::Unsupported(format!("upgrade {:?}", upgrade.upgrade_type))),
         };
-        *kind = action::enabled(upgrade.enabled);
+        *kind = enabled(upgrade.enabled);
     }
     Ok(allowed)
 }
@@ -502,13 +528,13 @@ impl TcpConfig {
     }
 
     /// For connections that are reported as the requests of a listener. Its routes choose their cluster.
-    pub(crate) fn beside(http: &HttpConfig) -> Self {
+    pub fn beside(http: &HttpConfig) -> Self {
         let (direction, logs, metrics) = (http.direction, http.logs.clone(), http.metrics.clone());
         Self { targets: vec![(1, Arc::default())], idle_timeout: None, direction, logs, metrics }
     }
 
     /// A random cluster, by weight.
-    pub(crate) fn target(&self) -> &Arc<str> {
+    pub fn target(&self) -> &Arc<str> {
         let total = self.targets.last().map_or(1, |(sum, _)| *sum);
         let drawn = rand::random_range(0..total);
         &self.targets[self.targets.partition_point(|(sum, _)| *sum <= drawn)].1

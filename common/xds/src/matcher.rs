@@ -4,12 +4,16 @@
 //! - Regular expressions match the whole text. Their syntax is RE2's.
 //! - A header with several values matches if one of them does. Values are never joined.
 
+use std::sync::Arc;
+
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header::HOST, request::Parts};
 use proto::envoy::{
-    config::core::v3::RuntimeFractionalPercent,
-    config::route::v3::{
-        HeaderMatcher, QueryParameterMatcher, header_matcher::HeaderMatchSpecifier,
-        query_parameter_matcher::QueryParameterMatchSpecifier,
+    config::{
+        core::v3::RuntimeFractionalPercent,
+        route::v3::{
+            HeaderMatcher, QueryParameterMatcher, header_matcher::HeaderMatchSpecifier,
+            query_parameter_matcher::QueryParameterMatchSpecifier, route_match::PathSpecifier,
+        },
     },
     r#type::{
         matcher::v3::{RegexMatcher, StringMatcher, string_matcher::MatchPattern},
@@ -17,23 +21,30 @@ use proto::envoy::{
     },
 };
 use regex::bytes::Regex;
+use serde_json::Value;
 
 use super::{
     ConnectionInfo,
-    http_filters::jwt_authn::Claims,
     wire::{Invalid, reject_unread_fields},
 };
 
+/// The header with the scheme that the client used.
 pub static X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 
 /// The parts of a normalized request that matchers look at.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestView<'a> {
+    /// The request's method.
     pub method: &'a Method,
-    pub(crate) scheme: &'a str,
+    /// `http` or `https`.
+    pub scheme: &'a str,
+    /// In lower case; it may have a port.
     pub authority: &'a str,
+    /// Without the query.
     pub path: &'a str,
-    pub(crate) query: Option<&'a str>,
+    /// Without the `?`.
+    pub query: Option<&'a str>,
+    /// All headers.
     pub headers: &'a HeaderMap,
     /// Those of the user's token, once a filter has verified it.
     pub claims: Option<&'a Claims>,
@@ -42,7 +53,7 @@ pub struct RequestView<'a> {
 impl<'a> RequestView<'a> {
     /// A request that came by this connection. As in Envoy, `x-forwarded-proto` tells its scheme. The proxy has replaced the
     /// header, unless it trusts the one who sent it.
-    pub(crate) fn new(head: &'a Parts, connection: &ConnectionInfo) -> Self {
+    pub fn new(head: &'a Parts, connection: &ConnectionInfo) -> Self {
         let forwarded = head.headers.get(&X_FORWARDED_PROTO).map(HeaderValue::as_bytes);
         Self {
             method: &head.method,
@@ -279,7 +290,7 @@ impl Share {
     }
 
     /// Decides at random whether one request belongs to the share.
-    pub(crate) fn draw(self) -> bool {
+    pub fn draw(self) -> bool {
         self.includes(&mut None)
     }
 
@@ -287,6 +298,56 @@ impl Share {
     pub(crate) fn includes(self, drawn: &mut Option<u32>) -> bool {
         self.0 == Self::WHOLE
             || (self.0 > 0 && *drawn.get_or_insert_with(|| rand::random_range(0..Self::WHOLE)) < self.0)
+    }
+}
+
+/// Left in a request's extensions: the claims of its token.
+#[derive(Clone, Debug)]
+pub struct Claims(pub Arc<Value>);
+
+/// A condition on the path, without its query string.
+#[derive(Clone, Debug)]
+pub(crate) enum PathMatch {
+    Prefix(Box<str>),
+    /// A prefix that ends at a segment's end; it has no trailing slash.
+    Segments(Box<str>),
+    Exact(Box<str>),
+    Regex(Regex),
+    /// Any CONNECT request. The others match none.
+    Connect,
+}
+
+impl PathMatch {
+    pub(crate) fn compile(wire: PathSpecifier) -> Result<Self, Invalid> {
+        Ok(match wire {
+            PathSpecifier::Prefix(prefix) => Self::Prefix(prefix.into()),
+            PathSpecifier::Path(path) => Self::Exact(path.into()),
+            PathSpecifier::PathSeparatedPrefix(prefix) => Self::Segments(prefix.into()),
+            PathSpecifier::SafeRegex(regex) => Self::Regex(whole_regex(&regex)?),
+            PathSpecifier::ConnectMatcher(_) => Self::Connect,
+            PathSpecifier::PathMatchPolicy(_) => return Err(Invalid::Unsupported("path_match_policy".to_owned())),
+        })
+    }
+
+    pub(crate) fn matches(&self, path: &str, ignore_case: bool) -> bool {
+        let same = |a: &[u8], b: &[u8]| if ignore_case { a.eq_ignore_ascii_case(b) } else { a == b };
+        let starts =
+            |prefix: &str| path.as_bytes().get(..prefix.len()).is_some_and(|start| same(start, prefix.as_bytes()));
+        match self {
+            Self::Prefix(prefix) => starts(prefix),
+            Self::Segments(prefix) => starts(prefix) && matches!(path.as_bytes().get(prefix.len()), None | Some(b'/')),
+            Self::Exact(exact) => same(path.as_bytes(), exact.as_bytes()),
+            Self::Regex(regex) => regex.is_match(path.as_bytes()),
+            Self::Connect => true,
+        }
+    }
+
+    /// The length of the part of a matching path that a prefix rewrite replaces.
+    pub(crate) fn consumed(&self, path: &str) -> usize {
+        match self {
+            Self::Prefix(prefix) | Self::Segments(prefix) => prefix.len(),
+            Self::Exact(_) | Self::Regex(_) | Self::Connect => path.len(),
+        }
     }
 }
 

@@ -25,15 +25,25 @@ const UNKNOWN: &str = "unknown";
 /// A metric, as Istio's API names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Metric {
+    /// `istio_requests_total`.
     RequestCount,
+    /// `istio_request_duration_milliseconds`.
     RequestDuration,
+    /// `istio_request_bytes`.
     RequestSize,
+    /// `istio_response_bytes`.
     ResponseSize,
+    /// `istio_request_messages_total`.
     GrpcRequestMessages,
+    /// `istio_response_messages_total`.
     GrpcResponseMessages,
+    /// `istio_tcp_connections_opened_total`.
     TcpOpenedConnections,
+    /// `istio_tcp_connections_closed_total`.
     TcpClosedConnections,
+    /// `istio_tcp_received_bytes_total`.
     TcpReceivedBytes,
+    /// `istio_tcp_sent_bytes_total`.
     TcpSentBytes,
 }
 
@@ -116,7 +126,7 @@ impl MetricOverrides {
     }
 
     /// Whether labels depend on the request.
-    pub(crate) fn has_values(&self) -> bool {
+    pub fn has_values(&self) -> bool {
         !self.expressions.is_empty()
     }
 

@@ -12,10 +12,12 @@ use super::{
 /// A cluster that gets copies of a share of the requests.
 #[derive(Debug)]
 pub struct Mirror {
+    /// The name of the xDS cluster.
     pub cluster: Arc<str>,
-    pub(crate) share: Share,
+    /// The requests that are mirrored.
+    pub share: Share,
     /// Whether `-shadow` is appended to the host of a copy.
-    pub(crate) marks_host: bool,
+    pub marks_host: bool,
 }
 
 impl Mirror {

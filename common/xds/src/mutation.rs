@@ -64,7 +64,7 @@ impl Mutations {
     }
 
     /// Adds a change whose value is sent as it is.
-    pub fn add(&mut self, name: &str, value: &[u8], action: HeaderAppendAction) -> Result<(), Invalid> {
+    pub(crate) fn add(&mut self, name: &str, value: &[u8], action: HeaderAppendAction) -> Result<(), Invalid> {
         let value = HeaderValue::from_bytes(value).map_err(|error| Invalid::bad("header value", error))?;
         if name.eq_ignore_ascii_case(":authority") || name.eq_ignore_ascii_case("host") {
             self.host = Some(value);
@@ -74,12 +74,12 @@ impl Mutations {
         Ok(())
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.remove.is_empty() && self.add.is_empty() && self.host.is_none()
     }
 
     /// These changes, then those of the outer level. Envoy uses the same order.
-    pub fn then(mut self, outer: &Self) -> Self {
+    pub(crate) fn then(mut self, outer: &Self) -> Self {
         self.remove.extend(outer.remove.iter().cloned());
         self.add.extend(outer.add.iter().cloned());
         self.host = self.host.or_else(|| outer.host.clone());
@@ -87,7 +87,7 @@ impl Mutations {
     }
 
     /// The new `host`, if it changes.
-    pub(crate) fn host(&self) -> Option<&HeaderValue> {
+    pub fn host(&self) -> Option<&HeaderValue> {
         self.host.as_ref()
     }
 
@@ -101,11 +101,7 @@ impl Mutations {
     }
 
     /// Makes the changes. Only variables call `record`, with the headers that they are to see.
-    pub(crate) fn apply_with<'a>(
-        &self,
-        headers: &mut HeaderMap,
-        record: impl FnOnce(&HeaderMap) -> Option<&'a Record>,
-    ) {
+    pub fn apply_with<'a>(&self, headers: &mut HeaderMap, record: impl FnOnce(&HeaderMap) -> Option<&'a Record>) {
         for name in &self.remove {
             headers.remove(name);
         }

@@ -6,7 +6,7 @@
 //! To add a filter, write a module that reads its configuration and implements [`NetworkFilter`], and add one line to
 //! [`FILTERS`].
 
-use std::{fmt::Debug, mem, net::SocketAddr, sync::Arc};
+use std::{fmt::Debug, mem, sync::Arc};
 
 use proto::{
     envoy::extensions::filters::network::{ext_authz::v3::ExtAuthz, rbac::v3::Rbac},
@@ -14,7 +14,8 @@ use proto::{
 };
 
 use super::{
-    ClientCertificate, ConnectionAuthorizer,
+    ConnectionInfo,
+    ext_authz::ConnectionAuthorizer,
     rbac::{MarkMatch, Marks, Rules, ShadowRules, Subject},
     wire::{Invalid, Within, reject_unread_fields, unpack},
 };
@@ -45,6 +46,7 @@ pub trait NetworkFilter: Debug + Send + Sync {
 /// What a filter decides about a connection.
 #[derive(Debug)]
 pub enum Admission {
+    /// The next filter sees it.
     Admitted,
     /// It is closed.
     Refused,
@@ -59,21 +61,6 @@ pub struct Notes {
     marks: Marks,
     /// The `LOG` rules that it matches.
     pub audited: Vec<Arc<str>>,
-}
-
-/// What is known of a client's connection before it carries anything.
-#[derive(Clone, Debug)]
-pub struct ConnectionInfo {
-    pub peer_address: SocketAddr,
-    /// The proxy's own address, to which the peer connected.
-    pub local_address: SocketAddr,
-    /// The SPIFFE ID that the peer proved by mutual TLS.
-    pub peer_identity: Option<Arc<str>>,
-    /// What the peer has shown, whether an authority of the mesh issued it or another one.
-    pub certificate: Option<ClientCertificate>,
-    pub tls: bool,
-    /// The name that the peer asked for in its TLS handshake.
-    pub server_name: Option<Arc<str>>,
 }
 
 /// Reads a filter that does not end its chain.

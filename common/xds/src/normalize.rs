@@ -17,20 +17,28 @@ pub const URI_BYTES_MAX: usize = 32 << 10;
 /// Why a request is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
+    /// The target and the `host` headers disagree.
     #[error("it names more than one host")]
     Host,
+    /// Neither the target nor a header has a host.
     #[error("it names no host")]
     NoHost,
+    /// The host is no valid authority.
     #[error("the host must be a name or an IP address, with an optional port")]
     HostSyntax,
+    /// The target is longer than the limit.
     #[error("the request target is too long")]
     TooLong,
+    /// The target is not in origin form.
     #[error("the path must start with a slash")]
     Target,
+    /// The path has a control character.
     #[error("the path has %00 or a control character")]
     Control,
+    /// The listener refuses `%2F` and `%5C`.
     #[error("the path has an escaped slash or backslash")]
     EscapedSlash,
+    /// The target of CONNECT is not `HOST:PORT`.
     #[error("CONNECT needs a host with a port")]
     Connect,
 }
@@ -38,7 +46,9 @@ pub enum Malformed {
 /// The configurable rules.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestRules {
+    /// Bytes of a request target.
     pub uri_bytes_max: usize,
+    /// The listener's rules for paths.
     pub paths: PathRules,
 }
 

@@ -7,10 +7,13 @@ use super::{Service, Workload};
 /// A client or an endpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct PeerLabels {
+    /// What is known of its workload.
     pub workload: Workload,
+    /// The service, for an endpoint.
     pub service: Service,
     /// The proven SPIFFE ID, or empty.
     pub principal: String,
+    /// Whether it proved its identity.
     pub mutual_tls: bool,
 }
 

@@ -10,8 +10,7 @@ use proto::envoy::extensions::filters::network::http_connection_manager::v3::{
 
 use super::{
     ClientCertificate, ConnectionInfo,
-    action::enabled,
-    wire::{Invalid, flag, optional_header_value, reject_unread_fields},
+    wire::{Invalid, enabled, flag, optional_header_value, reject_unread_fields},
 };
 
 static X_FORWARDED_CLIENT_CERT: HeaderName = HeaderName::from_static("x-forwarded-client-cert");
@@ -19,11 +18,12 @@ static X_FORWARDED_CLIENT_CERT: HeaderName = HeaderName::from_static("x-forwarde
 /// The headers that the proxy adds.
 #[derive(Debug)]
 pub struct ProxyHeaders {
-    pub(crate) client_cert: ClientCertHeader,
+    /// What happens to `x-forwarded-client-cert`.
+    pub client_cert: ClientCertHeader,
     /// Whether requests get `x-request-id`.
     pub request_id: bool,
     /// Whether requests get `x-forwarded-port`.
-    pub(crate) forwarded_port: bool,
+    pub forwarded_port: bool,
     /// Replaces the `server` header of responses.
     pub server: Option<HeaderValue>,
 }

@@ -13,7 +13,9 @@ use super::wire::{Invalid, reject_unread_fields, unpack};
 /// The version: 1 is text, 2 is binary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ProxyProtocol {
+    /// The text header.
     V1,
+    /// The binary header.
     V2,
 }
 

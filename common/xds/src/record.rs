@@ -13,42 +13,63 @@ use super::{ConnectionInfo, Direction, Flags, PeerLabels};
 /// What is known of a request or TCP connection when it is over.
 #[derive(Clone, Debug)]
 pub struct Record {
+    /// When it began.
     pub started: SystemTime,
+    /// How long it took.
     pub duration: Duration,
+    /// That of the listener.
     pub direction: Direction,
+    /// The client's connection.
     pub connection: ConnectionInfo,
+    /// The client.
     pub source: Arc<PeerLabels>,
+    /// The endpoint, or only its service.
     pub destination: Arc<PeerLabels>,
     /// `None` of a TCP connection.
     pub http: Option<HttpRecord>,
+    /// Envoy's response flags.
     pub flags: Flags,
+    /// From the client, without headers.
     pub bytes_received: u64,
+    /// To the client, without headers.
     pub bytes_sent: u64,
+    /// The name of the xDS cluster; empty without one.
     pub cluster: String,
+    /// The endpoint of the last attempt.
     pub upstream: Option<SocketAddr>,
+    /// Attempts to reach an endpoint.
     pub attempts: u32,
 }
 
 /// What only requests have.
 #[derive(Clone, Debug, Default)]
 pub struct HttpRecord {
+    /// Empty if it could not be read.
     pub method: String,
     /// With the query string, as the client sent it.
     pub path: String,
+    /// As the client sent it.
     pub authority: String,
+    /// The client's HTTP version.
     pub version: Version,
+    /// Empty without the header.
     pub user_agent: String,
     /// The client's address, if another proxy has forwarded it.
     pub client: Option<IpAddr>,
+    /// The request's headers.
     pub headers: HeaderMap,
     /// 0 without a response.
     pub status: u16,
+    /// Whether it is a gRPC call.
     pub grpc: bool,
+    /// From the response's headers or trailers.
     pub grpc_status: Option<u32>,
-    pub(crate) response_headers: HeaderMap,
-    pub(crate) response_trailers: HeaderMap,
+    /// Empty without a response.
+    pub response_headers: HeaderMap,
+    /// Empty without trailers.
+    pub response_trailers: HeaderMap,
     /// Until the response's head was sent.
-    pub(crate) answered_after: Option<Duration>,
+    pub answered_after: Option<Duration>,
     /// The time that the last attempt took, up to the response's head.
     pub upstream_time: Option<Duration>,
     /// Why a proxy refused it, for example the policy.
@@ -57,12 +78,14 @@ pub struct HttpRecord {
     pub dry_run: Option<String>,
     /// The rules by which policies audit the request.
     pub audit: Option<String>,
+    /// The name of the route.
     pub route: String,
+    /// The value of `x-request-id`.
     pub request_id: String,
     /// 32 hexadecimal digits; empty without a trace.
     pub trace_id: String,
     /// 16 hexadecimal digits.
-    pub(crate) span_id: String,
+    pub span_id: String,
 }
 
 impl Record {
@@ -110,7 +133,8 @@ impl HttpRecord {
         self.path.split_once('?').map_or(&self.path, |(path, _)| path)
     }
 
-    pub(crate) fn query(&self) -> Option<&str> {
+    /// The query string, without the `?`.
+    pub fn query(&self) -> Option<&str> {
         self.path.split_once('?').map(|(_, query)| query)
     }
 }

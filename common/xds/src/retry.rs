@@ -29,30 +29,38 @@ const PREVIOUS_HOSTS: &str = "envoy.retry_host_predicates.previous_hosts";
 #[derive(Clone, Debug)]
 pub struct RetryPolicy {
     /// Number of attempts after the first.
-    pub(crate) retries: u32,
-    pub(crate) on: RetryOn,
+    pub retries: u32,
+    /// The failures that are retried.
+    pub on: RetryOn,
     pub(crate) statuses: Vec<StatusCode>,
     /// A response that one of them matches is retried.
     headers: Vec<HeaderMatch>,
-    pub(crate) per_try_timeout: Option<Duration>,
+    /// The time for each attempt.
+    pub per_try_timeout: Option<Duration>,
     pub(crate) base_interval: Duration,
     pub(crate) max_interval: Duration,
     /// If set, a retry avoids endpoints that have already failed this request.
-    pub(crate) avoid_tried: Option<u32>,
+    pub avoid_tried: Option<u32>,
     /// If set, a request goes on to the next priority after so many attempts.
-    pub(crate) attempts_per_priority: Option<NonZeroU32>,
+    pub attempts_per_priority: Option<NonZeroU32>,
 }
 
 /// The failures that are retried.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "each is one independent word of Envoy's retry_on list")]
 pub struct RetryOn {
-    pub(crate) connect_failure: bool,
-    pub(crate) refused_stream: bool,
-    pub(crate) reset: bool,
-    pub(crate) reset_before_request: bool,
-    pub(crate) any_5xx: bool,
-    pub(crate) gateway_error: bool,
+    /// `connect-failure`.
+    pub connect_failure: bool,
+    /// `refused-stream`.
+    pub refused_stream: bool,
+    /// `reset`.
+    pub reset: bool,
+    /// `reset-before-request`.
+    pub reset_before_request: bool,
+    /// `5xx`.
+    pub any_5xx: bool,
+    /// `gateway-error`.
+    pub gateway_error: bool,
     pub(crate) retriable_4xx: bool,
     pub(crate) retriable_status_codes: bool,
     pub(crate) retriable_headers: bool,
@@ -89,13 +97,13 @@ impl RetryPolicy {
     }
 
     /// The longest wait before a retry. `retry` counts from 1. The actual wait is random.
-    pub(crate) fn back_off(&self, retry: u32) -> Duration {
+    pub fn back_off(&self, retry: u32) -> Duration {
         let factor = 1_u32.checked_shl(retry.saturating_sub(1).min(16)).unwrap_or(u32::MAX);
         self.base_interval.saturating_mul(factor).min(self.max_interval)
     }
 
     /// Whether it may retry a request that was already sent, at least in part.
-    pub(crate) fn needs_replay(&self, protocol: Protocol) -> bool {
+    pub fn needs_replay(&self, protocol: Protocol) -> bool {
         let only_unsent = RetryOn {
             connect_failure: self.on.connect_failure,
             reset_before_request: self.on.reset_before_request,
@@ -107,7 +115,7 @@ impl RetryPolicy {
     }
 
     /// Whether to retry after a response with this status and these headers.
-    pub(crate) fn retries_response(&self, status: StatusCode, headers: &HeaderMap) -> bool {
+    pub fn retries_response(&self, status: StatusCode, headers: &HeaderMap) -> bool {
         let on = self.on;
         if headers.contains_key(RATE_LIMITED) {
             return on.rate_limited;

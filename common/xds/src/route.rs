@@ -19,18 +19,16 @@ use proto::envoy::config::{
     core::v3::Metadata,
     route::v3::{
         RetryPolicy as WireRetry, Route as WireRoute, RouteConfiguration, RouteMatch as WireMatch,
-        VirtualHost as WireHost, route::Action as WireAction, route_match::PathSpecifier,
-        virtual_host::TlsRequirementType,
+        VirtualHost as WireHost, route::Action as WireAction, virtual_host::TlsRequirementType,
     },
 };
-use regex::bytes::Regex;
 
 use super::{
     action::{self, Action, Direct},
     claims::ClaimMatch,
-    hosts::HostIndex,
+    hosts::{HostIndex, without_port},
     http_filters::RouteFilters,
-    matcher::{HeaderMatch, QueryMatch, RequestView, Share, whole_regex},
+    matcher::{HeaderMatch, PathMatch, QueryMatch, RequestView, Share},
     mesh_domains::MeshDomains,
     mutation::Mutations,
     wire::{Invalid, Within, flag, metadata_strings, number, reject_unread_fields},
@@ -42,6 +40,7 @@ const DIRECT_BODY_BYTES_MAX: u32 = 4_096;
 /// One route configuration.
 #[derive(Debug)]
 pub struct RouteTable {
+    /// The name by which listeners refer to it.
     pub name: Arc<str>,
     hosts: HostIndex,
     virtual_hosts: Vec<Arc<VirtualHost>>,
@@ -49,11 +48,11 @@ pub struct RouteTable {
     by_content: HashMap<u64, Arc<VirtualHost>>,
     ignore_port: bool,
     /// The names whose routes are in tables of their own. `None` if this table is complete.
-    pub(crate) on_demand: Option<MeshDomains>,
+    pub on_demand: Option<MeshDomains>,
     /// Every xDS cluster that a route names.
     pub clusters: BTreeSet<Arc<str>>,
     /// Why virtual hosts were refused.
-    pub(crate) refused: Vec<Invalid>,
+    pub refused: Vec<Invalid>,
 }
 
 /// The routes of a set of domains.
@@ -68,13 +67,18 @@ struct VirtualHost {
 /// What happens to the requests of one route, with the settings that it inherits from its virtual host and table.
 #[derive(Debug)]
 pub struct Route {
+    /// It may be empty.
     pub name: Arc<str>,
-    pub(crate) action: Action,
+    /// What the proxy does with a request.
+    pub action: Action,
+    /// Changes to the request's headers.
     pub request: Mutations,
-    pub(crate) response: Mutations,
+    /// Changes to the response's headers.
+    pub response: Mutations,
+    /// Replace the listener's configuration of these filters.
     pub filters: RouteFilters,
     /// Each attempt carries its number in the `x-envoy-attempt-count` header.
-    pub(crate) attempt_count: bool,
+    pub attempt_count: bool,
 }
 
 #[derive(Debug)]
@@ -88,21 +92,9 @@ struct RouteMatch {
     grpc_only: bool,
 }
 
-/// A condition on the path, without its query string.
-#[derive(Clone, Debug)]
-pub(crate) enum PathMatch {
-    Prefix(Box<str>),
-    /// A prefix that ends at a segment's end; it has no trailing slash.
-    Segments(Box<str>),
-    Exact(Box<str>),
-    Regex(Regex),
-    /// Any CONNECT request. The others match none.
-    Connect,
-}
-
 impl RouteTable {
     /// Reads a table. `earlier` is the last accepted one with the same name.
-    pub(crate) fn compile(mut wire: RouteConfiguration, earlier: Option<&Self>) -> Result<Self, Invalid> {
+    pub fn compile(mut wire: RouteConfiguration, earlier: Option<&Self>) -> Result<Self, Invalid> {
         let virtual_hosts = mem::take(&mut wire.virtual_hosts);
         let hasher = earlier.map_or_else(RandomState::new, |earlier| earlier.by_content.hasher().clone());
         let settings = hasher.hash_one(wire.encode_to_vec());
@@ -162,7 +154,7 @@ impl RouteTable {
     }
 
     /// The route of a request, whose authority is in lower case.
-    pub(crate) fn route(&self, request: &RequestView<'_>) -> Option<&Arc<Route>> {
+    pub fn route(&self, request: &RequestView<'_>) -> Option<&Arc<Route>> {
         let host = self.virtual_host(request.authority)?;
         let redirect = host.https_redirect.as_ref().filter(|_| request.scheme != "https");
         // As in Envoy, a request draws one number for all routes. So growing shares divide the requests among them.
@@ -174,16 +166,18 @@ impl RouteTable {
     }
 
     /// Whether it has routes for requests with this authority, and not for tunnels only.
-    pub(crate) fn has_requests(&self, authority: &str) -> bool {
+    pub fn has_requests(&self, authority: &str) -> bool {
         let is_request = |(matcher, _): &(RouteMatch, _)| !matches!(matcher.path, PathMatch::Connect);
         self.virtual_host(authority).is_some_and(|host| host.routes.iter().any(is_request))
     }
 
+    /// Whether it has no virtual host.
     pub fn is_empty(&self) -> bool {
         self.virtual_hosts.is_empty()
     }
 
-    pub(crate) fn has_virtual_host(&self, authority: &str) -> bool {
+    /// Whether a virtual host has a domain for this authority.
+    pub fn has_virtual_host(&self, authority: &str) -> bool {
         self.virtual_host(authority).is_some()
     }
 
@@ -269,14 +263,6 @@ fn source_resource(metadata: Option<&Metadata>) -> Option<String> {
     Some(format!("{words} {namespace}/{name}"))
 }
 
-/// The part of an authority before its port.
-pub fn without_port(authority: &str) -> &str {
-    match authority.rsplit_once(':') {
-        Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) && !host.ends_with(':') => host,
-        _ => authority,
-    }
-}
-
 /// The settings that routes inherit from their table or virtual host.
 struct Inherited {
     request: Mutations,
@@ -288,13 +274,13 @@ struct Inherited {
 
 impl Route {
     /// Whether a header that it sets has a variable, which needs the request's record.
-    pub(crate) fn has_variables(&self) -> bool {
+    pub fn has_variables(&self) -> bool {
         let of_targets = self.action.targets().flat_map(|target| [&target.request, &target.response]);
         of_targets.chain([&self.request, &self.response]).any(Mutations::has_variables)
     }
 
     /// Redirects to the same URL under https. As in Envoy, it inherits nothing.
-    pub(super) fn https_redirect() -> Self {
+    fn https_redirect() -> Self {
         Self::of(Action::Redirect(action::to_https()))
     }
 
@@ -388,40 +374,6 @@ pub fn is_grpc(headers: &http::HeaderMap) -> bool {
     let kind = headers.get(http::header::CONTENT_TYPE).map(http::HeaderValue::as_bytes);
     kind.and_then(|kind| kind.strip_prefix(b"application/grpc"))
         .is_some_and(|rest| matches!(rest, [] | [b'+' | b';', ..]))
-}
-
-impl PathMatch {
-    fn compile(wire: PathSpecifier) -> Result<Self, Invalid> {
-        Ok(match wire {
-            PathSpecifier::Prefix(prefix) => Self::Prefix(prefix.into()),
-            PathSpecifier::Path(path) => Self::Exact(path.into()),
-            PathSpecifier::PathSeparatedPrefix(prefix) => Self::Segments(prefix.into()),
-            PathSpecifier::SafeRegex(regex) => Self::Regex(whole_regex(&regex)?),
-            PathSpecifier::ConnectMatcher(_) => Self::Connect,
-            PathSpecifier::PathMatchPolicy(_) => return Err(Invalid::Unsupported("path_match_policy".to_owned())),
-        })
-    }
-
-    fn matches(&self, path: &str, ignore_case: bool) -> bool {
-        let same = |a: &[u8], b: &[u8]| if ignore_case { a.eq_ignore_ascii_case(b) } else { a == b };
-        let starts =
-            |prefix: &str| path.as_bytes().get(..prefix.len()).is_some_and(|start| same(start, prefix.as_bytes()));
-        match self {
-            Self::Prefix(prefix) => starts(prefix),
-            Self::Segments(prefix) => starts(prefix) && matches!(path.as_bytes().get(prefix.len()), None | Some(b'/')),
-            Self::Exact(exact) => same(path.as_bytes(), exact.as_bytes()),
-            Self::Regex(regex) => regex.is_match(path.as_bytes()),
-            Self::Connect => true,
-        }
-    }
-
-    /// The length of the part of a matching path that a prefix rewrite replaces.
-    pub(crate) fn consumed(&self, path: &str) -> usize {
-        match self {
-            Self::Prefix(prefix) | Self::Segments(prefix) => prefix.len(),
-            Self::Exact(_) | Self::Regex(_) | Self::Connect => path.len(),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -26,13 +26,15 @@ pub(super) fn federated_domain(secret: &str) -> Option<&str> {
 /// The content of the secret [`MESH_ROOTS`], PEM.
 #[derive(Debug, Default)]
 pub struct MeshRoots {
+    /// The trusted root certificates.
     pub roots: Vec<u8>,
     /// The revocation lists. Empty if nothing is revoked.
-    pub(crate) revocations: Vec<u8>,
+    pub revocations: Vec<u8>,
 }
 
 impl MeshRoots {
-    pub(crate) fn compile(mut wire: WireSecret) -> Result<Self, Invalid> {
+    /// Reads an SDS resource.
+    pub fn compile(mut wire: WireSecret) -> Result<Self, Invalid> {
         let Some(Type::ValidationContext(mut context)) = wire.r#type.take() else {
             return Err(Invalid::Unsupported("roots without a validation context".to_owned()));
         };
@@ -48,7 +50,9 @@ impl MeshRoots {
 /// A secret and its name.
 #[derive(Debug)]
 pub struct Secret {
+    /// The name by which TLS contexts refer to it.
     pub name: Arc<str>,
+    /// What it holds.
     pub content: SecretContent,
 }
 
@@ -64,7 +68,8 @@ pub enum SecretContent {
 }
 
 impl Secret {
-    pub(crate) fn compile(mut wire: WireSecret) -> Result<Self, Invalid> {
+    /// Reads an SDS resource.
+    pub fn compile(mut wire: WireSecret) -> Result<Self, Invalid> {
         if let Some(domain) = federated_domain(&wire.name) {
             let domain = TrustDomain::parse(domain).map_err(|error| Invalid::bad("name", error))?;
             let (name, MeshRoots { roots, revocations }) = (wire.name.as_str().into(), MeshRoots::compile(wire)?);
@@ -82,6 +87,7 @@ impl Secret {
 }
 
 impl SecretContent {
+    /// The bundle, if it is that of another trust domain.
     pub fn federated(&self) -> Option<&TrustBundle> {
         if let Self::Federated(bundle) = self { Some(bundle) } else { None }
     }
@@ -113,6 +119,7 @@ impl SecretContent {
         Self::certificate_of_pem(&chain, &key)
     }
 
+    /// Reads a certificate chain and its private key.
     pub fn certificate_of_pem(chain: &[u8], key: &[u8]) -> Result<Self, Invalid> {
         let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<Vec<_>, _>>();
         let chain = chain.ok().filter(|chain| !chain.is_empty());

@@ -12,10 +12,7 @@ use std::{
 };
 
 use proto::envoy::{
-    config::core::v3::{
-        DataSource, TransportSocket, config_source::ConfigSourceSpecifier, data_source::Specifier,
-        transport_socket::ConfigType,
-    },
+    config::core::v3::{TransportSocket, config_source::ConfigSourceSpecifier, transport_socket::ConfigType},
     extensions::transport_sockets::{
         raw_buffer::v3::RawBuffer,
         tls::v3::{
@@ -32,7 +29,7 @@ use types::SpiffeId;
 use super::{
     EdgeTls,
     secret::{MESH_ROOTS, federated_domain},
-    wire::{Invalid, flag, inline, reject_unread_fields, unpack},
+    wire::{Invalid, file, flag, inline, reject_unread_fields, unpack},
 };
 
 const OWN_CERTIFICATE: &str = "default";
@@ -42,14 +39,17 @@ const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
 /// How the proxy connects to an endpoint below HTTP.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Transport {
+    /// Without TLS.
     Plain,
+    /// Mutual TLS within the mesh.
     Tls(UpstreamTls),
+    /// TLS towards a server outside of the mesh.
     Web(WebTls),
 }
 
 impl Transport {
     /// The secret with the roots of the endpoint's trust domain, if it is in another cluster.
-    pub(crate) fn federated_roots(&self) -> Option<&Arc<str>> {
+    pub fn federated_roots(&self) -> Option<&Arc<str>> {
         if let Self::Tls(context) = self { context.peers.federated_roots() } else { None }
     }
 }
@@ -57,26 +57,31 @@ impl Transport {
 /// TLS towards a server outside of the mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct WebTls {
-    pub(crate) sni: Option<String>,
+    /// The server name to send.
+    pub sni: Option<String>,
+    /// The CAs that may have issued the server's certificate.
     pub trust: Trust,
     /// The server's certificate must be valid for one of these DNS names and URIs. Empty: for the one in `sni`.
     pub names: Vec<String>,
     /// The files of the proxy's certificate and key.
-    pub(crate) identity: Option<(PathBuf, PathBuf)>,
+    pub identity: Option<(PathBuf, PathBuf)>,
     /// The secret with the proxy's certificate and key, instead of files.
     pub secret: Option<Arc<str>>,
     /// The file with revocation lists, if `trust` is a file.
-    pub(crate) revocations: Option<PathBuf>,
-    pub(crate) alpn: Vec<Vec<u8>>,
+    pub revocations: Option<PathBuf>,
+    /// The protocols that the proxy offers.
+    pub alpn: Vec<Vec<u8>>,
 }
 
 /// Mutual TLS towards an endpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct UpstreamTls {
-    pub(crate) sni: Option<String>,
+    /// The server name to send.
+    pub sni: Option<String>,
     /// The identities that an endpoint may have.
     pub peers: Peers,
-    pub(crate) alpn: Vec<Vec<u8>>,
+    /// The protocols that the proxy offers.
+    pub alpn: Vec<Vec<u8>>,
 }
 
 /// TLS towards a client.
@@ -84,10 +89,14 @@ pub struct UpstreamTls {
 pub enum DownstreamTls {
     /// With the proxy's own certificate. A client with a certificate must be one of `peers`.
     Mesh {
+        /// Whether a client without one is refused.
         require_client_certificate: bool,
+        /// The identities that clients may have.
         peers: Peers,
+        /// The protocols that the proxy accepts.
         alpn: Vec<Vec<u8>>,
     },
+    /// With a certificate that proves no identity in the mesh.
     Edge(Box<EdgeTls>),
 }
 
@@ -112,6 +121,7 @@ pub(crate) enum Certificate {
 pub enum Peers {
     /// Every identity of the trust domain.
     Any,
+    /// Exactly these.
     OneOf(Vec<SpiffeId>),
     /// SPIFFE IDs with this prefix.
     Under(String),
@@ -119,11 +129,13 @@ pub enum Peers {
     Federated {
         /// The secret with its roots, `spiffe://TRUST_DOMAIN`.
         roots: Arc<str>,
+        /// Which identities of that trust domain.
         among: Box<Self>,
     },
 }
 
 impl Peers {
+    /// Whether `peer` is one of them.
     pub fn accept(&self, peer: &SpiffeId) -> bool {
         match self {
             Self::Any => true,
@@ -145,7 +157,7 @@ impl Peers {
     }
 
     /// The secret with their roots, if they are of another trust domain.
-    pub(crate) fn federated_roots(&self) -> Option<&Arc<str>> {
+    pub fn federated_roots(&self) -> Option<&Arc<str>> {
         if let Self::Federated { roots, .. } = self { Some(roots) } else { None }
     }
 }
@@ -240,13 +252,6 @@ fn trust(wire: &mut CertificateValidationContext) -> Result<(Trust, Option<PathB
     };
     let lists = lists.map(|lists| file("crl", Some(lists))).transpose()?;
     Ok((if path == Path::new(SYSTEM_ROOTS) && lists.is_none() { Trust::System } else { Trust::File(path) }, lists))
-}
-
-pub(super) fn file(field: &'static str, source: Option<DataSource>) -> Result<PathBuf, Invalid> {
-    match source.and_then(|source| source.specifier) {
-        Some(Specifier::Filename(path)) => Ok(path.into()),
-        _ => Err(Invalid::Unsupported(format!("{field} other than a file"))),
-    }
 }
 
 fn server_name(name: SubjectAltNameMatcher) -> Result<String, Invalid> {

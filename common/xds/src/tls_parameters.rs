@@ -56,12 +56,13 @@ impl TlsParameters {
         Ok(Self { tls12, tls13, suites, curves })
     }
 
-    pub(crate) fn versions(&self) -> Vec<&'static SupportedProtocolVersion> {
+    /// The allowed versions, the newest first.
+    pub fn versions(&self) -> Vec<&'static SupportedProtocolVersion> {
         self.tls13.then_some(&TLS13).into_iter().chain(self.tls12.then_some(&TLS12)).collect()
     }
 
     /// The cryptography provider that has only the allowed algorithms.
-    pub(crate) fn provider(&self) -> Arc<CryptoProvider> {
+    pub fn provider(&self) -> Arc<CryptoProvider> {
         let allows = |list: &[u16], number: u16| list.is_empty() || list.contains(&number);
         let mut provider = Arc::unwrap_or_clone(tls::provider());
         provider.cipher_suites.retain(|suite| suite.tls13().is_some() || allows(&self.suites, suite.suite().into()));

@@ -36,6 +36,7 @@ pub struct Tracing {
     client: Share,
     /// Of all those.
     overall: Share,
+    /// A longer path is truncated in spans.
     pub path_bytes_max: usize,
     /// Spans for the request that arrives and for each that is sent, whatever the direction.
     pub is_hop: bool,
@@ -44,6 +45,7 @@ pub struct Tracing {
     operation: Option<Format>,
     upstream_operation: Option<Format>,
     tags: Vec<(String, Format)>,
+    /// Where spans go.
     pub target: Arc<SpanTarget>,
 }
 

@@ -6,7 +6,8 @@ use http::Request;
 use proto::envoy::extensions::filters::network::http_connection_manager::v3::HttpConnectionManager;
 
 use crate::{
-    Audited, ConnectionInfo, Decision, Decisive, Direction, FilterRequest, HttpConfig, Question,
+    Audited, ConnectionInfo, Decision, Direction, FilterRequest, HttpConfig, Invalid, Malformed, Question,
+    http_filters::Decisive,
     normalize::{RequestRules, URI_BYTES_MAX, normalize},
 };
 
@@ -23,21 +24,29 @@ pub struct Verdict {
     pub auditing: Vec<String>,
 }
 
+/// Why there is no verdict.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum VerdictError {
+    /// The proxy would refuse the configuration.
+    #[error(transparent)]
+    Invalid(#[from] Invalid),
+    /// The proxy would refuse the request before any filter sees it.
+    #[error("the proxy refuses the request: {0}")]
+    Malformed(#[from] Malformed),
+}
+
 /// Shows a request to the filters of an inbound port, as its proxy would after it has normalized the request. No service is
-/// asked. `caller`: its SPIFFE ID.
-///
-/// # Errors
-/// A text for people, if the request is malformed, or this release does not know a filter.
+/// asked. `caller`: the client's SPIFFE ID. `address`: the address of both ends of the connection.
 pub fn verdict(
     manager: HttpConnectionManager,
     request: Request<()>,
     caller: Option<&str>,
     address: SocketAddr,
-) -> Result<Verdict, String> {
+) -> Result<Verdict, VerdictError> {
     let (mut head, ()) = request.into_parts();
-    let config = HttpConfig::compile(manager, Direction::Inbound).map_err(|error| error.to_string())?;
+    let config = HttpConfig::compile(manager, Direction::Inbound)?;
     let rules = RequestRules { uri_bytes_max: URI_BYTES_MAX, paths: config.paths };
-    normalize(&mut head, rules).map_err(|error| format!("the proxy refuses the request: {error}"))?;
+    normalize(&mut head, rules)?;
     let connection = ConnectionInfo {
         peer_address: address,
         local_address: address,

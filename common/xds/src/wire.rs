@@ -7,6 +7,7 @@ use std::{
     collections::BTreeMap,
     fmt::{self, Debug},
     net::SocketAddr,
+    path::PathBuf,
     time::Duration,
 };
 
@@ -24,20 +25,41 @@ use proto::{
 /// Why a resource is refused. The server gets this text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Invalid {
+    /// A setting that the proxy cannot honour.
     #[error("{0} is not supported")]
     Unsupported(String),
+    /// A required field is not set.
     #[error("{0} is missing")]
     Missing(&'static str),
+    /// A field has an invalid value.
     #[error("{field}: {reason}")]
-    Bad { field: &'static str, reason: String },
+    Bad {
+        /// Its name.
+        field: &'static str,
+        /// What is wrong.
+        reason: String,
+    },
+    /// An `Any` holds another message.
     #[error("expected type {expected}, got {got}")]
-    Type { expected: String, got: String },
+    Type {
+        /// The full name of the right one.
+        expected: String,
+        /// The type URL that it has.
+        got: String,
+    },
+    /// An error in a part of the resource.
     #[error("{within}: {reason}")]
-    Within { within: String, reason: Box<Invalid> },
+    Within {
+        /// Names the part.
+        within: String,
+        /// What is wrong.
+        reason: Box<Invalid>,
+    },
 }
 
 impl Invalid {
-    pub(crate) fn bad(field: &'static str, reason: impl fmt::Display) -> Self {
+    /// An invalid value of `field`.
+    pub fn bad(field: &'static str, reason: impl fmt::Display) -> Self {
         Self::Bad { field, reason: format!("{reason}") }
     }
 
@@ -110,6 +132,11 @@ pub(crate) fn flag(wire: Option<BoolValue>) -> bool {
     wire.is_some_and(|flag| flag.value)
 }
 
+/// A flag that is true by default.
+pub(crate) fn enabled(wire: Option<BoolValue>) -> bool {
+    wire.is_none() || flag(wire)
+}
+
 /// Reads an IP address and a TCP port.
 pub(crate) fn socket_address(wire: Option<Address>) -> Result<SocketAddr, Invalid> {
     let (host, port) = host_port(wire)?;
@@ -174,6 +201,14 @@ pub(crate) fn header_option(mut option: HeaderValueOption) -> Result<(String, St
         (std::mem::take(&mut option.append_action), std::mem::take(&mut option.keep_empty_value));
     reject_unread_fields(&option)?;
     Ok((name, value, action, keep_empty))
+}
+
+/// Reads a data source that must name a file.
+pub(crate) fn file(field: &'static str, source: Option<DataSource>) -> Result<PathBuf, Invalid> {
+    match source.and_then(|source| source.specifier) {
+        Some(Specifier::Filename(path)) => Ok(path.into()),
+        _ => Err(Invalid::Unsupported(format!("{field} other than a file"))),
+    }
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Runs the HTTP filters of a request. `config` has the filters themselves, and says how to add one.
+//! Runs the HTTP filters of a request. `xds` has the filters themselves, and says how to add one.
 
 use std::sync::Arc;
 
@@ -33,7 +33,8 @@ pub(super) async fn run(
     let client = if connection.config.edge { client_at_edge } else { client_behind_proxies };
     let mut request = FilterRequest { head, connection: info, client };
     for position in 0.. {
-        let Some(filter) = connection.config.filters.of_route(route.as_deref()).nth(position) else { break };
+        let overrides = route.as_ref().map(|route| &route.filters);
+        let Some(filter) = connection.config.filters.of_route(overrides).nth(position) else { break };
         let mut decision = filter.request(&mut request);
         loop {
             decision = match decision {
@@ -64,7 +65,7 @@ pub(super) fn respond(
     response: &mut Response<ResponseBody>,
 ) {
     change_response(notes, response.headers_mut());
-    for filter in connection.config.filters.of_route(route).rev() {
+    for filter in connection.config.filters.of_route(route.map(|route| &route.filters)).rev() {
         filter.response(notes, response.headers_mut());
     }
     if let Some(call) = notes.get::<GrpcWebCall>() {
@@ -98,5 +99,5 @@ async fn decide(
         Ok(question) => ask(shared, connection.worker, &authorizer.asks, question).await,
         Err(failed) => Err(failed),
     };
-    Ok(authorizer.decide(request, question.rule.as_deref(), reply))
+    Ok(question.decide(request, reply))
 }

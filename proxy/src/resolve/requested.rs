@@ -13,7 +13,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use xds::{ClusterConfig, Discovery, EndpointConfig, Family, Locality, Service, Transport, Workload};
+use xds::{ClusterConfig, EndpointConfig, Family, Locality, Service, Transport, Workload};
 
 use super::{Resolver, resolver::Answer};
 use crate::upstream::{Cluster, ClusterBuilder};
@@ -140,29 +140,6 @@ impl RequestedHosts {
         let clusters: Vec<_> = self.known.lock().values().map(|known| known.cluster.clone()).collect();
         for cluster in clusters {
             cluster.sweep(now);
-        }
-    }
-}
-
-impl ClusterConfig {
-    /// The transport to the host that a request names.
-    fn transport_to(&self, host: &str) -> Transport {
-        let Transport::Web(mut tls) = self.transport.clone() else { return self.transport.clone() };
-        let host = host.trim_matches(['[', ']']);
-        if self.http.sends_host {
-            tls.sni = Some(host.to_owned());
-        }
-        if self.http.checks_host {
-            tls.names = vec![host.to_owned()];
-        }
-        Transport::Web(tls)
-    }
-
-    /// The address family to look up, if the endpoints are the hosts that requests name.
-    pub(crate) fn requested(&self) -> Option<Family> {
-        match self.discovery {
-            Discovery::Requested(family) => Some(family),
-            Discovery::Eds(_) | Discovery::Static(_) | Discovery::Dns(_) => None,
         }
     }
 }

@@ -86,7 +86,8 @@ impl CheckArgs {
                 Verdict { rules: vec![rule], ..Verdict::default() }
             } else {
                 let caller = caller.as_ref().map(ToString::to_string);
-                xds::verdict(manager, request.clone(), caller.as_deref(), (self.ip, 0).into()).map_err(unusable)?
+                xds::verdict(manager, request.clone(), caller.as_deref(), (self.ip, 0).into())
+                    .map_err(|error| unusable(error.to_string()))?
             };
             for rule in verdict.rules.iter_mut().filter(|rule| *rule == UNMATCHED) {
                 *rule = format!("no ALLOW rule matches, of {}", allowing.join(", "));

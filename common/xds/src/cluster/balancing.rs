@@ -21,33 +21,42 @@ const TABLE_SIZE_MAX: u32 = 5_000_011;
 /// How an endpoint is chosen.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Balancing {
-    pub(crate) algorithm: Algorithm,
-    pub(crate) slow_start: Option<SlowStart>,
+    /// Envoy's `lb_policy`.
+    pub algorithm: Algorithm,
+    /// `None`: a new endpoint has its full weight at once.
+    pub slow_start: Option<SlowStart>,
     /// Whether the weights of localities divide the requests of a priority.
-    pub(crate) by_locality: bool,
+    pub by_locality: bool,
     /// With a smaller share of healthy endpoints, in percent, health is ignored.
-    pub(crate) panic_percent: usize,
+    pub panic_percent: usize,
 }
 
 /// How an endpoint is chosen among those of one priority or locality.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Algorithm {
+    /// In turn, by weight.
     RoundRobin,
     /// The least busy of this many random endpoints.
     LeastRequest(u32),
+    /// Any endpoint.
     Random,
+    /// By the hash of the request's key.
     Hash(HashTable),
 }
 
 /// A method of consistent hashing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HashTable {
+    /// Envoy's `RING_HASH`.
     Ring {
+        /// Fewest entries of the ring.
         size_min: u32,
+        /// Most entries of the ring.
         size_max: u32,
     },
     /// The size is a prime number.
     Maglev {
+        /// Entries of the table.
         size: u32,
     },
 }
@@ -55,7 +64,8 @@ pub enum HashTable {
 /// The weight of a new endpoint grows over `window`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct SlowStart {
-    pub(crate) window: Duration,
+    /// Time until the endpoint has its full weight.
+    pub window: Duration,
     pub(crate) aggression: f64,
     pub(crate) percent_min: f64,
 }
@@ -138,7 +148,7 @@ impl SlowStart {
 
     /// The part of its weight that an endpoint of this age has: 1 to 100 percent.
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the result is clamped")]
-    pub(crate) fn percent(&self, age: Duration) -> u64 {
+    pub fn percent(&self, age: Duration) -> u64 {
         let percent = 100.0 * age.div_duration_f64(self.window).powf(self.aggression.recip());
         (percent.max(self.percent_min) as u64).clamp(1, 100)
     }

@@ -19,16 +19,22 @@ use crate::wire::Invalid;
 /// The part of a request that is hashed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HashKey {
+    /// All values of a header.
     Header(HeaderName),
+    /// The request's method.
     Method,
     /// With the query.
     Path,
     /// With `attributes`, a client without the cookie gets one. They follow the value in `set-cookie`.
     Cookie {
+        /// The cookie's name.
         name: String,
+        /// Such as `; Max-Age=60`.
         attributes: Option<String>,
     },
+    /// The client's IP address.
     SourceIp,
+    /// The first parameter with this name.
     QueryParameter(String),
 }
 
@@ -61,11 +67,7 @@ impl HashKey {
     }
 
     /// The hash of a request, and the `set-cookie` header that its response needs. `None` if the request has no key.
-    pub(crate) fn hash<B>(
-        &self,
-        request: &Request<B>,
-        client: impl FnOnce() -> IpAddr,
-    ) -> Option<(u64, Option<HeaderValue>)> {
+    pub fn hash<B>(&self, request: &Request<B>, client: impl FnOnce() -> IpAddr) -> Option<(u64, Option<HeaderValue>)> {
         let of_text = |text: &str| xxhash(0, text.as_bytes());
         let hash = match self {
             Self::Header(name) => {

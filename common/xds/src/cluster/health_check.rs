@@ -19,13 +19,18 @@ use crate::wire::{Invalid, header_option, number, optional_duration, reject_unre
 /// How, and how often, each endpoint is checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ActiveCheck {
+    /// What each check does.
     pub method: CheckMethod,
-    pub(crate) interval: Duration,
+    /// Time between two checks.
+    pub interval: Duration,
     /// Each wait is up to this much longer.
-    pub(crate) jitter: Duration,
-    pub(crate) timeout: Duration,
-    pub(crate) healthy_threshold: u32,
-    pub(crate) unhealthy_threshold: u32,
+    pub jitter: Duration,
+    /// A check fails after this time.
+    pub timeout: Duration,
+    /// Passed checks in a row that make an endpoint healthy.
+    pub healthy_threshold: u32,
+    /// Failed checks in a row that make an endpoint unhealthy.
+    pub unhealthy_threshold: u32,
     /// The wrong statuses that count towards the threshold. One other is enough to be unhealthy.
     retriable: Vec<Range<i64>>,
 }
@@ -33,15 +38,20 @@ pub struct ActiveCheck {
 /// What a check does with its connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CheckMethod {
+    /// Sends a GET request.
     Http(HttpCheck),
     /// Asks gRPC's standard health service. An empty `service` means the whole server.
     Grpc {
+        /// The call's `:authority`.
         authority: Authority,
+        /// The service to ask for.
         service: String,
     },
     /// Sends bytes, and waits for an answer that contains others. Both may be empty.
     Tcp {
+        /// What is sent first.
         send: Vec<u8>,
+        /// What the answer must contain.
         expect: Vec<u8>,
     },
 }
@@ -49,10 +59,14 @@ pub enum CheckMethod {
 /// A GET request, and the statuses that pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpCheck {
+    /// The request's host.
     pub authority: Authority,
+    /// With the query.
     pub path: PathAndQuery,
+    /// Further request headers.
     pub headers: HeaderMap,
-    pub(crate) is_http2: bool,
+    /// HTTP/2 instead of HTTP/1.1.
+    pub is_http2: bool,
     pub(crate) expected: Vec<Range<i64>>,
 }
 
@@ -82,14 +96,14 @@ impl ActiveCheck {
     }
 
     /// Whether a wrong status has to repeat before the endpoint is unhealthy.
-    pub(crate) fn is_retriable(&self, status: StatusCode) -> bool {
+    pub fn is_retriable(&self, status: StatusCode) -> bool {
         contain(&self.retriable, status)
     }
 }
 
 impl CheckMethod {
     /// An accepted connection is enough.
-    pub(crate) const CONNECT: Self = Self::Tcp { send: Vec::new(), expect: Vec::new() };
+    pub const CONNECT: Self = Self::Tcp { send: Vec::new(), expect: Vec::new() };
 
     fn compile(wire: HealthChecker) -> Result<Self, Invalid> {
         match wire {
@@ -111,7 +125,7 @@ impl CheckMethod {
     }
 
     /// Whether its connection is for HTTP/2.
-    pub(crate) fn is_http2(&self) -> bool {
+    pub fn is_http2(&self) -> bool {
         matches!(self, Self::Grpc { .. } | Self::Http(HttpCheck { is_http2: true, .. }))
     }
 }
@@ -148,7 +162,8 @@ impl HttpCheck {
         Ok(check)
     }
 
-    pub(crate) fn passes(&self, status: StatusCode) -> bool {
+    /// Whether a response with this status passes the check.
+    pub fn passes(&self, status: StatusCode) -> bool {
         contain(&self.expected, status)
     }
 }

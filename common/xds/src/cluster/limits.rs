@@ -16,37 +16,50 @@ const RETRIES_MAX: u32 = 3;
 /// Circuit breakers.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Thresholds {
+    /// Open connections.
     pub connections: u32,
-    pub(crate) pending: u32,
+    /// Requests that wait for a connection.
+    pub pending: u32,
+    /// Requests in flight.
     pub requests: u32,
-    pub(crate) retries: u32,
+    /// Retries in flight.
+    pub retries: u32,
     /// Replaces `retries`.
-    pub(crate) retry_budget: Option<RetryBudget>,
+    pub retry_budget: Option<RetryBudget>,
 }
 
 /// Limits the retries that are under way to a share of the requests.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct RetryBudget {
-    pub(crate) percent: f64,
+    /// The share, from 0 to 100.
+    pub percent: f64,
     /// So many are always allowed.
-    pub(crate) at_least: u32,
+    pub at_least: u32,
     /// The requests that began within this time count. `None`: those that are under way.
-    pub(crate) interval: Option<Duration>,
+    pub interval: Option<Duration>,
 }
 
 /// Outlier detection: when a failing endpoint is ejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Outlier {
-    pub(crate) consecutive_5xx: Option<u32>,
-    pub(crate) consecutive_gateway: Option<u32>,
+    /// Server errors in a row that eject an endpoint.
+    pub consecutive_5xx: Option<u32>,
+    /// The same for the statuses 502, 503 and 504.
+    pub consecutive_gateway: Option<u32>,
     /// Requests without a response count for `consecutive_local`, and not as gateway errors.
-    pub(crate) splits_local: bool,
-    pub(crate) consecutive_local: Option<u32>,
-    pub(crate) interval: Duration,
-    pub(crate) base_ejection: Duration,
-    pub(crate) max_ejection: Duration,
-    pub(crate) max_ejection_percent: u32,
-    pub(crate) always_eject_one: bool,
+    pub splits_local: bool,
+    /// The same for requests without a response.
+    pub consecutive_local: Option<u32>,
+    /// Time between two ejection sweeps.
+    pub interval: Duration,
+    /// The time of a first ejection.
+    pub base_ejection: Duration,
+    /// The longest time of an ejection.
+    pub max_ejection: Duration,
+    /// The largest share of the endpoints that is ejected.
+    pub max_ejection_percent: u32,
+    /// One endpoint may be ejected whatever that share.
+    pub always_eject_one: bool,
 }
 
 pub(super) fn thresholds(wire: Option<CircuitBreakers>) -> Result<Thresholds, Invalid> {

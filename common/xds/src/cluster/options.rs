@@ -38,25 +38,32 @@ const NEVER: Duration = Duration::from_hours(10 * 365 * 24);
 /// The settings for HTTP requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpOptions {
+    /// The HTTP version that endpoints speak.
     pub protocol: Protocol,
-    pub(crate) http2: Http2Options,
+    /// The settings of HTTP/2 connections.
+    pub http2: Http2Options,
     /// `None`: the proxy's default.
     pub idle_timeout: Option<Duration>,
     /// An older connection gets no more requests.
     pub lifetime: Option<Duration>,
-    pub(crate) requests_per_connection: Option<u32>,
-    /// For TLS to the host that a request names: whether that name is sent, and whether the certificate must have it.
-    pub(crate) sends_host: bool,
-    pub(crate) checks_host: bool,
-    pub(crate) hash_key: Option<HashKey>,
+    /// After so many, a connection gets no more.
+    pub requests_per_connection: Option<u32>,
+    /// For TLS to the host that a request names: whether that name is sent as SNI.
+    pub sends_host: bool,
+    /// Whether the certificate must have that name.
+    pub checks_host: bool,
+    /// For consistent hashing.
+    pub hash_key: Option<HashKey>,
     /// The statuses that outlier detection counts as errors, instead of 500 to 599.
-    pub(crate) error_statuses: Option<Vec<StatusCode>>,
+    pub error_statuses: Option<Vec<StatusCode>>,
 }
 
 /// The HTTP version that endpoints speak.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Protocol {
+    /// HTTP/1.1.
     Http1,
+    /// HTTP/2.
     Http2,
     /// The client's version.
     Downstream,
@@ -67,19 +74,21 @@ pub enum Protocol {
 /// The settings of HTTP/2 connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Http2Options {
-    pub(crate) streams_max: Option<u32>,
+    /// Concurrent streams of one connection.
+    pub streams_max: Option<u32>,
     /// The interval between pings, and the time that an answer may take.
-    pub(crate) pings: Option<(Duration, Duration)>,
+    pub pings: Option<(Duration, Duration)>,
 }
 
 /// The settings for connections whose bytes are forwarded as they are.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TcpOptions {
+    /// When a connection is closed.
     pub timeouts: TcpTimeouts,
     /// The key for consistent hashing is the client's address.
-    pub(crate) hashes_source: bool,
+    pub hashes_source: bool,
     /// The endpoints are HTTP proxies, which are asked to connect to this target.
-    pub(crate) tunnel: Option<Authority>,
+    pub tunnel: Option<Authority>,
 }
 
 /// When such a connection ends.

@@ -3,7 +3,7 @@
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header::HOST, request::Parts};
 use proto::envoy::config::core::v3::{HeaderValueOption, header_value_option::HeaderAppendAction};
 
-use crate::{Mutations, query::with_parameters, wire::Invalid};
+use crate::{mutation::Mutations, query::with_parameters, wire::Invalid};
 
 /// A valid answer of a service.
 #[derive(Debug)]

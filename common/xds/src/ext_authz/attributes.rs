@@ -32,10 +32,12 @@ const PARTIAL_BODY: &str = "x-envoy-auth-partial-body";
 /// The beginning of a request's body, as a service gets it.
 #[derive(Debug)]
 pub struct ShownBody {
+    /// At most as many as the settings allow.
     pub bytes: Bytes,
     /// The number of bytes that the client has sent so far.
     pub received: u64,
-    pub(crate) is_partial: bool,
+    /// Whether the body goes on.
+    pub is_partial: bool,
 }
 
 /// Which headers of a request a service gets.

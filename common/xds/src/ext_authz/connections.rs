@@ -20,6 +20,7 @@ use crate::{
 /// A service that decides about connections.
 #[derive(Debug)]
 pub struct ConnectionAuthorizer {
+    /// The service's cluster.
     pub asks: AskedCluster,
     service: GrpcService,
     admits_on_failure: bool,

@@ -20,8 +20,8 @@ use super::{
     attributes::texts,
 };
 use crate::{
-    Mutations,
     matcher::Text,
+    mutation::Mutations,
     wire::{Invalid, Within, optional_duration, reject_unread_fields},
 };
 

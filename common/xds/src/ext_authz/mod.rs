@@ -29,18 +29,23 @@ pub use requests::{Authorizer, change_response};
 /// The cluster of a service.
 #[derive(Clone, Debug)]
 pub struct AskedCluster {
+    /// The name of the xDS cluster.
     pub name: Arc<str>,
     /// The time for an answer. `None` means any.
-    pub(crate) timeout: Option<Duration>,
+    pub timeout: Option<Duration>,
 }
 
 /// What a service has replied.
 #[derive(Debug, Default)]
 pub struct Reply {
+    /// The response's status.
     pub status: StatusCode,
+    /// Its headers.
     pub headers: HeaderMap,
-    pub(crate) trailers: HeaderMap,
-    pub(crate) body: Bytes,
+    /// Its trailers, with the status of a gRPC call.
+    pub trailers: HeaderMap,
+    /// Its whole body.
+    pub body: Bytes,
 }
 
 /// Why there is no decision.

@@ -10,24 +10,24 @@ use proto::envoy::{
 };
 
 use super::{
-    AskedCluster, Failed, Reply,
-    answer::Answer,
-    api_version,
+    AskedCluster, Failed, Reply, answer, api_version,
     attributes::{self, ShownBody, ShownHeaders},
     grpc_service::{self, GrpcService},
     http_service::{self, HttpService},
 };
 use crate::{
-    Flags, Mutations,
-    http_filters::{self, Decision, DryRun, FilterRequest},
+    Answer, DryRun, FilterRequest, Flags,
+    mutation::Mutations,
     wire::{Invalid, Within, reject_unread_fields},
 };
 
 /// A service that decides, and how it is asked.
 #[derive(Debug)]
 pub struct Authorizer {
+    /// The service's cluster.
     pub asks: AskedCluster,
-    pub(crate) body: Option<BodyRules>,
+    /// `None` if the service gets no body.
+    pub body: Option<BodyRules>,
     service: Service,
     shown: ShownHeaders,
     /// The status for the client if there is no answer. `None` allows the request.
@@ -46,9 +46,10 @@ enum Service {
 /// How much of a request's body a service gets.
 #[derive(Clone, Copy, Debug)]
 pub struct BodyRules {
-    pub(crate) bytes_max: usize,
+    /// Most bytes that the service gets.
+    pub bytes_max: usize,
     /// Whether the service gets the beginning of a longer body. Otherwise such a request is refused.
-    pub(crate) allow_partial: bool,
+    pub allow_partial: bool,
     as_bytes: bool,
 }
 
@@ -118,47 +119,47 @@ impl Authorizer {
         }
     }
 
-    /// What happens to a request after the service's reply. `rule`: the rule because of which it was asked.
+    /// Applies the service's reply. Returns whether the route has to be matched again, or the refusal. `rule`: the rule because
+    /// of which the service was asked.
     pub(crate) fn decide(
         &self,
         request: &mut FilterRequest<'_>,
         rule: Option<&str>,
         reply: Result<Reply, Failed>,
-    ) -> Decision {
+    ) -> Result<bool, Box<Answer>> {
         let rule = rule.unwrap_or("any request");
         let answer = reply.and_then(|reply| match &self.service {
             Service::Grpc(_) => grpc_service::answer(&reply),
             Service::Http(service) => service.answer(reply),
         });
         let refusal = match answer {
-            Ok(Answer::Allowed(_)) if self.is_trial => return Decision::Continue,
-            Ok(Answer::Allowed(changes)) => match changes.apply(request.head) {
+            Ok(answer::Answer::Allowed(_)) if self.is_trial => return Ok(false),
+            Ok(answer::Answer::Allowed(changes)) => match changes.apply(request.head) {
                 Ok(is_changed) => {
                     let response = &mut request.head.extensions.get_or_insert_default::<ResponseChanges>().0;
                     *response = mem::take(response).then(&changes.response);
-                    return if is_changed && self.routes_again { Decision::RouteAgain } else { Decision::Continue };
+                    return Ok(is_changed && self.routes_again);
                 }
                 Err(error) => self.failure(rule, &error.into()),
             },
-            Ok(Answer::Denied { status, headers, body }) => Some(http_filters::Answer {
-                headers,
-                ..refusal(status, body.into(), format!("ext_authz_denied[{rule}]"))
-            }),
+            Ok(answer::Answer::Denied { status, headers, body }) => {
+                Some(Answer { headers, ..refusal(status, body.into(), format!("ext_authz_denied[{rule}]")) })
+            }
             Err(failed) => self.failure(rule, &failed),
         };
         match refusal {
             Some(refusal) if self.is_trial => {
                 let details = refusal.details.as_deref().unwrap_or_default().to_owned();
                 request.head.extensions.insert(DryRun(details));
-                Decision::Continue
+                Ok(false)
             }
-            Some(refusal) => Decision::Answer(refusal),
-            None => Decision::Continue,
+            Some(refusal) => Err(Box::new(refusal)),
+            None => Ok(false),
         }
     }
 
     /// The refusal without a decision. `None` if the request may go on.
-    fn failure(&self, rule: &str, failed: &Failed) -> Option<http_filters::Answer> {
+    fn failure(&self, rule: &str, failed: &Failed) -> Option<Answer> {
         let (status, kind) = match failed {
             Failed::NoAnswer(_) => (self.on_failure?, "error"),
             Failed::Invalid(_) => (StatusCode::INTERNAL_SERVER_ERROR, "invalid"),
@@ -180,9 +181,9 @@ fn status_on_error(wire: Option<HttpStatus>) -> Result<StatusCode, Invalid> {
     status.ok_or_else(|| Invalid::bad("status_on_error", code))
 }
 
-fn refusal(status: StatusCode, body: Bytes, details: String) -> http_filters::Answer {
+fn refusal(status: StatusCode, body: Bytes, details: String) -> Answer {
     let details = Some(details.into());
-    http_filters::Answer { body, flags: Flags::UNAUTHORIZED, details, ..http_filters::Answer::new(status, "") }
+    Answer { body, flags: Flags::UNAUTHORIZED, details, ..Answer::new(status, "") }
 }
 
 /// The changes to a response for which services have asked.

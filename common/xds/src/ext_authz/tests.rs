@@ -23,7 +23,7 @@ use proto::{
 };
 
 use super::*;
-use crate::{ConnectionInfo, Decision, FilterRequest, grpc};
+use crate::{ConnectionInfo, FilterRequest, grpc};
 
 const OWN: &str = "spiffe://cluster.local/ns/default/sa/web";
 
@@ -173,8 +173,7 @@ fn a_service_changes_the_request_that_it_allows() {
     for routes_again in [false, true] {
         let authorizer = by_grpc(ExtAuthz { clear_route_cache: routes_again, ..ExtAuthz::default() });
         let (decision, head) = with_request(|request| authorizer.decide(request, None, Ok(reply(&response))));
-        assert_eq!(matches!(decision, Decision::RouteAgain), routes_again, "{decision:?}");
-        assert_eq!(matches!(decision, Decision::Continue), !routes_again, "{decision:?}");
+        assert_eq!(decision.expect("allowed"), routes_again);
         assert_eq!(values(&head.headers, "x-user"), ["alice"]);
         assert_eq!(values(&head.headers, "x-tag"), ["1,2,3"]);
         assert_eq!(values(&head.headers, "x-new"), ["1"]);
@@ -191,8 +190,8 @@ fn a_service_changes_the_request_that_it_allows() {
 fn refusal(authorizer: &Authorizer, reply: Result<Reply, Failed>) -> Option<(u16, String, String)> {
     let (decision, _) = with_request(|request| authorizer.decide(request, Some("rule"), reply));
     match decision {
-        Decision::Continue => None,
-        Decision::Answer(answer) => {
+        Ok(false) => None,
+        Err(answer) => {
             let details = answer.details.as_deref().unwrap_or_default().to_owned();
             Some((answer.status.as_u16(), String::from_utf8_lossy(&answer.body).into_owned(), details))
         }
@@ -264,13 +263,13 @@ fn the_status_of_an_http_service_decides() {
         Reply { status, headers: headers.into_iter().collect(), ..Reply::default() }
     };
     let (decision, head) = with_request(|request| authorizer.decide(request, None, Ok(reply(200))));
-    assert!(matches!(decision, Decision::Continue), "{decision:?}");
+    assert!(matches!(decision, Ok(false)), "{decision:?}");
     assert_eq!((values(&head.headers, "x-user"), values(&head.headers, "cookie")), (vec!["alice"], vec!["session=7"]));
     assert!(!head.headers.contains_key("x-tag") && !head.headers.contains_key("authorization"));
     assert_eq!(values(&changed_response(&head.extensions), "x-left"), ["9"]);
     for status in [202, 302, 401] {
         let (decision, _) = with_request(|request| authorizer.decide(request, None, Ok(reply(status))));
-        let Decision::Answer(answer) = decision else { panic!("{decision:?}") };
+        let Err(answer) = decision else { panic!("{decision:?}") };
         assert_eq!((answer.status.as_u16(), values(&answer.headers, "set-cookie")), (status, vec!["a=1", "b=2"]));
         assert_eq!((values(&answer.headers, "location"), answer.headers.len()), (vec!["/login"], 3));
     }

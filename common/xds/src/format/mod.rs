@@ -12,6 +12,7 @@ use proto::{
 use serde_json::Value as Json;
 
 use self::operators::Operator;
+pub(crate) use self::operators::{Argument, operators};
 use super::{
     Record,
     wire::{Invalid, inline, reject_unread_fields},
@@ -52,8 +53,9 @@ impl Format {
                 rest = after;
                 continue;
             }
-            let (operator, after) = operator(after)?;
-            parts.push(operator);
+            let malformed = || format!("%{after:?} is no command operator; write %% for a percent sign");
+            let (command, after) = Command::read(after).ok_or_else(|| Invalid::bad("format", malformed()))?;
+            parts.push(Part::Operator(Operator::compile(command.name, command.arguments)?, command.length));
             rest = after;
         }
         push_text(&mut parts, rest);
@@ -114,23 +116,27 @@ fn push_text(parts: &mut Vec<Part>, more: &str) {
     }
 }
 
-/// Reads `NAME%`, `NAME(ARGUMENTS)%` or `NAME(ARGUMENTS):LENGTH%`. Returns what follows.
-fn operator(text: &str) -> Result<(Part, &str), Invalid> {
-    let malformed = || Invalid::bad("format", format!("%{text:?} is no command operator; write %% for a percent sign"));
-    let end = text.find(|c: char| !c.is_ascii_uppercase() && !c.is_ascii_digit() && c != '_').ok_or_else(malformed)?;
-    let (name, mut rest) = text.split_at(end);
-    let mut arguments = None;
-    if let Some(after) = rest.strip_prefix('(') {
-        let (inside, after) = after.split_once(')').ok_or_else(malformed)?;
-        (arguments, rest) = (Some(inside), after);
+/// A command operator as it is written.
+pub(crate) struct Command<'a> {
+    name: &'a str,
+    pub(crate) arguments: Option<&'a str>,
+    pub(crate) length: Option<usize>,
+}
+
+impl<'a> Command<'a> {
+    /// Reads `NAME%`, `NAME(ARGUMENTS)%` or `NAME(ARGUMENTS):LENGTH%`. Returns what follows, too. `None` if it is malformed.
+    pub(crate) fn read(text: &'a str) -> Option<(Self, &'a str)> {
+        let end = text.find(|c: char| !c.is_ascii_uppercase() && !c.is_ascii_digit() && c != '_')?;
+        let (name, mut rest) = text.split_at(end);
+        let mut arguments = None;
+        if let Some(after) = rest.strip_prefix('(') {
+            let (inside, after) = after.split_once(')')?;
+            (arguments, rest) = (Some(inside), after);
+        }
+        let (length, rest) = rest.split_once('%')?;
+        let length = if length.is_empty() { None } else { Some(length.strip_prefix(':')?.parse().ok()?) };
+        Some((Self { name, arguments, length }, rest))
     }
-    let (length, rest) = rest.split_once('%').ok_or_else(malformed)?;
-    let length = match length.strip_prefix(':') {
-        Some(digits) => Some(digits.parse().map_err(|_| malformed())?),
-        None if length.is_empty() => None,
-        None => return Err(malformed()),
-    };
-    Ok((Part::Operator(Operator::compile(name, arguments)?, length), rest))
 }
 
 fn shortened(text: &str, length: Option<usize>) -> &str {
@@ -161,7 +167,7 @@ enum Template {
 }
 
 impl LineFormat {
-    pub fn text(format: &str) -> Result<Self, Invalid> {
+    pub(crate) fn text(format: &str) -> Result<Self, Invalid> {
         Ok(Self { form: Form::Text(Format::compile(format)?), omit_empty: false })
     }
 

@@ -1,14 +1,15 @@
 //! The command operators.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, sync::LazyLock, time::Duration};
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 use super::{Found, time::TimeFormat};
 use crate::{ClientCertificate, Direction, HttpRecord, Record, wire::Invalid};
 
-/// The file in which Linux tells the name of the machine.
-const HOSTNAME: &str = "/proc/sys/kernel/hostname";
+/// The name of the machine.
+static HOSTNAME: LazyLock<String> =
+    LazyLock::new(|| std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default());
 
 /// One operator with its arguments.
 #[derive(Clone, Debug)]
@@ -93,27 +94,58 @@ const FIELDS: &[Field] = &[
         Some(_) => Found::Text("DownstreamEnd".to_owned()),
         None => Found::Text("TcpConnectionEnd".to_owned()),
     }),
+    ("HOSTNAME", |_| HOSTNAME.trim().into()),
     ("REQUEST_HEADERS_BYTES", |record| header_bytes(record, |http| &http.headers)),
     ("RESPONSE_HEADERS_BYTES", |record| header_bytes(record, |http| &http.response_headers)),
 ];
 
+/// What an operator has in brackets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Argument {
+    None,
+    /// It may be left out.
+    TimeFormat,
+    /// `HEADER` or `HEADER?OTHER`.
+    Headers,
+    Name,
+}
+
+/// Reads the argument of an operator.
+type Compile = fn(&str) -> Result<Operator, Invalid>;
+/// The operators with an argument.
+const WITH_ARGUMENT: &[(&str, Argument, Compile)] = &[
+    ("START_TIME", Argument::TimeFormat, |format| Ok(Operator::Time(TimeFormat::compile(format)?, |_| Duration::ZERO))),
+    ("EMIT_TIME", Argument::TimeFormat, |format| {
+        Ok(Operator::Time(TimeFormat::compile(format)?, |record| record.duration))
+    }),
+    ("REQ", Argument::Headers, |given| Operator::header(given, String::new())),
+    ("RESP", Argument::Headers, |given| {
+        Ok(Operator::Header(|http| &http.response_headers, names(given)?, String::new()))
+    }),
+    ("TRAILER", Argument::Headers, |given| {
+        Ok(Operator::Header(|http| &http.response_trailers, names(given)?, String::new()))
+    }),
+    ("QUERY_PARAM", Argument::Name, |name| Ok(Operator::QueryParameter(name.to_owned()))),
+    ("ENVIRONMENT", Argument::Name, |name| {
+        Ok(Operator::Fixed(std::env::var(name).unwrap_or_default().as_str().into()))
+    }),
+];
+
+/// All operators by name.
+pub(crate) fn operators() -> impl Iterator<Item = (&'static str, Argument)> {
+    let fields = FIELDS.iter().map(|(name, _)| (*name, Argument::None));
+    fields.chain(WITH_ARGUMENT.iter().map(|(name, argument, _)| (*name, *argument)))
+}
+
 impl Operator {
     pub(super) fn compile(name: &str, arguments: Option<&str>) -> Result<Self, Invalid> {
         let given = arguments.unwrap_or_default();
-        match name {
-            "START_TIME" => return Ok(Self::Time(TimeFormat::compile(given)?, |_| Duration::ZERO)),
-            "EMIT_TIME" => return Ok(Self::Time(TimeFormat::compile(given)?, |record| record.duration)),
-            "REQ" => return Ok(Self::Header(|http| &http.headers, names(given)?, String::new())),
-            "RESP" => return Ok(Self::Header(|http| &http.response_headers, names(given)?, String::new())),
-            "TRAILER" => return Ok(Self::Header(|http| &http.response_trailers, names(given)?, String::new())),
-            "QUERY_PARAM" => return Ok(Self::QueryParameter(given.to_owned())),
-            "ENVIRONMENT" => return Ok(Self::Fixed(std::env::var(given).unwrap_or_default().as_str().into())),
-            "HOSTNAME" => return Ok(Self::Fixed(std::fs::read_to_string(HOSTNAME).unwrap_or_default().trim().into())),
-            // Its arguments choose the form of the name.
-            "GRPC_STATUS" if !matches!(given, "" | "SNAKE_STRING") => {
-                return Err(Invalid::Unsupported(format!("%GRPC_STATUS({given})%")));
-            }
-            _ => {}
+        if let Some((.., compile)) = WITH_ARGUMENT.iter().find(|(known, ..)| *known == name) {
+            return compile(given);
+        }
+        // Its arguments choose the form of the name.
+        if name == "GRPC_STATUS" && !matches!(given, "" | "SNAKE_STRING") {
+            return Err(Invalid::Unsupported(format!("%GRPC_STATUS({given})%")));
         }
         let field = FIELDS.iter().find(|(field, _)| *field == name);
         match field {

@@ -18,9 +18,8 @@ use proto::{envoy::extensions::filters::http::cors::v3::CorsPolicy, google::prot
 
 use super::{Answer, Decision, FilterRequest, HttpFilter};
 use crate::{
-    action::enabled,
     matcher::{Share, Text},
-    wire::{Invalid, flag, optional_header_value, reject_unread_fields, unpack},
+    wire::{Invalid, enabled, flag, optional_header_value, reject_unread_fields, unpack},
 };
 
 /// The filter for routes without a policy.

@@ -6,7 +6,7 @@ use proto::{envoy::extensions::filters::http::ext_authz::v3::ExtAuthz, google::p
 
 use super::{Decision, FilterRequest, HttpFilter, Question};
 use crate::{
-    Authorizer,
+    ext_authz::Authorizer,
     rbac::{MarkMatch, Marks},
     wire::{Invalid, Within, unpack},
 };

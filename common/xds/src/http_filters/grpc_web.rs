@@ -15,15 +15,19 @@ pub(super) struct GrpcWeb;
 /// How the body of a gRPC-Web message is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WebEncoding {
+    /// As in gRPC.
     Binary,
+    /// The text form.
     Base64,
 }
 
 /// The filter's note on a request that came as gRPC-Web.
 #[derive(Clone, Copy, Debug)]
 pub struct GrpcWebCall {
+    /// How the client writes.
     pub request: WebEncoding,
-    pub(crate) response: WebEncoding,
+    /// What the client accepts.
+    pub response: WebEncoding,
 }
 
 impl WebEncoding {
@@ -36,7 +40,8 @@ impl WebEncoding {
         }
     }
 
-    pub(crate) fn media_type(self) -> HeaderValue {
+    /// The `content-type` of a message in this encoding.
+    pub fn media_type(self) -> HeaderValue {
         HeaderValue::from_static(match self {
             Self::Binary => "application/grpc-web+proto",
             Self::Base64 => "application/grpc-web-text+proto",

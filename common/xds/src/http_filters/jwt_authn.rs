@@ -30,16 +30,11 @@ use serde_json::Value;
 
 use super::{Answer, Decision, FilterRequest, HttpFilter, cors::is_preflight};
 use crate::{
+    claims::{CLAIMS, find},
+    matcher::Claims,
     query::with_parameters,
     wire::{Invalid, Within, inline, reject_unread_fields, unpack},
 };
-
-/// The name under which Envoy's filter gives the claims to others.
-pub(crate) const CLAIMS: &str = "payload";
-
-/// Left in a request's extensions: the claims of its token.
-#[derive(Clone, Debug)]
-pub struct Claims(pub Arc<Value>);
 
 /// Left in the extensions of a refused request: what the client has to send.
 #[derive(Clone, Debug)]
@@ -382,11 +377,6 @@ impl Issuer {
             }
         }
     }
-}
-
-/// The claim at the end of a path of names.
-pub(crate) fn find<'a>(claims: &'a Value, path: &[String]) -> Option<&'a Value> {
-    path.iter().try_fold(claims, |claims, name| claims.get(name))
 }
 
 fn reason(error: &ErrorKind) -> Refused {

@@ -12,19 +12,17 @@ mod cors;
 mod ext_authz;
 mod fault;
 mod grpc_web;
-pub(crate) mod jwt_authn;
+mod jwt_authn;
 mod rbac;
 
 use std::{
     collections::{BTreeMap, HashMap},
     fmt::Debug,
-    net::IpAddr,
     sync::Arc,
     time::Duration,
 };
 
-use bytes::Bytes;
-use http::{Extensions, HeaderMap, StatusCode, request::Parts};
+use http::{Extensions, HeaderMap};
 use prost::Name;
 use proto::{
     envoy::extensions::filters::{
@@ -34,13 +32,15 @@ use proto::{
     google::protobuf::Any,
 };
 
-pub use grpc_web::{GrpcWebCall, WebEncoding};
-pub use rbac::{Audited, Decisive, DryRun};
-
 use super::{
-    Authorizer, ConnectionInfo, Flags, RequestView, Route,
+    Answer, Failed, FilterRequest, Reply,
+    ext_authz::Authorizer,
     wire::{Invalid, Within, unpack},
 };
+
+pub use grpc_web::{GrpcWebCall, WebEncoding};
+pub use rbac::Audited;
+pub(crate) use rbac::Decisive;
 
 /// Reads the configuration of one filter.
 type Compile = fn(&Any) -> Result<Arc<dyn HttpFilter>, Invalid>;
@@ -71,27 +71,6 @@ pub trait HttpFilter: Debug + Send + Sync {
     }
 }
 
-/// A request as filters see it.
-pub struct FilterRequest<'a> {
-    /// The normalized head. Its extensions carry what a filter verified, such as a token's claims, to later filters.
-    pub head: &'a mut Parts,
-    pub connection: &'a ConnectionInfo,
-    /// Finds the client's address, which proxies may have forwarded.
-    pub client: fn(&HeaderMap) -> Option<IpAddr>,
-}
-
-impl FilterRequest<'_> {
-    /// The address of the client, or of the peer if nobody has forwarded the request.
-    pub(crate) fn client(&self) -> IpAddr {
-        (self.client)(&self.head.headers).unwrap_or(self.connection.peer_address.ip())
-    }
-
-    /// The request as matchers see it.
-    pub(crate) fn view(&self) -> RequestView<'_> {
-        RequestView::new(self.head, self.connection)
-    }
-}
-
 /// What a filter decides about a request.
 #[derive(Debug)]
 pub enum Decision {
@@ -110,35 +89,19 @@ pub enum Decision {
 /// Who decides about a request.
 #[derive(Clone, Debug)]
 pub struct Question {
-    pub(crate) authorizer: Arc<Authorizer>,
+    /// The service.
+    pub authorizer: Arc<Authorizer>,
     /// The rule because of which the service is asked.
     pub(crate) rule: Option<Arc<str>>,
 }
 
-/// An answer that a filter gives in place of an endpoint.
-#[derive(Clone, Debug)]
-pub struct Answer {
-    pub status: StatusCode,
-    pub body: Bytes,
-    /// They replace the proxy's own.
-    pub headers: HeaderMap,
-    /// Sent as a gRPC response to any client. Without it, a gRPC client gets the gRPC status that `status` maps to.
-    pub grpc_status: Option<u32>,
-    pub flags: Flags,
-    /// Why, for the access log.
-    pub details: Option<Arc<str>>,
-}
-
-impl Answer {
-    /// An answer with a text.
-    pub(crate) fn new(status: StatusCode, body: &'static str) -> Self {
-        Self {
-            status,
-            body: Bytes::from_static(body.as_bytes()),
-            headers: HeaderMap::new(),
-            grpc_status: None,
-            flags: Flags::default(),
-            details: None,
+impl Question {
+    /// What happens to the request after the service's reply.
+    pub fn decide(&self, request: &mut FilterRequest<'_>, reply: Result<Reply, Failed>) -> Decision {
+        match self.authorizer.decide(request, self.rule.as_deref(), reply) {
+            Ok(true) => Decision::RouteAgain,
+            Ok(false) => Decision::Continue,
+            Err(refusal) => Decision::Answer(*refusal),
         }
     }
 }
@@ -149,7 +112,7 @@ pub struct HttpFilters {
     /// In order, with the names by which routes refer to them.
     filters: Vec<(String, Arc<dyn HttpFilter>)>,
     /// Whether the router, which is the last filter, adds its `x-envoy-` headers.
-    pub(crate) envoy_headers: bool,
+    pub envoy_headers: bool,
 }
 
 /// The filter configurations of one route, by filter name.
@@ -178,18 +141,16 @@ impl HttpFilters {
         Ok(Self { filters, envoy_headers: !router.suppress_envoy_headers })
     }
 
-    /// The filters that a request of this route passes.
-    pub(crate) fn of_route<'a>(
+    /// The filters that a request passes. `route`: the overrides of its route.
+    pub fn of_route<'a>(
         &'a self,
-        route: Option<&'a Route>,
+        route: Option<&'a RouteFilters>,
     ) -> impl DoubleEndedIterator<Item = &'a dyn HttpFilter> {
-        self.filters
-            .iter()
-            .map(move |(name, filter)| &**route.and_then(|route| route.filters.0.get(name)).unwrap_or(filter))
+        self.filters.iter().map(move |(name, filter)| &**route.and_then(|route| route.0.get(name)).unwrap_or(filter))
     }
 
     /// The clusters that filters ask.
-    pub(crate) fn clusters(&self) -> impl Iterator<Item = &Arc<str>> {
+    pub fn clusters(&self) -> impl Iterator<Item = &Arc<str>> {
         self.filters.iter().filter_map(|(_, filter)| filter.cluster())
     }
 }
@@ -282,10 +243,7 @@ mod tests {
 
         let outer = RouteFilters::compile([("one".to_owned(), abort(511))].into(), &RouteFilters::default());
         let own = HashMap::from([("two".to_owned(), abort(512)), ("absent".to_owned(), abort(599))]);
-        let route = Route {
-            filters: RouteFilters::compile(own, &outer.expect("valid")).expect("valid"),
-            ..Route::https_redirect()
-        };
+        let route = RouteFilters::compile(own, &outer.expect("valid")).expect("valid");
         assert_eq!(statuses(filters.of_route(Some(&route))), [511, 512]);
     }
 

@@ -7,13 +7,10 @@ use proto::{envoy::extensions::filters::http::rbac::v3::Rbac, google::protobuf::
 
 use super::{Answer, Decision, FilterRequest, HttpFilter};
 use crate::{
+    DryRun,
     rbac::{Denied, Marks, Rules, ShadowRules, Subject},
     wire::{Invalid, Within, reject_unread_fields, unpack},
 };
-
-/// Left in a request's extensions: a policy on trial would have refused the request.
-#[derive(Clone, Debug)]
-pub struct DryRun(pub String);
 
 /// Left in a request's extensions: the `LOG` rules that it matches.
 #[derive(Clone, Debug, Default)]
@@ -21,7 +18,7 @@ pub struct Audited(pub Vec<Arc<str>>);
 
 /// The rules that decided about a request. Filters add theirs if it is among the request's extensions.
 #[derive(Clone, Debug, Default)]
-pub struct Decisive(pub Vec<String>);
+pub(crate) struct Decisive(pub Vec<String>);
 
 #[derive(Debug)]
 struct Authorization {

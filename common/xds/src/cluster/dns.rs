@@ -7,11 +7,8 @@ use proto::envoy::config::cluster::v3::{
     cluster::{DnsLookupFamily, RefreshRate},
 };
 
-use super::{
-    EndpointConfig, Invalid,
-    cluster::endpoints_at,
-    wire::{host_port, optional_duration, reject_unread_fields},
-};
+use super::{EndpointConfig, endpoints_at};
+use crate::wire::{Invalid, host_port, optional_duration, reject_unread_fields};
 
 /// The default wait between lookups. Source: Envoy's `dns_refresh_rate`.
 const RATE: Duration = Duration::from_secs(5);
@@ -25,10 +22,14 @@ const NAME_BYTES_MAX: usize = 253;
 /// The DNS settings of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dns {
+    /// How the addresses of a name are used.
     pub kind: DnsType,
-    pub(crate) family: Family,
-    pub(crate) refresh: Refresh,
-    pub(crate) endpoints: Vec<EndpointConfig<HostPort>>,
+    /// The address families to look up.
+    pub family: Family,
+    /// When names are looked up again.
+    pub refresh: Refresh,
+    /// The names and addresses of the load assignment.
+    pub endpoints: Vec<EndpointConfig<HostPort>>,
 }
 
 /// How the addresses of a name are used.
@@ -43,30 +44,37 @@ pub enum DnsType {
 /// The address families to look up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Family {
+    /// IPv4 only.
     V4,
+    /// IPv6 only.
     V6,
     /// IPv6 only if there is no IPv4 address.
     V4Preferred,
+    /// IPv4 only if there is no IPv6 address.
     V6Preferred,
+    /// Both.
     All,
 }
 
 /// When a name is looked up again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Refresh {
-    pub(crate) rate: Duration,
+    /// Time between two lookups.
+    pub rate: Duration,
     /// The response's time to live replaces `rate`.
-    pub(crate) respect_ttl: bool,
+    pub respect_ttl: bool,
     /// The largest random time that is added to each wait.
-    pub(crate) jitter: Duration,
+    pub jitter: Duration,
     /// First and longest wait after a failure. `None`: `rate`.
-    pub(crate) failure: Option<(Duration, Duration)>,
+    pub failure: Option<(Duration, Duration)>,
 }
 
 /// An IP address or a name, and a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostPort {
+    /// An IP address or a DNS name.
     pub host: Arc<str>,
+    /// The TCP port.
     pub port: u16,
 }
 

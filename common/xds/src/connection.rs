@@ -1,0 +1,31 @@
+//! A downstream connection, as filters, matchers and logs see it.
+
+use std::{net::SocketAddr, sync::Arc};
+
+use crate::ClientCertificate;
+
+/// Which side of the workload a listener is on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Direction {
+    /// Clients call the workload.
+    Inbound,
+    /// The workload, or a gateway's client, calls others.
+    Outbound,
+}
+
+/// What is known of a client's connection before it carries anything.
+#[derive(Clone, Debug)]
+pub struct ConnectionInfo {
+    /// The client's address, or the one that the PROXY protocol names.
+    pub peer_address: SocketAddr,
+    /// The proxy's own address, to which the peer connected.
+    pub local_address: SocketAddr,
+    /// The SPIFFE ID that the peer proved by mutual TLS.
+    pub peer_identity: Option<Arc<str>>,
+    /// What the peer has shown, whether an authority of the mesh issued it or another one.
+    pub certificate: Option<ClientCertificate>,
+    /// Whether the proxy terminates TLS.
+    pub tls: bool,
+    /// The name that the peer asked for in its TLS handshake.
+    pub server_name: Option<Arc<str>>,
+}
