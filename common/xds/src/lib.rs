@@ -60,7 +60,7 @@ pub use cluster::{
 };
 pub use connection::{ConnectionInfo, Direction};
 pub use edge_tls::{ClientRules, EdgeTls, SecretFiles, SecretSource};
-pub use ext_authz::{AskedCluster, Failed, Reply, ShownBody, change_response};
+pub use ext_authz::{AskedCluster, Authorizer, ConnectionAuthorizer, Failed, Reply, ShownBody, change_response};
 pub use flags::Flags;
 pub use hosts::without_port;
 pub use http_filters::{Audited, Decision, GrpcWebCall, Question, WebEncoding};

@@ -307,11 +307,14 @@ pub struct Claims(pub Arc<Value>);
 
 /// A condition on the path, without its query string.
 #[derive(Clone, Debug)]
-pub(crate) enum PathMatch {
+pub enum PathMatch {
+    /// The path begins with it.
     Prefix(Box<str>),
     /// A prefix that ends at a segment's end; it has no trailing slash.
     Segments(Box<str>),
+    /// The whole path.
     Exact(Box<str>),
+    /// It matches the whole path.
     Regex(Regex),
     /// Any CONNECT request. The others match none.
     Connect,

@@ -381,7 +381,7 @@ mod tests {
     use proto::{
         envoy::config::{
             core::v3::{DataSource, data_source::Specifier},
-            route::v3::{DirectResponseAction, NonForwardingAction},
+            route::v3::{DirectResponseAction, NonForwardingAction, route_match::PathSpecifier},
         },
         google::protobuf::{Struct, UInt32Value, Value, value::Kind},
     };

@@ -194,6 +194,7 @@ mod tests {
     };
 
     use super::*;
+    use crate::ConnectionInfo;
 
     fn any<M: Message + Name>(message: &M) -> Any {
         Any { type_url: M::type_url(), value: message.encode_to_vec() }
