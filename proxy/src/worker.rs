@@ -11,12 +11,12 @@ use tokio::{runtime, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
+    ads::{AwaitedHosts, Snapshot},
     capture::Captured,
     http::MirrorBudget,
     resolve::RequestedHosts,
     settings::Limits,
     telemetry::Telemetry,
-    xds::{AwaitedHosts, Snapshot},
 };
 
 /// The state that all workers share.

@@ -5,10 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, Uri, header};
 use net::{AddressFilter, Connector, HttpClient, HttpError};
+use resources::kinds::request_authentication::public_keys;
 use serde::Deserialize;
 use tokio::time::timeout;
 
-use crate::{Limits, kinds::request_authentication::public_keys};
+use crate::Limits;
 
 /// Why an issuer's keys are not available.
 #[derive(Debug, thiserror::Error)]
