@@ -7,10 +7,10 @@ use crate::{
     transport::{Link, MESSAGE_BYTES_MAX, Retry},
 };
 pub use proto::mesh::{
-    ApplyRequest, ApplyResponse, Change, DeleteRequest, DeleteResponse, Edge, GetRequest, GetResponse, LoggedRequest,
-    LoggedRequests, ObjectiveState, ObserveRequest, ObservedMember, ObservedProxy, Party, Problem, ProxiesResponse,
-    ProxyState, Resource, ResourceName, ServiceState, ServicesResponse, SignInRequest, SignInResponse, Source,
-    TapFilter, TapRequest, Traffic, TrafficResponse, TypeStatus, change::Action,
+    ApplyRequest, ApplyResponse, Change, CheckRequest, CheckResponse, CheckVerdict, DeleteRequest, DeleteResponse,
+    Edge, GetRequest, GetResponse, LoggedRequest, LoggedRequests, ObjectiveState, ObserveRequest, ObservedMember,
+    ObservedProxy, Party, Problem, ProxiesResponse, ProxyState, Resource, ResourceName, ServiceState, ServicesResponse,
+    SignInRequest, SignInResponse, Source, TapFilter, TapRequest, Traffic, TrafficResponse, TypeStatus, change::Action,
 };
 use proto::mesh::{ObjectivesRequest, mesh_client::MeshClient, observe_client::ObserveClient};
 use tonic::Streaming;
@@ -52,14 +52,25 @@ impl Client {
     /// Deletes resources in one transaction.
     ///
     /// # Errors
-    /// See [`ClientError`]. Missing resources, and those that others refer to, are in `problems` of the response, and nothing
-    /// is deleted.
+    /// See [`ClientError`]. Missing resources are in `problems` of the response, and nothing is deleted.
     pub async fn mesh_delete(&self, request: DeleteRequest) -> Result<DeleteResponse, ClientError> {
         let delete = |link| {
             let request = request.clone();
             async move { mesh_client(link).delete(request).await }
         };
         self.transport.call(Retry::IfUnsent, delete).await
+    }
+
+    /// Says whether the policies allow a request, and which rule decides.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] if the service does not exist, or the request is malformed.
+    pub async fn mesh_check(&self, request: CheckRequest) -> Result<CheckResponse, ClientError> {
+        let check = |link| {
+            let request = request.clone();
+            async move { mesh_client(link).check(request).await }
+        };
+        self.transport.call(Retry::Always, check).await
     }
 
     /// The proxies of the whole cluster: the configuration that each one runs, and its problems.

@@ -49,6 +49,7 @@ pub struct StreamLimiter(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     limits: Limits,
+    stop: CancellationToken,
     open: Mutex<Open>,
 }
 
@@ -69,10 +70,11 @@ struct Usage {
 }
 
 impl StreamLimiter {
-    pub(crate) fn new(limits: &Limits) -> Self {
+    /// `stop` ends all its streams.
+    pub(crate) fn new(limits: &Limits, stop: &CancellationToken) -> Self {
         let opened = RateLimiter::new(limits.stream_opens_max, Duration::from_mins(1), KEYS_MAX);
         let open = Open { last_number: 0, accounts: HashMap::new(), certificates: HashMap::new(), opened };
-        Self(Arc::new(Shared { limits: limits.clone(), open: Mutex::new(open) }))
+        Self(Arc::new(Shared { limits: limits.clone(), stop: stop.clone(), open: Mutex::new(open) }))
     }
 
     /// Counts a stream until the result is dropped.
@@ -113,9 +115,14 @@ impl StreamLimiter {
     }
 }
 
+/// Why streams end when the member shuts down.
+pub(crate) fn stopping() -> Status {
+    Status::unavailable("the server is stopping")
+}
+
 /// A refusal of something that will be possible after `wait`.
 pub(crate) fn too_much(account: &SpiffeId, what: &str, wait: Duration) -> Status {
-    Status::resource_exhausted(format!("{account} {what}: try again in {} s", wait.as_secs() + 1))
+    Status::resource_exhausted(format!("{account} {what}: try again in {} s", wait.as_secs().saturating_add(1)))
 }
 
 /// A stream of a caller. Dropping it ends the count.
@@ -134,10 +141,13 @@ impl OpenStream {
         &self.certificate.account
     }
 
-    /// Waits until newer streams of the same certificate have taken this one's place. Returns the reason for the client.
-    pub async fn replaced(&self) -> Status {
-        self.replaced.cancelled().await;
-        Status::aborted("newer streams with the same certificate have replaced this one")
+    /// Waits until the stream has to end: the server stops, or newer streams of the same certificate have replaced it. Returns
+    /// the reason for the client.
+    pub async fn ended(&self) -> Status {
+        tokio::select! {
+            () = self.limiter.0.stop.cancelled() => stopping(),
+            () = self.replaced.cancelled() => Status::aborted("newer streams with the same certificate have replaced this one"),
+        }
     }
 
     /// Notes that the stream keeps `bytes` of what the client sent.
@@ -224,8 +234,14 @@ mod tests {
     }
 
     #[test]
+    fn a_wait_that_never_ends_is_a_refusal_too() {
+        let account = peer::caller(&request("a", 1)).unwrap();
+        assert_eq!(too_much(&account, "is too large", Duration::MAX).code(), tonic::Code::ResourceExhausted);
+    }
+
+    #[test]
     fn a_certificate_with_too_many_streams_loses_its_oldest() {
-        let limiter = StreamLimiter::new(&limits());
+        let limiter = StreamLimiter::new(&limits(), &CancellationToken::new());
         let first = limiter.open(&request("a", 1)).unwrap();
         let second = limiter.open(&request("a", 1)).unwrap();
         assert!(!first.replaced.is_cancelled());
@@ -235,7 +251,7 @@ mod tests {
 
     #[test]
     fn an_account_has_a_bounded_number_of_streams() {
-        let limiter = StreamLimiter::new(&limits());
+        let limiter = StreamLimiter::new(&limits(), &CancellationToken::new());
         let mut open: Vec<_> = (1..=3).map(|serial| limiter.open(&request("a", serial)).unwrap()).collect();
         let refused = limiter.open(&request("a", 4)).unwrap_err();
         assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
@@ -249,7 +265,7 @@ mod tests {
 
     #[test]
     fn a_certificate_opens_a_bounded_number_of_streams_in_a_minute() {
-        let limiter = StreamLimiter::new(&Limits { stream_opens_max: 5, ..limits() });
+        let limiter = StreamLimiter::new(&Limits { stream_opens_max: 5, ..limits() }, &CancellationToken::new());
         for _ in 0..5 {
             limiter.open(&request("a", 1)).unwrap();
         }
@@ -260,7 +276,7 @@ mod tests {
 
     #[test]
     fn the_streams_of_an_account_share_their_memory() {
-        let limiter = StreamLimiter::new(&limits());
+        let limiter = StreamLimiter::new(&limits(), &CancellationToken::new());
         let (mut first, mut second) =
             (limiter.open(&request("a", 1)).unwrap(), limiter.open(&request("a", 2)).unwrap());
         first.keep(8).unwrap();

@@ -2,7 +2,8 @@
 
 use std::{fmt, sync::Arc};
 
-use resources::{CipherError, Id, Resource, UnreadableResource};
+use client::KeyValue;
+use resources::{CipherError, Key, Record, Resource, Status, Version};
 
 /// Transforms a value that belongs to a key of the store.
 type Transform = dyn Fn(&str, &[u8]) -> Result<Vec<u8>, CipherError> + Send + Sync;
@@ -25,18 +26,21 @@ impl Cipher {
     }
 
     /// The value that the store keeps for a resource.
-    pub(crate) fn write(&self, resource: &Resource) -> Result<Vec<u8>, CipherError> {
-        let json = resource.to_json().into_bytes();
+    pub(crate) fn write(&self, resource: &Resource, status: &Status) -> Result<Vec<u8>, CipherError> {
+        let json = Record::encode(resource, status).into_bytes();
         if resource.id.kind.is_confidential() { (self.encrypt)(&resource.id.key(), &json) } else { Ok(json) }
     }
 
-    /// Reads the value that the store holds for `id`.
-    pub(crate) fn read(&self, id: &Id, value: &[u8]) -> Result<Resource, UnreadableResource> {
-        if id.kind.is_confidential() {
-            Resource::from_json(id, &(self.decrypt)(&id.key(), value)?)
-        } else {
-            Resource::from_json(id, value)
+    /// Reads a value of the store. `None` if its key is not that of a resource.
+    pub(crate) fn read(&self, kv: &KeyValue) -> Option<Record> {
+        let key = Key::parse(&kv.key)?;
+        let version =
+            Version { created: kv.create_revision, modified: kv.mod_revision, generation: kv.version, lease: kv.lease };
+        if key.id().is_some_and(|id| id.kind.is_confidential()) {
+            let json = (self.decrypt)(&key.path(), &kv.value);
+            return Some(Record::decode(key, version, json.as_deref().map_err(|error| error.clone().into())));
         }
+        Some(Record::decode(key, version, Ok(&kv.value)))
     }
 }
 

@@ -11,15 +11,17 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use client::{Client, ClientError, Get, Put};
+use client::{Client, ClientError, Get, Op, Put, Txn};
 use serde::{Deserialize, Serialize};
+use tasks::TaskGroup;
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
 };
-use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 use types::LeaseId;
+
+use crate::schemas;
 
 const KEY_PREFIX: &str = "/mesh/servers/";
 /// Time between two reads of the directory.
@@ -104,17 +106,13 @@ impl Directory {
     }
 }
 
-/// Reads the directory each second until `stop`, and keeps this member in it.
-pub(crate) fn follow(
-    client: Client,
-    own: Option<OwnServer>,
-    stop: CancellationToken,
-) -> (Directory, impl Future<Output = ()> + Send) {
+/// Starts the task that reads the directory each second, and keeps this member in it.
+pub(crate) fn follow(client: Client, own: Option<OwnServer>, tasks: &TaskGroup) -> Directory {
     let (publish, state) = watch::channel(State { servers: BTreeMap::new(), has_leader: true });
-    let follower = Follower { client, own, renewed: None, publish };
-    (Directory { state }, async move {
-        stop.run_until_cancelled(follower.run()).await;
-    })
+    tasks.spawn_restarting("mesh-directory", move || {
+        Follower { client: client.clone(), own: own.clone(), renewed: None, publish: publish.clone() }.run()
+    });
+    Directory { state }
 }
 
 /// By the ID of the member: what it says, and the lease of its entry.
@@ -179,7 +177,9 @@ impl Follower {
     async fn keep_listed(&mut self, entries: &Entries) -> Result<(), ClientError> {
         let Some(own) = &self.own else { return Ok(()) };
         let lease = entries.get(&own.member).filter(|(server, _)| *server == own.server).and_then(|(_, lease)| *lease);
-        if let Some(lease) = lease {
+        // After a restart, this may be another release.
+        let schema = if self.renewed.is_none() { schemas::publish(&self.client, &own.member).await? } else { None };
+        if let (Some(lease), None) = (lease, &schema) {
             if self.renewed.is_none_or(|renewed| renewed.elapsed() > TTL / 3) {
                 self.client.lease_keep_alive_once(lease).await?;
                 self.renewed = Some(Instant::now());
@@ -189,7 +189,7 @@ impl Follower {
         let lease = self.client.lease_grant(TTL, None).await?.id;
         let value = serde_json::to_vec(&own.server).expect("names are written as JSON");
         let entry = Put { lease: Some(lease), ..Put::new(format!("{KEY_PREFIX}{}", own.member), value) };
-        self.client.put(entry).await?;
+        self.client.txn(schema.into_iter().fold(Txn::new().then(Op::Put(entry)), Txn::then)).await?;
         self.renewed = Some(Instant::now());
         Ok(())
     }
@@ -207,11 +207,10 @@ mod tests {
 
     #[tokio::test]
     async fn members_find_one_another() {
-        let (store, stop) = (Store::new(), CancellationToken::new());
-        let (mut first, following) = follow(store.client(), Some(own("a", 1)), stop.clone());
-        tokio::spawn(following);
-        let (second, following) = follow(store.client(), Some(own("b", 2)), stop.clone());
-        tokio::spawn(following);
+        let store = Store::new();
+        let tasks = tasks::Supervisor::default().group(tokio_util::sync::CancellationToken::new());
+        let mut first = follow(store.client(), Some(own("a", 1)), &tasks);
+        let second = follow(store.client(), Some(own("b", 2)), &tasks);
         let expected: BTreeMap<_, _> = [own("a", 1), own("b", 2)].map(|own| (own.member, own.server)).into();
         while first.servers() != expected || second.servers() != expected {
             sleep(INTERVAL / 10).await;

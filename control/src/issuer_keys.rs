@@ -20,7 +20,6 @@ use tokio::{
     sync::watch,
     time::{Instant, sleep},
 };
-use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::Limits;
@@ -51,20 +50,15 @@ pub(crate) fn url_of_key(key: &[u8]) -> Option<&str> {
     std::str::from_utf8(key).ok()?.strip_prefix(KEY_PREFIX)
 }
 
-/// Keeps the keys of all issuers in the store up to date until `stop`.
-pub(crate) async fn follow(
-    client: Client,
-    compiled: watch::Receiver<Option<Arc<Compiled>>>,
-    limits: Limits,
-    stop: CancellationToken,
-) {
+/// Keeps the keys of all issuers in the store up to date.
+pub(crate) async fn follow(client: Client, compiled: watch::Receiver<Option<Arc<Compiled>>>, limits: Limits) {
     let needed = || async {
         while snapshot_with_issuers(&compiled).is_none() {
             sleep(INTERVAL).await;
         }
     };
     let work = |fence| refresh(&client, fence, &compiled, &limits);
-    stop.run_until_cancelled(client.run_as_leader(LOCK, LOCK_TTL, needed, work)).await;
+    client.run_as_leader(LOCK, LOCK_TTL, needed, work).await;
 }
 
 /// The configuration, if it names an issuer or has the keys of one.

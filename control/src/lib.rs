@@ -1,12 +1,12 @@
-//! The control plane: turns the stored configuration of the mesh into xDS for the proxies.
+//! The control plane of one member: follows the configuration in the store, and serves it to proxies and administrators.
 //!
-//! Owns: the kinds of configuration, their validation, the compiler to Envoy's resources, and three gRPC services: xDS
-//! for proxies, the mesh API for administrators, and the registration of workloads.
+//! Owns: the one write path of the configuration ([`Editor`]), the watch that compiles each revision, and three gRPC services:
+//! xDS for proxies, the mesh API for administrators, and the registration of workloads.
 //! In:   an etcd v3 client for the store, in this process or over the network.
 //! Out:  [`Control`], whose services a server offers on its mesh port.
 //!
-//! - The configuration of a proxy is a pure function of a store revision and the proxy's properties.
-//! - Every change goes through the mesh API, which validates the whole configuration that results.
+//! - The configuration of a proxy is a function of a store revision and the proxy's properties: see the crate `config`. Only
+//!   for a second after a change of mutual TLS does it also depend on the revision before.
 //! - Each service requires a client certificate of the mesh. The listener in front of it need not.
 
 mod ads;
@@ -14,6 +14,7 @@ mod api;
 mod callers;
 mod cipher;
 mod directory;
+mod editor;
 pub mod federation;
 #[cfg(any(test, feature = "fuzzing"))]
 pub use ads::discovery;
@@ -21,6 +22,7 @@ mod issuer_keys;
 mod metrics;
 mod peer;
 mod registry;
+mod schemas;
 mod source;
 mod status;
 mod telemetry;
@@ -32,11 +34,13 @@ mod workloads;
 use std::{sync::Arc, time::Duration};
 
 use client::Client;
+use config::{MeshDescription, TelemetrySettings};
 use proto::{
     envoy::service::discovery::v3::aggregated_discovery_service_server::AggregatedDiscoveryServiceServer,
     mesh::{mesh_server::MeshServer, workloads_server::WorkloadsServer},
 };
-use tokio::{sync::watch, task::JoinHandle};
+use tasks::{Supervisor, TaskGroup};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use types::TrustDomain;
 
@@ -45,22 +49,12 @@ pub use api::{ConnectedProxies, MeshApi};
 use callers::LogLimiter;
 pub use callers::{OpenStream, StreamLimiter};
 pub use cipher::Cipher;
-pub use config::{
-    Callee, DestinationDescription, EndpointDescription, FoundResource, Level, MeshDescription, Message,
-    PortDescription, ResourceDescription, ServiceDescription, SplitDescription, TelemetrySettings, analyze, callees,
-    declared_resources,
-};
 pub use directory::{Directory, OwnServer, ServerEntry};
+pub use editor::{Change, Editor, Mode, Outcome};
 use federation::FederationWatch;
 pub use metrics::Metrics;
 pub use peer::{caller, require_admin, require_operator};
-pub use resources::{
-    CipherError,
-    kinds::{
-        objective::{Goal, ObjectiveSettings},
-        telemetry_backend::{BackendSettings, BackendTarget},
-    },
-};
+pub use resources::CipherError;
 use source::Source;
 pub use trust::Trust;
 pub use workloads::{LabelPolicy, Registrations, Workloads};
@@ -156,28 +150,32 @@ pub struct Control {
     description: MeshDescription,
     federation: FederationWatch,
     limits: Limits,
-    stop: CancellationToken,
+    tasks: TaskGroup,
     telemetry: watch::Receiver<Arc<TelemetrySettings>>,
-    followers: [JoinHandle<()>; 4],
 }
 
 impl Control {
     /// Starts to watch the store through `client`. The store need not be available yet. Must be called in a tokio runtime.
-    pub fn start(client: Client, config: Config) -> Self {
+    pub fn start(client: Client, config: Config, supervisor: &Supervisor) -> Self {
         let Config { trust_domain, txn_ops_max, limits, own_server, label_policy, cipher, trust, metrics } = config;
+        let stop = CancellationToken::new();
+        let tasks = supervisor.group(stop.clone());
+        let registry = metrics.registry.clone();
         let (publish, compiled) = watch::channel(None);
-        let source = Source {
-            client: client.clone(),
-            cipher: cipher.clone(),
-            trust_domain: trust_domain.clone(),
-            metrics: metrics.clone(),
-        };
-        let (stop, registry) = (CancellationToken::new(), metrics.registry.clone());
-        let watcher = tokio::spawn(source::watch_config(source, publish, stop.clone()));
-        let (directory, following) = directory::follow(client.clone(), own_server, stop.clone());
-        let issuers = issuer_keys::follow(client.clone(), compiled.clone(), limits.clone(), stop.clone());
+        let source =
+            Source { client: client.clone(), cipher: cipher.clone(), trust_domain, metrics: metrics.clone(), publish };
+        let editor = Editor::new(&source, txn_ops_max);
+        tasks.spawn_restarting("config-watch", move || source.clone().follow());
+        let directory = directory::follow(client.clone(), own_server, &tasks);
+        tasks.spawn_restarting("jwks-refresh", {
+            let client = client.clone();
+            let compiled = compiled.clone();
+            let limits = limits.clone();
+            move || issuer_keys::follow(client.clone(), compiled.clone(), limits.clone())
+        });
         let (settings, telemetry) = watch::channel(Arc::default());
-        let publishing = telemetry::follow(compiled.clone(), settings, stop.clone());
+        let followed = compiled.clone();
+        tasks.spawn_restarting("telemetry-settings", move || telemetry::follow(followed.clone(), settings.clone()));
         let newest = compiled.clone();
         let log = LogLimiter::new(&limits);
         Self {
@@ -194,22 +192,22 @@ impl Control {
                 log: log.clone(),
                 stop: stop.clone(),
             }),
-            mesh: MeshApi::new(client.clone(), cipher, metrics, txn_ops_max, trust_domain, compiled.clone()),
+            mesh: MeshApi { client: client.clone(), cipher, metrics, editor: editor.clone() },
             workloads: Workloads::new(workloads::Config {
                 client,
+                editor,
                 limits: limits.clone(),
                 compiled,
                 directory: directory.clone(),
                 registry,
                 labels: label_policy,
                 log,
-                stop: stop.clone(),
+                stop,
             }),
             directory,
             limits,
-            stop,
+            tasks,
             telemetry,
-            followers: [watcher, tokio::spawn(following), tokio::spawn(issuers), tokio::spawn(publishing)],
         }
     }
 
@@ -222,6 +220,11 @@ impl Control {
     /// The mesh API. Callers need the administrator's certificate.
     pub fn mesh(&self) -> MeshServer<MeshApi> {
         MeshServer::new(self.mesh.clone()).max_decoding_message_size(self.limits.apply_bytes_max)
+    }
+
+    /// The write path of the configuration, for the authors in this process.
+    pub fn editor(&self) -> Editor {
+        self.mesh.editor.clone()
     }
 
     /// The registration of workloads. Callers need the certificate of their workload.
@@ -238,19 +241,22 @@ impl Control {
 
     /// Counts the streams of another service for workloads, by the same limits.
     pub fn stream_limiter(&self) -> StreamLimiter {
-        StreamLimiter::new(&self.limits)
+        StreamLimiter::new(&self.limits, self.tasks.stop_token())
     }
 
     /// As [`stream_limiter`](Self::stream_limiter), for a service to which an Envoy opens several streams from each of its threads.
     pub fn thread_stream_limiter(&self) -> StreamLimiter {
         const STREAMS: usize = 64;
         let Limits { account_streams_max, certificate_streams_max, stream_opens_max, .. } = self.limits;
-        StreamLimiter::new(&Limits {
-            account_streams_max: account_streams_max.saturating_mul(STREAMS),
-            certificate_streams_max: certificate_streams_max.saturating_mul(STREAMS),
-            stream_opens_max: stream_opens_max.saturating_mul(STREAMS as u64),
-            ..self.limits.clone()
-        })
+        StreamLimiter::new(
+            &Limits {
+                account_streams_max: account_streams_max.saturating_mul(STREAMS),
+                certificate_streams_max: certificate_streams_max.saturating_mul(STREAMS),
+                stream_opens_max: stream_opens_max.saturating_mul(STREAMS as u64),
+                ..self.limits.clone()
+            },
+            self.tasks.stop_token(),
+        )
     }
 
     /// Decides which identities proxies may hand out to programs of their hosts.
@@ -280,11 +286,6 @@ impl Control {
 
     /// Ends all streams and the tasks behind them. Registered workloads stay until their leases expire.
     pub async fn shutdown(self) {
-        self.stop.cancel();
-        for follower in self.followers {
-            if let Err(error) = follower.await {
-                tracing::error!(%error, "a task that follows the store failed");
-            }
-        }
+        self.tasks.shutdown().await;
     }
 }

@@ -8,7 +8,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -41,6 +41,7 @@ struct Counts {
     valid: AtomicU64,
     invalid: AtomicU64,
     failures: AtomicU64,
+    unreadable: AtomicUsize,
 }
 
 impl Default for Counts {
@@ -54,6 +55,7 @@ impl Default for Counts {
             valid: AtomicU64::default(),
             invalid: AtomicU64::default(),
             failures: AtomicU64::default(),
+            unreadable: AtomicUsize::default(),
         }
     }
 }
@@ -123,6 +125,11 @@ impl Metrics {
         self.counts.failures.fetch_add(1, Relaxed);
     }
 
+    /// The store has so many resources that this member cannot read.
+    pub(crate) fn set_unreadable(&self, count: usize) {
+        self.counts.unreadable.store(count, Relaxed);
+    }
+
     /// The mesh API checked resources.
     pub(crate) fn validated(&self, is_valid: bool) {
         let count = if is_valid { &self.counts.valid } else { &self.counts.invalid };
@@ -134,6 +141,11 @@ impl Metrics {
         let counts = &*self.counts;
         page.gauge("istio_build", "The version of the control plane, as a label.")
             .with(&[("component", "pilot"), ("tag", env!("CARGO_PKG_VERSION"))], 1);
+        page.gauge(
+            "meshstore_config_unreadable_resources",
+            "Stored resources that this member cannot read. They fail closed.",
+        )
+        .is(counts.unreadable.load(Relaxed));
         let proxies = self.registry.list().len();
         page.gauge("pilot_xds", "Proxies that get their configuration from this member.").is(proxies);
         counts.pushes.write("pilot_xds_pushes", "Responses to proxies.", page);

@@ -2,10 +2,8 @@
 
 use tls::PeerInfo;
 use tonic::{Request, Status};
-use types::SpiffeId;
+use types::{SYSTEM_NAMESPACE, SpiffeId};
 
-/// The namespace of the cluster's own identities.
-const SYSTEM_NAMESPACE: &str = "meshstore-system";
 const SERVER: &str = "server";
 
 /// The caller's SPIFFE ID.

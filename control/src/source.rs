@@ -7,69 +7,39 @@
 //! - A change is compiled as soon as it arrives. After a change of policies for mutual TLS, the same revision is compiled
 //!   once more, when all proxies had time to follow them.
 //! - If the store has compacted the history that the watch needs, all resources are read again.
+//! - A resource that cannot be read is never dropped: a substitute refuses the traffic that it may apply to.
 
 use std::{sync::Arc, time::Duration};
 
 use client::{Client, ClientError, Event, Get, KeyValue, Watch, WatchBatch, WatchOptions};
 use config::{Compiled, Snapshot};
 use futures_util::{FutureExt, StreamExt};
-use resources::{Id, Stored};
+use resources::{Key, SchemaGap};
+use tasks::Backoff;
 use tokio::{sync::watch, time::Instant};
-use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
-use types::{KeyRange, Revision, TrustDomain};
+use tracing::{error, info, warn};
+use types::{KeyRange, TrustDomain};
 
 use crate::{
     cipher::Cipher,
     issuer_keys,
     metrics::{Change, Metrics},
+    schemas,
 };
 
-/// The prefix of the configuration and of the issuers' keys.
+/// The prefix of the configuration, of the JWKS of issuers, and of the schemas of members.
 const WATCHED: &str = "/mesh/config";
-/// The pause after a failure of the store.
-const RETRY: Duration = Duration::from_millis(500);
+/// The delays after a failure of the store.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 /// The time in which proxies learn a changed policy for mutual TLS.
 const SETTLE: Duration = Duration::from_secs(1);
 /// The most batches of changes that are compiled together.
 const COALESCE_MAX: usize = 1024;
 
-/// Publishes each revision of the configuration until `stop`. While the store is unavailable, the last revision stays.
-pub(crate) async fn watch_config(
-    source: Source,
-    publish: watch::Sender<Option<Arc<Compiled>>>,
-    stop: CancellationToken,
-) {
-    let follower = Follower { source, publish };
-    while let Some(outcome) = stop.run_until_cancelled(follower.run()).await {
-        match outcome {
-            Err(ClientError::Compacted { .. }) => {
-                info!("the store compacted the watched history, reading the whole configuration again");
-            }
-            Err(error) => {
-                warn!(%error, "lost the watch on the configuration, will try again");
-                if stop.run_until_cancelled(tokio::time::sleep(RETRY)).await.is_none() {
-                    return;
-                }
-            }
-            Ok(()) => {}
-        }
-    }
-}
-
 /// Reads the newest configuration.
 pub(crate) async fn load(client: &Client, cipher: &Cipher) -> Result<Snapshot, ClientError> {
-    load_at(client, cipher, None).await
-}
-
-/// Reads the configuration at a revision. `None` means the newest.
-pub(crate) async fn load_at(
-    client: &Client,
-    cipher: &Cipher,
-    revision: Option<Revision>,
-) -> Result<Snapshot, ClientError> {
-    let response = client.get(Get { revision, ..Get::prefix(WATCHED) }).await?;
-    let mut snapshot = Snapshot::empty(revision.unwrap_or(response.revision));
+    let response = client.get(Get::prefix(WATCHED)).await?;
+    let mut snapshot = Snapshot::empty(response.revision);
     for kv in &response.kvs {
         put(&mut snapshot, kv, cipher);
     }
@@ -77,23 +47,39 @@ pub(crate) async fn load_at(
 }
 
 /// Where the configuration is, and what is needed to read it.
+#[derive(Clone)]
 pub(crate) struct Source {
     pub(crate) client: Client,
     pub(crate) cipher: Cipher,
     pub(crate) trust_domain: TrustDomain,
     /// Counts the changes.
     pub(crate) metrics: Metrics,
+    pub(crate) publish: watch::Sender<Option<Arc<Compiled>>>,
 }
 
-struct Follower {
-    source: Source,
-    publish: watch::Sender<Option<Arc<Compiled>>>,
-}
+impl Source {
+    /// Publishes each revision of the configuration. While the store is unavailable, the last revision stays.
+    pub(crate) async fn follow(self) {
+        let mut backoff = RETRY;
+        loop {
+            let started = Instant::now();
+            match self.run().await {
+                Err(ClientError::Compacted { .. }) => {
+                    info!("the store compacted the watched history, reading the whole configuration again");
+                }
+                Err(error) => {
+                    warn!(%error, "lost the watch on the configuration, will try again");
+                    backoff.reset_if_stable(started.elapsed());
+                    backoff.sleep().await;
+                }
+                Ok(()) => {}
+            }
+        }
+    }
 
-impl Follower {
     /// Reads the configuration and watches it until the watch ends.
     async fn run(&self) -> Result<(), ClientError> {
-        let Source { client, cipher, metrics, .. } = &self.source;
+        let Source { client, cipher, metrics, .. } = self;
         let mut snapshot = load(client, cipher).await?;
         let options = WatchOptions { start: Some(snapshot.revision.next()), ..WatchOptions::default() };
         self.compile(&snapshot).await;
@@ -124,7 +110,8 @@ impl Follower {
     }
 
     async fn compile(&self, snapshot: &Snapshot) {
-        let (snapshot, trust_domain) = (snapshot.clone(), self.source.trust_domain.clone());
+        let (snapshot, trust_domain) = (snapshot.clone(), self.trust_domain.clone());
+        self.metrics.set_unreadable(snapshot.unreadable().len());
         let earlier = self.publish.borrow().clone();
         self.publish_next(move || Some(Compiled::new(snapshot, &trust_domain, earlier.as_deref()))).await;
     }
@@ -135,7 +122,7 @@ impl Follower {
             Ok(None) => {}
             Ok(Some(compiled)) => drop(self.publish.send_replace(Some(Arc::new(compiled)))),
             Err(error) => {
-                self.source.metrics.failed();
+                self.metrics.failed();
                 warn!(%error, "cannot compile the configuration, proxies keep the last revision");
             }
         }
@@ -168,16 +155,18 @@ fn apply(snapshot: &mut Snapshot, batch: WatchBatch, cipher: &Cipher, metrics: &
     for event in batch.events {
         match event {
             Event::Put { kv, .. } => {
-                if let Some(id) = Id::of_key(&kv.key) {
+                if let Some(id) = Key::parse(&kv.key).and_then(|key| key.id()) {
                     metrics
                         .changed(&id, if kv.create_revision == kv.mod_revision { Change::Add } else { Change::Update });
                 }
                 put(snapshot, &kv, cipher);
             }
             Event::Delete { key, .. } => {
-                if let Some(id) = Id::of_key(&key) {
-                    metrics.changed(&id, Change::Delete);
-                    snapshot.remove(&id);
+                if let Some(key) = Key::parse(&key) {
+                    key.id().inspect(|id| metrics.changed(id, Change::Delete));
+                    snapshot.delete(&key);
+                } else if let Some(member) = schemas::member_of_key(&key) {
+                    Arc::make_mut(&mut snapshot.schema_gaps).remove(member);
                 } else if let Some(url) = issuer_keys::url_of_key(&key) {
                     Arc::make_mut(&mut snapshot.issuer_keys).remove(url);
                 }
@@ -187,26 +176,25 @@ fn apply(snapshot: &mut Snapshot, batch: WatchBatch, cipher: &Cipher, metrics: &
     snapshot.revision = batch.revision;
 }
 
-/// Adds a stored resource. An invalid value counts as missing; the mesh API never writes one.
+/// Adds a value of the store.
 fn put(snapshot: &mut Snapshot, kv: &KeyValue, cipher: &Cipher) {
     if let Some(url) = issuer_keys::url_of_key(&kv.key) {
         let keys = String::from_utf8_lossy(&kv.value).into_owned();
         Arc::make_mut(&mut snapshot.issuer_keys).insert(url.to_owned(), keys);
         return;
     }
-    let Some(id) = Id::of_key(&kv.key) else {
+    if let Some(member) = schemas::member_of_key(&kv.key) {
+        let gaps = Arc::make_mut(&mut snapshot.schema_gaps);
+        gaps.insert(member.to_owned(), SchemaGap::to(&String::from_utf8_lossy(&kv.value)));
+        return gaps.retain(|_, gap| *gap != SchemaGap::default());
+    }
+    let Some(record) = cipher.read(kv) else {
         return warn!(key = %String::from_utf8_lossy(&kv.key), "ignoring a key in the configuration that is not the key of a resource");
     };
-    match cipher.read(&id, &kv.value) {
-        Ok(resource) => {
-            let stored = Stored { resource, created: kv.create_revision, modified: kv.mod_revision };
-            snapshot.put(Arc::new(stored));
-        }
-        Err(error) => {
-            warn!(resource = %id, revision = %kv.mod_revision, %error, "ignoring an invalid resource in the store");
-            snapshot.remove(&id);
-        }
+    if let Err(error) = &record.content {
+        error!(resource = %record.key, revision = %kv.mod_revision, %error, "cannot read a stored resource, failing closed");
     }
+    snapshot.load(record);
 }
 
 #[cfg(test)]

@@ -1,21 +1,17 @@
-//! The back ends for telemetry and the objectives that the configuration declares.
-//!
-//! In:   the compiled configuration of this member.
-//! Out:  [`TelemetrySettings`], which the room `observe` follows.
+//! Publishes the telemetry back ends and the SLOs of the newest configuration, for the crate `observe`.
 
 use std::sync::Arc;
 
 use config::{Compiled, TelemetrySettings};
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
-/// Publishes the settings whenever they change, until `stop`.
+/// Publishes the settings whenever they change.
 pub(crate) async fn follow(
     mut compiled: watch::Receiver<Option<Arc<Compiled>>>,
     publish: watch::Sender<Arc<TelemetrySettings>>,
-    stop: CancellationToken,
 ) {
-    while let Some(Ok(())) = stop.run_until_cancelled(compiled.changed()).await {
+    compiled.mark_changed();
+    while compiled.changed().await.is_ok() {
         let Some(current) = compiled.borrow_and_update().clone() else { continue };
         let settings = TelemetrySettings::new(&current);
         publish.send_if_modified(|known| {

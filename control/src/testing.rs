@@ -2,9 +2,10 @@
 
 use std::{collections::BTreeMap, pin::Pin, sync::Arc};
 
-use crate::{Cipher, CipherError};
+use crate::{Cipher, CipherError, Metrics, source::Source};
 use bytes::Bytes;
 use client::Client;
+use config::testing::trust_domain;
 use futures_util::{Stream, StreamExt};
 use parking_lot::Mutex;
 use proto::{
@@ -24,6 +25,7 @@ use types::KeyRange;
 
 #[derive(Debug)]
 struct State {
+    values_read: usize,
     revision: i64,
     keys: BTreeMap<Bytes, KeyValue>,
     history: Vec<Event>,
@@ -40,8 +42,14 @@ pub(crate) struct Store {
 
 impl Store {
     pub(crate) fn new() -> Self {
-        let state =
-            State { revision: 1, keys: BTreeMap::new(), history: Vec::new(), leases: Vec::new(), leases_granted: 0 };
+        let state = State {
+            revision: 1,
+            keys: BTreeMap::new(),
+            history: Vec::new(),
+            leases: Vec::new(),
+            leases_granted: 0,
+            values_read: 0,
+        };
         Self { state: Arc::new(Mutex::new(state)), changed: watch::channel(1).0 }
     }
 
@@ -50,6 +58,18 @@ impl Store {
             .add_service(watch_server::WatchServer::new(self.clone()))
             .add_service(lease_server::LeaseServer::new(self.clone()));
         Client::in_process(routes)
+    }
+
+    /// Its configuration, once a task follows it.
+    pub(crate) fn source(&self) -> Source {
+        let publish = watch::Sender::new(None);
+        Source {
+            client: self.client(),
+            cipher: cipher(),
+            trust_domain: trust_domain(),
+            metrics: Metrics::default(),
+            publish,
+        }
     }
 
     pub(crate) fn revision(&self) -> i64 {
@@ -66,6 +86,11 @@ impl Store {
         let state = self.state.lock();
         let found = state.keys.get(key.as_bytes())?;
         Some((String::from_utf8_lossy(&found.value).into_owned(), found.lease))
+    }
+
+    /// The number of values that all ranges have returned.
+    pub(crate) fn values_read(&self) -> usize {
+        self.state.lock().values_read
     }
 
     pub(crate) fn leases_granted(&self) -> i64 {
@@ -146,8 +171,9 @@ impl State {
 impl kv_server::Kv for Store {
     async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
         let request = request.into_inner();
-        let state = self.state.lock();
+        let mut state = self.state.lock();
         let kvs = state.range(&request.key, &request.range_end);
+        state.values_read += kvs.len();
         let count = i64::try_from(kvs.len()).unwrap_or(i64::MAX);
         let kvs = if request.count_only { Vec::new() } else { kvs };
         Ok(Response::new(pb::RangeResponse { header: Some(state.header()), kvs, more: false, count }))

@@ -21,8 +21,8 @@ mod registrations;
 
 use std::{collections::BTreeMap, pin::Pin, sync::Arc, time::Duration};
 
-use client::{Client, ClientError, Code, Compare, Get, KeyValue, Op, Put, Txn};
-use config::{Compiled, TLS_MODE_LABEL, complete_entry, validate_workload};
+use client::{Client, ClientError, Code, Get};
+use config::{Compiled, TLS_MODE_LABEL, complete_entry};
 use futures_util::{Stream, stream};
 use parking_lot::Mutex;
 use proto::mesh::{
@@ -30,7 +30,7 @@ use proto::mesh::{
     RegistrationEntriesRequest, RegistrationEntriesResponse, Server, ServersRequest, ServersResponse, Workload,
     register_request, workloads_server,
 };
-use resources::{Id, Kind, Resource, Spec, is_dns_name, kinds::workload_entry::WorkloadEntry};
+use resources::{Author, Id, Kind, Record, Resource, Spec, is_dns_name, kinds::workload_entry::WorkloadEntry};
 use tls::PeerInfo;
 use tokio::{
     sync::watch,
@@ -45,6 +45,7 @@ use crate::{
     Limits,
     callers::{KEYS_MAX, LogLimiter, OpenStream, StreamLimiter, too_much},
     directory::{Directory, NO_LEADER, ServerEntry},
+    editor::{Change, Editor, Mode, Outcome},
     registry::Registry,
     status::status,
 };
@@ -75,6 +76,7 @@ pub struct Workloads(Arc<Shared>);
 #[derive(Debug)]
 pub(crate) struct Config {
     pub(crate) client: Client,
+    pub(crate) editor: Editor,
     pub(crate) limits: Limits,
     pub(crate) compiled: watch::Receiver<Option<Arc<Compiled>>>,
     pub(crate) directory: Directory,
@@ -98,7 +100,7 @@ struct Shared {
 
 impl Workloads {
     pub(crate) fn new(config: Config) -> Self {
-        let streams = || StreamLimiter::new(&config.limits);
+        let streams = || StreamLimiter::new(&config.limits, &config.stop);
         let written = config.limits.account_registration_bytes_max;
         Self(Arc::new(Shared {
             registrations: streams(),
@@ -146,20 +148,19 @@ impl workloads_server::Workloads for Workloads {
 
     async fn servers(&self, request: Request<ServersRequest>) -> Result<Response<Self::ServersStream>, Status> {
         let open = self.0.followers.open(&request)?;
-        let Config { directory, stop, .. } = &self.0.config;
+        let directory = &self.0.config.directory;
         let leader_lost = Box::pin(directory.clone().leader_lost());
-        let state = (directory.clone(), BTreeMap::new(), leader_lost, stop.clone(), open);
+        let state = (directory.clone(), BTreeMap::new(), leader_lost, open);
         let responses = stream::unfold(Some(state), |state| async {
-            let (mut directory, known, mut leader_lost, stop, open) = state?;
+            let (mut directory, known, mut leader_lost, open) = state?;
             let servers = tokio::select! {
-                replaced = open.replaced() => return Some((Err(replaced), None)),
-                () = stop.cancelled() => return Some((Err(Status::unavailable("the server is stopping")), None)),
+                ended = open.ended() => return Some((Err(ended), None)),
                 () = &mut leader_lost => return Some((Err(Status::unavailable(NO_LEADER)), None)),
                 servers = directory.changed(&known) => servers,
             };
             let wire = |server: &ServerEntry| Server { name: server.name.clone(), address: server.address.clone() };
             let response = ServersResponse { servers: servers.values().map(wire).collect() };
-            Some((Ok(response), Some((directory, servers, leader_lost, stop, open))))
+            Some((Ok(response), Some((directory, servers, leader_lost, open))))
         });
         Ok(Response::new(Box::pin(responses)))
     }
@@ -200,7 +201,7 @@ impl workloads_server::Workloads for Workloads {
             }
         };
         tokio::select! {
-            replaced = open.replaced() => Err(replaced),
+            ended = open.ended() => Err(ended),
             answered = timeout(PROXIES_TIMEOUT, answered) => match answered {
                 Ok(()) => Ok(Response::new(AwaitProxiesResponse {})),
                 Err(_) => Err(Status::deadline_exceeded("some proxies do not answer")),
@@ -236,8 +237,7 @@ impl Registration {
             self.requests.message().await
         };
         let next = tokio::select! {
-            () = self.shared.config.stop.cancelled() => return Err(Status::unavailable("the server is stopping")),
-            replaced = self.stream.replaced() => return Err(replaced),
+            ended = self.stream.ended() => return Err(ended),
             next = next => next,
         };
         let Some(request) = next? else { return Ok(None) };
@@ -285,7 +285,8 @@ impl Registration {
             check_own_address(&workload.address, self.info.as_ref().map(|peer| peer.addr))?;
         }
         let resource = resource(workload)?;
-        if let Some(problem) = validate_workload(&resource).into_iter().next() {
+        let [mistakes, _] = resource.validate();
+        if let Some(problem) = mistakes.into_iter().next() {
             return Err(Status::invalid_argument(format!("{}: {}", problem.field, problem.message)));
         }
         self.replace(resource).await
@@ -324,7 +325,10 @@ impl Registration {
             return Ok(ttl);
         }
         self.allow(&resource, found.as_ref()).await?;
-        own_service::create(self.client(), &resource).await?;
+        if let Some(service) = own_service::wanted(&resource) {
+            // An existing Service stays, which the commit reports as a problem.
+            self.commit(Change::put(service).if_revision(None)).await?;
+        }
         let granted = self.client().lease_grant(self.shared.config.limits.workload_ttl, None).await;
         let granted = granted.map_err(|error| status(&error))?;
         if let Err(error) = self.put(&resource, found, granted.id).await {
@@ -339,19 +343,23 @@ impl Registration {
     }
 
     /// The entry that the store has under the workload's name.
-    async fn entry(&self, resource: &Resource) -> Result<Option<KeyValue>, Status> {
-        let found = self.client().get(Get::key(resource.id.key())).await.map_err(|error| status(&error))?;
-        Ok(found.kvs.into_iter().next())
+    async fn entry(&self, resource: &Resource) -> Result<Option<Record>, Status> {
+        self.shared.config.editor.get(&resource.id, None).await.map_err(|error| status(&error))
+    }
+
+    async fn commit(&self, change: Change) -> Result<Outcome, Status> {
+        let author = Author::Workload(self.peer().to_string());
+        self.shared.config.editor.commit(vec![change], author, Mode::PER_OBJECT).await.map_err(|error| status(&error))
     }
 
     /// The lease of the workload's entry, renewed, if the entry exists with the same content.
     async fn unchanged(
         &self,
         resource: &Resource,
-        found: Option<&KeyValue>,
+        found: Option<&Record>,
     ) -> Result<Option<(LeaseId, Duration)>, Status> {
-        let same = found.filter(|kv| kv.value == resource.to_json().as_bytes());
-        let Some(lease) = same.and_then(|kv| kv.lease) else { return Ok(None) };
+        let same = found.filter(|record| record.content.as_ref().is_ok_and(|stored| stored == resource));
+        let Some(lease) = same.and_then(|record| record.version.lease) else { return Ok(None) };
         let renewed = self.client().lease_keep_alive_once(lease).await;
         match renewed {
             Ok(renewed) => Ok(Some((lease, renewed.ttl))),
@@ -361,7 +369,7 @@ impl Registration {
     }
 
     /// Checks, before anything is written, that the account may write this entry now.
-    async fn allow(&self, resource: &Resource, found: Option<&KeyValue>) -> Result<(), Status> {
+    async fn allow(&self, resource: &Resource, found: Option<&Record>) -> Result<(), Status> {
         let limits = &self.shared.config.limits;
         let (bytes, max) = (resource.to_json().len(), limits.workload_bytes_max);
         if bytes > max {
@@ -387,10 +395,10 @@ impl Registration {
         };
         let compiled = self.shared.config.compiled.borrow().clone();
         let Some(compiled) = compiled else { return Ok(()) };
-        let all = compiled.snapshot.all::<WorkloadEntry>();
-        let own = all.filter(|(stored, entry)| {
-            stored.id().namespace == resource.id.namespace && entry.service_account == account.1.as_str()
-        });
+        let of_namespace = compiled.snapshot.all_in::<WorkloadEntry>(&resource.id.namespace);
+        let own = of_namespace
+            .filter_map(|stored| stored.spec::<WorkloadEntry>())
+            .filter(|entry| entry.service_account == account.1.as_str());
         if own.count() < max {
             return Ok(());
         }
@@ -399,16 +407,14 @@ impl Registration {
     }
 
     /// Writes the workload's entry, unless it belongs to another workload. `found`: the entry that the store has.
-    async fn put(&self, resource: &Resource, mut found: Option<KeyValue>, lease: LeaseId) -> Result<(), Status> {
-        let key = resource.id.key();
+    async fn put(&self, resource: &Resource, mut found: Option<Record>, lease: LeaseId) -> Result<(), Status> {
         for _ in 0..ATTEMPTS {
             if let Some(found) = &found {
                 check_owner(found, resource)?;
             }
-            let put = Op::Put(Put { lease: Some(lease), ..Put::new(key.clone(), resource.to_json()) });
-            let seen = found.as_ref().map_or(0, |kv| kv.mod_revision.get());
-            let txn = Txn::new().when(Compare::mod_revision(key.clone()).equal(seen)).then(put);
-            if self.client().txn(txn).await.map_err(|error| status(&error))?.succeeded {
+            let seen = found.as_ref().map(|record| record.version.modified);
+            if self.commit(Change::put(resource.clone()).with_lease(lease).if_revision(seen)).await?.problems.is_empty()
+            {
                 return Ok(());
             }
             found = self.entry(resource).await?;

@@ -10,7 +10,7 @@ use super::{
     token::label,
 };
 use crate::{allocator, host_capture::Rules, upgrade::Upgrades};
-use control::federation::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, GATEWAY_PORT_NAME};
+use config::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, GATEWAY_PORT_NAME};
 use proxy::{AccessLogTarget, Config, HealthCheck, InboundPort, JoinToken, Role, ServerAddress, TcpOutbound};
 use std::{
     collections::BTreeMap,

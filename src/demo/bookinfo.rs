@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use control::federation::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE};
+use config::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE};
 use http::{HeaderMap, StatusCode};
 use serde_json::Value;
 use tokio::net::{TcpListener, TcpStream};

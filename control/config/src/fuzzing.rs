@@ -104,7 +104,6 @@ pub fn proxy(role: Role) -> Proxy {
         tcp_outbound: if is_sidecar { vec![outbound] } else { Vec::new() },
         demand: None,
         is_envoy: false,
-        tunnels: true,
         trusted_proxies: None,
         secrets_dir: None,
     }

@@ -23,10 +23,10 @@ pub mod testing;
 mod validate;
 mod wire;
 
-pub use access::{Callee, callees};
+pub use access::{CheckError, check_access};
 pub use analyze::{Level, Message, analyze, declared_resources};
 pub use compile::{
-    Compiled, Encoded, Named, ProxyConfig, ROOTS, ResourceType, Resources, Stage, TLS_MODE_LABEL,
+    Compiled, Encoded, Named, ProxyConfig, ResourceType, Resources, Stage, TLS_MODE_LABEL,
     east_west::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, GATEWAY_PORT_NAME, exports, gateways},
     named, roots_secret, with_secrets_from,
 };
@@ -35,9 +35,9 @@ pub use describe::{
     ServiceDescription, SplitDescription,
 };
 pub use mesh::{
-    Catalog, Learned, Mesh, Peer, Registered, Snapshot, complete_entry, gateway_api::Resolver, granting,
-    policies::key_urls, probe_of, registered, telemetry::TelemetrySettings,
+    Learned, Mesh, Peer, Registered, Snapshot, complete_entry, granting, policies::key_urls, probe_of, registered,
+    telemetry::TelemetrySettings,
 };
 pub use proxy::{Proxy, Role};
-pub use validate::{Dependents, Verdict, validate_affected, validate_alone, validate_workload};
+pub use validate::{Conditions, Dependents, Verdict, validate_affected};
 pub use wire::{problem, resource_name, sources};

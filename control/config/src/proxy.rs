@@ -44,12 +44,10 @@ pub struct Proxy {
     pub(crate) http_proxy_port: Option<u16>,
     pub(crate) inbound: Vec<Inbound>,
     pub(crate) tcp_outbound: Vec<TcpOutbound>,
-    /// `None` if it needs all hosts of the mesh, as Envoy and release 0.2.0 of our proxy do.
+    /// `None` if it needs all hosts of the mesh, as Envoy does.
     pub demand: Option<Demand>,
     /// Whether it is an Envoy, which does not report its traffic by itself.
     pub(crate) is_envoy: bool,
-    /// Whether it reads routes for CONNECT. Release 0.2.0 of our proxy would refuse them.
-    pub(crate) tunnels: bool,
     /// The number of proxies in front of a gateway that tell it the client's address. `None`: that of the mesh.
     pub(crate) trusted_proxies: Option<u32>,
     /// The folder from which an Envoy reads its certificate. Without it, the certificate is in Envoy's bootstrap file.
@@ -116,7 +114,6 @@ impl Proxy {
             tcp_outbound: listeners(metadata, "MESHSTORE_TCP_OUTBOUND", tcp_outbound)?,
             demand: text("MESHSTORE_PRELOADED_HOSTS").and_then(|count| count.parse().ok()).map(Demand::new),
             is_envoy: node.user_agent_name == "envoy",
-            tunnels: node.user_agent_name != "meshstore-proxy" || metadata.fields.contains_key("MESHSTORE_TUNNELS"),
             trusted_proxies: trusted_proxies(metadata),
             secrets_dir: text("MESHSTORE_SECRETS_DIR").map(str::to_owned),
         })

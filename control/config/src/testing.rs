@@ -57,19 +57,21 @@ pub fn problems(before: &Snapshot, text: &str) -> Vec<Problem> {
 
 /// The warnings about `text`, which is valid.
 pub fn warnings(before: &Snapshot, text: &str) -> Vec<Problem> {
-    let Verdict { problems, mut warnings, .. } = validate(&read(text), before, &with(before, text), &trust_domain());
+    let Verdict { problems, unresolved, warnings } =
+        validate(&read(text), before, &with(before, text), &trust_domain());
     assert_eq!(problems, []);
+    let mut warnings = [unresolved, warnings].concat();
     warnings.sort();
     warnings
 }
 
-/// The problems of deleting `ids` from `before`.
-pub fn problems_without(before: &Snapshot, ids: &[Id]) -> Vec<Problem> {
+/// The verdict on deleting `ids` from `before`.
+pub fn without(before: &Snapshot, ids: &[Id]) -> Verdict {
     let mut after = before.clone();
     for id in ids {
         after.remove(id);
     }
-    validate(&[], before, &after, &trust_domain()).problems
+    validate(&[], before, &after, &trust_domain())
 }
 
 /// A certificate for a host name, and its key, both PEM.
@@ -109,7 +111,6 @@ pub fn sidecar(app: &str) -> Proxy {
         tcp_outbound: Vec::new(),
         demand: None,
         is_envoy: false,
-        tunnels: true,
         trusted_proxies: None,
         secrets_dir: None,
     }

@@ -1,7 +1,7 @@
 //! Converts to and from the messages of the mesh API.
 
 use proto::mesh;
-use resources::{Id, Problem, SourceText};
+use resources::{Key, Problem, SourceText};
 
 /// The files of a request.
 pub fn sources(sources: Vec<mesh::Source>) -> Vec<SourceText> {
@@ -15,12 +15,14 @@ pub fn problem(problem: Problem) -> mesh::Problem {
 }
 
 /// A resource without its content.
-pub fn resource_name(id: &Id, created: i64, modified: i64) -> mesh::Resource {
+pub fn resource_name(key: &Key, created: i64, modified: i64) -> mesh::Resource {
+    let Key { group, kind, namespace, name } = key.clone();
+    let group = key.id().map_or(group, |id| id.kind.group().to_owned());
     mesh::Resource {
-        group: id.kind.group().to_owned(),
-        kind: id.kind.name().to_owned(),
-        namespace: id.namespace.clone(),
-        name: id.name.clone(),
+        group,
+        kind,
+        namespace,
+        name,
         json: String::new(),
         create_revision: created,
         mod_revision: modified,

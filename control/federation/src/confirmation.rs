@@ -2,7 +2,7 @@
 //!
 //! - The peers are asked each time. So no acknowledgement is stored that a restored backup could make wrong.
 
-use control::federation::Peer;
+use config::Peer;
 use futures_util::future::join_all;
 use proto::{
     federation::{ConfirmTrustRequest, LaggingPeer, ListLaggingResponse, peering_client::PeeringClient},

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use control::federation::Peer;
+use config::Peer;
 use net::Connector;
 use rand::seq::SliceRandom;
 use tls::{AuthorityHash, Expect};

@@ -5,7 +5,8 @@
 
 use std::{collections::HashMap, mem, sync::Arc};
 
-use control::federation::{FederationView, FederationWatch, Peer};
+use config::Peer;
+use control::federation::{FederationView, FederationWatch};
 use prost::Message;
 use proto::federation::{ExportedService, FollowRequest, Topology, Update};
 use tokio::{

@@ -7,17 +7,17 @@
 use std::{sync::Arc, time::Duration};
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
-use client::{
-    Delete, Get, Put,
-    mesh::{ApplyRequest, Source},
-};
-use control::federation::{PEERS_NAMESPACE, is_host_port, is_label};
+use client::{Delete, Get, Put};
+use control::{Change, Mode};
 use prost::Message;
 use proto::federation::{
     AcceptRequest, Addresses, Introduction, Invitation, InviteRequest, JoinRequest, JoinResponse,
     invitations_client::InvitationsClient, invitations_server::Invitations,
 };
-use serde_json::json;
+use resources::{
+    Author, Id, Kind, Resource, Spec, is_label,
+    kinds::cluster_peer::{ClusterPeer, PEERS_NAMESPACE, is_host_port},
+};
 use tls::AuthorityHash;
 use tonic::{Request, Response, Status};
 use tracing::info;
@@ -90,7 +90,7 @@ impl Invitations for Service {
         let invited = found.kvs.first().and_then(|kv| unexpired(&kv.value)).ok_or_else(unknown)?;
         // A refusal does not use the invitation up.
         check_free(config, &invited.name, &other.trust_domain).await?;
-        apply(config, ApplyRequest { dry_run: true, ..cluster_peer(&invited.name, &other) }).await?;
+        commit_peer(config, &invited.name, &other, Mode::Strict { dry_run: true, require_references: false }).await?;
         let own = introduction(config, invited.own).await?;
         if config.store.delete(Delete::key(key)).await.map_err(unavailable)?.deleted == 0 {
             return Err(unknown());
@@ -158,29 +158,27 @@ async fn check_free(config: &Config, name: &str, trust_domain: &str) -> Result<(
 }
 
 async fn add_peer(config: &Config, name: &str, other: &Introduction) -> Result<(), Status> {
-    if let Some(revision) = apply(config, cluster_peer(name, other)).await? {
+    if let Some(revision) = commit_peer(config, name, other, Mode::STRICT).await? {
         config.configuration.clone().at_least(revision).await;
     }
     info!(peer = name, trust_domain = other.trust_domain, "federated with another cluster");
     Ok(())
 }
 
-fn cluster_peer(name: &str, other: &Introduction) -> ApplyRequest {
+/// Commits the `ClusterPeer`. Returns the revision, if something was stored.
+async fn commit_peer(
+    config: &Config,
+    name: &str,
+    other: &Introduction,
+    mode: Mode,
+) -> Result<Option<Revision>, Status> {
     let Addresses { servers, gateways } = other.addresses.clone().unwrap_or_default();
-    let document = json!({
-        "apiVersion": "meshstore.io/v1",
-        "kind": "ClusterPeer",
-        "metadata": { "name": name, "namespace": PEERS_NAMESPACE },
-        "spec": { "trustDomain": other.trust_domain, "roots": other.roots, "servers": servers, "gateways": gateways },
-    });
-    ApplyRequest { sources: vec![Source { name: name.to_owned(), text: document.to_string() }], ..Default::default() }
-}
-
-/// Returns the revision, if something was stored.
-async fn apply(config: &Config, request: ApplyRequest) -> Result<Option<Revision>, Status> {
-    let applied = config.mesh.mesh_apply(request).await.map_err(unavailable)?;
-    match applied.problems.first() {
+    let peer = ClusterPeer { trust_domain: other.trust_domain.clone(), roots: other.roots.clone(), servers, gateways };
+    let change = Change::put(Resource::new(Id::new(Kind::ClusterPeer, PEERS_NAMESPACE, name), Spec::ClusterPeer(peer)));
+    let outcome =
+        config.editor.commit(vec![change], Author::Invitation(name.to_owned()), mode).await.map_err(unavailable)?;
+    match outcome.problems.first() {
         Some(problem) => Err(Status::invalid_argument(excerpt(&format!("{}: {}", problem.field, problem.message)))),
-        None => Ok(Revision::new(applied.revision)),
+        None => Ok(outcome.revision),
     }
 }

@@ -24,7 +24,7 @@ use std::{fmt::Display, sync::Arc, time::Duration};
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use ca::{AuthorityPhase, Issuer, LaggingProxies, Time};
 use client::{Client, Get};
-use control::{Directory, StreamLimiter, federation::FederationWatch};
+use control::{Directory, Editor, StreamLimiter, federation::FederationWatch};
 use futures_util::future::BoxFuture;
 use proto::{
     federation::{
@@ -49,8 +49,6 @@ const KEY_PREFIX: &str = "/mesh/federation/";
 const HEARTBEAT: Duration = Duration::from_secs(1);
 /// The most bytes of a message between peers.
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
-/// The most operations in one transaction.
-const TXN_OPS_MAX: usize = 100;
 
 types::limits! {
     /// The limits for federated clusters.
@@ -76,8 +74,8 @@ pub type AllProxies = Box<dyn Fn() -> BoxFuture<'static, ProxiesResponse> + Send
 pub struct Config {
     /// The local store.
     pub store: Client,
-    /// The local mesh API, as an administrator.
-    pub mesh: Client,
+    /// The write path of the local configuration.
+    pub editor: Editor,
     /// The peers and the exports.
     pub configuration: FederationWatch,
     /// The mesh ports of this cluster.

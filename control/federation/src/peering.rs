@@ -51,13 +51,12 @@ impl Peering for Service {
     async fn follow(&self, request: Request<FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
         let open = self.0.streams.open(&request)?;
         let feed = Feed::new(self.0.clone(), open.account().clone(), request.into_inner());
-        let updates = stream::try_unfold((feed, open, self.0.stop.clone()), |(mut feed, open, stop)| async {
+        let updates = stream::try_unfold((feed, open), |(mut feed, open)| async {
             let update = tokio::select! {
                 update = feed.next() => update?,
-                replaced = open.replaced() => return Err(replaced),
-                () = stop.cancelled() => return Err(Status::unavailable("the server is stopping")),
+                ended = open.ended() => return Err(ended),
             };
-            Ok(Some((update, (feed, open, stop))))
+            Ok(Some((update, (feed, open))))
         });
         Ok(Response::new(Box::pin(updates)))
     }

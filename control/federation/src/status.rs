@@ -5,7 +5,8 @@
 use std::time::SystemTime;
 
 use client::{Client, ClientError, Get};
-use control::federation::{FederationWatch, Peer};
+use config::Peer;
+use control::federation::FederationWatch;
 use proto::federation::{ListPeersResponse, PeerStatus};
 use serde::{Deserialize, Serialize};
 

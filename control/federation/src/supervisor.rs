@@ -5,11 +5,16 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use client::{ClientError, Comparison, Op};
-use control::federation::{FederationView, Peer};
+use config::Peer;
+use control::{
+    Mode,
+    federation::{FederationView, Leftover},
+};
+use resources::Author;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
-use crate::{Config, KEY_PREFIX, TXN_OPS_MAX, link, status::Record};
+use crate::{Config, KEY_PREFIX, link, status::Record};
 
 /// Another member takes over this long after the holder of the lock is gone.
 const LOCK_TTL: Duration = Duration::from_secs(3);
@@ -44,7 +49,7 @@ pub(crate) async fn keep_links(config: Arc<Config>) {
 }
 
 fn has_work(view: &FederationView) -> bool {
-    !view.peers().is_empty() || !view.leftovers(TXN_OPS_MAX).is_empty()
+    !view.peers().is_empty() || !view.leftovers().is_empty()
 }
 
 /// Runs one link for each peer, until nothing of any peer is left.
@@ -63,8 +68,12 @@ async fn run_links(config: &Arc<Config>, fence: Comparison) -> Result<(), Client
             (version, link)
         };
         links = view.peers().into_iter().map(keep_or_start).collect();
-        for (peer, forget) in view.leftovers(TXN_OPS_MAX) {
-            config.store.txn(forget.when(fence.clone()).then(Op::delete(Record::key(&peer)))).await?;
+        for Leftover { peer, is_removed, deletions } in view.leftovers() {
+            config.store.write_fenced(&fence, vec![Op::delete(Record::key(&peer))]).await?;
+            config
+                .editor
+                .commit(deletions, Author::Peer(peer), Mode::PerObject { fence: vec![fence.clone(), is_removed] })
+                .await?;
         }
         tokio::select! {
             () = configuration.changed() => {}

@@ -31,7 +31,8 @@ mod whole_mesh;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use control::{ConnectedProxies, Directory, MeshDescription, OwnServer, StreamLimiter, TelemetrySettings};
+use config::{MeshDescription, TelemetrySettings};
+use control::{ConnectedProxies, Directory, OwnServer, StreamLimiter};
 use parking_lot::Mutex;
 use tls::Credentials;
 use tokio::sync::watch;

@@ -4,7 +4,7 @@
 
 use std::{fs, sync::Arc, time::Duration};
 
-use control::{EndpointDescription, ServiceDescription};
+use config::{EndpointDescription, ServiceDescription};
 use prost::Message;
 use proto::mesh::{Party, ProxyReport, ReportedEdge, Responses, Traffic};
 

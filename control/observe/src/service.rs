@@ -65,8 +65,7 @@ impl Observe for ObserveService {
         let mut reports = request.into_inner();
         loop {
             let next = tokio::select! {
-                () = self.0.stop.cancelled() => return Err(Status::unavailable("the server is stopping")),
-                replaced = open.replaced() => return Err(replaced),
+                ended = open.ended() => return Err(ended),
                 next = timeout(self.0.limits.silence_max, reports.message()) => next,
             };
             let next = next.map_err(|_| Status::deadline_exceeded("the proxy sent no report in time"))?;

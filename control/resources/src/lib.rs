@@ -12,6 +12,8 @@ mod document;
 mod host;
 pub mod kinds;
 mod parse;
+mod record;
+mod schema;
 #[cfg(test)]
 mod testing;
 
@@ -28,3 +30,5 @@ pub use kinds::{
     UnreadableResource, is_dns_name, is_label,
 };
 pub use parse::{Documents, Origin, Parsed, SourceText, parse};
+pub use record::{Author, Key, Owner, Record, Status, Version};
+pub use schema::{SCHEMA, SchemaGap};

@@ -1,14 +1,18 @@
 //! Reads resources from YAML sources.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Display,
+    sync::Arc,
+};
 
 use crate::{
     document::{self, Finding, Node, Problem, Value},
-    kinds::{Id, Kind, Resource, other_kind},
+    kinds::{Id, Issue, Kind, Resource, other_kind},
 };
 
 /// The text of a file, and its name for error messages.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct SourceText {
     /// The name of the file.
     pub name: String,
@@ -16,19 +20,19 @@ pub struct SourceText {
     pub text: String,
 }
 
-/// The document that a resource was read from. It gives problems that are found later their lines.
-#[derive(Clone, Debug)]
+/// The document that a resource was read from. It gives problems that are found later their lines. The default is no document.
+#[derive(Clone, Debug, Default)]
 pub struct Origin {
     source: Arc<SourceText>,
-    document: Arc<Node>,
+    document: Option<Arc<Node>>,
 }
 
 impl Origin {
     /// A problem with a field of the document.
-    pub fn problem(&self, id: &Id, field: &str, message: String, suggestion: String) -> Problem {
+    pub fn problem(&self, id: &impl Display, field: &str, message: String, suggestion: String) -> Problem {
         Problem {
             source: self.source.name.clone(),
-            line: document::line_of(&self.document, field, &self.source.text),
+            line: self.document.as_ref().map_or(0, |document| document::line_of(document, field, &self.source.text)),
             field: field.to_owned(),
             message,
             suggestion,
@@ -37,10 +41,15 @@ impl Origin {
         }
     }
 
+    /// The problem that an issue of the document is.
+    pub fn locate(&self, Issue { id, field, message, suggestion, code }: Issue) -> Problem {
+        Problem { code, ..self.problem(&id, &field, message, suggestion) }
+    }
+
     /// The `resourceVersion` that the stored resource must still have. A document with a `uid` comes from Kubernetes, whose
     /// versions mean nothing here.
     pub fn expected_version(&self) -> Option<String> {
-        let metadata = &self.document.get("metadata")?.node;
+        let metadata = &self.document.as_ref()?.get("metadata")?.node;
         match &metadata.get("resourceVersion").filter(|_| metadata.get("uid").is_none())?.node.value {
             Value::Text(version) if !version.is_empty() => Some(version.clone()),
             Value::Integer(version) => Some(version.to_string()),
@@ -58,6 +67,21 @@ pub struct Parsed {
     pub origin: Origin,
     /// About fields of the document that the resource lacks, since they have no effect.
     pub warnings: Vec<Problem>,
+}
+
+impl From<Resource> for Parsed {
+    fn from(resource: Resource) -> Self {
+        Self { resource, origin: Origin::default(), warnings: Vec::new() }
+    }
+}
+
+impl Parsed {
+    /// Validates the resource by itself. Returns the mistakes, and the warnings.
+    pub fn validate(&self) -> [Vec<Problem>; 2] {
+        let locate = |issues: Vec<Issue>| issues.into_iter().map(|issue| self.origin.locate(issue)).collect::<Vec<_>>();
+        let [mistakes, warnings] = self.resource.validate().map(locate);
+        [mistakes, [warnings, self.warnings.clone()].concat()]
+    }
 }
 
 /// The documents of some sources.
@@ -82,6 +106,19 @@ impl Documents {
         }
         reader.refuse_duplicates();
         reader.found
+    }
+
+    /// All problems, if some documents could not be read: also the mistakes that the others have by themselves. Their references
+    /// would only seem broken.
+    pub fn all_problems(&self) -> Vec<Problem> {
+        // A resource with a problem lacks the fields that could not be read.
+        let damaged: BTreeSet<_> = self.problems.iter().map(|problem| &problem.resource).collect();
+        let whole = self.parsed.iter().filter(|parsed| !damaged.contains(&parsed.resource.id.to_string()));
+        let mistakes = whole.flat_map(|parsed| {
+            let [mistakes, _] = parsed.validate();
+            mistakes
+        });
+        self.problems.iter().cloned().chain(mistakes).collect()
     }
 }
 
@@ -154,7 +191,7 @@ impl Reader<'_> {
             self.refuse(source, &label, finding);
         }
         if let Some(resource) = resource {
-            let origin = Origin { source: source.clone(), document: Arc::new(document) };
+            let origin = Origin { source: source.clone(), document: Some(Arc::new(document)) };
             let warnings = warnings.into_iter().map(|finding| problem(source, &label, finding)).collect();
             let list = if is_deleted { &mut self.found.deleted } else { &mut self.found.parsed };
             list.push(Parsed { resource, origin, warnings });
@@ -170,7 +207,11 @@ impl Reader<'_> {
         let mut first = BTreeMap::<&Id, &Origin>::new();
         for Parsed { resource, origin, .. } in self.found.parsed.iter().chain(&self.found.deleted) {
             let Some(earlier) = first.insert(&resource.id, origin) else { continue };
-            let at = format!("{}, line {}", earlier.source.name, earlier.document.line);
+            let at = format!(
+                "{}, line {}",
+                earlier.source.name,
+                earlier.document.as_ref().map_or(0, |document| document.line)
+            );
             let message = format!("{} is also in {at}", resource.id);
             let suggestion = "keep one of them".to_owned();
             self.found.problems.push(origin.problem(&resource.id, "metadata.name", message, suggestion));

@@ -56,7 +56,7 @@ pub(crate) struct Config {
 
 impl Ads {
     pub(crate) fn new(config: Config) -> Self {
-        Self { streams: StreamLimiter::new(&config.limits), config: Arc::new(config) }
+        Self { streams: StreamLimiter::new(&config.limits, &config.stop), config: Arc::new(config) }
     }
 
     fn open<F: wire::Flavor>(&self, request: Request<Streaming<F::Request>>) -> Result<Responses<F::Response>, Status> {

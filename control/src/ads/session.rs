@@ -21,8 +21,8 @@ use std::{
 };
 
 use crate::registry::{Progress, Protocol};
-use config::{Encoded, ProxyConfig, ROOTS, ResourceType, Resources, Stage};
-use types::Revision;
+use config::{Encoded, ProxyConfig, ResourceType, Resources, Stage};
+use types::{Revision, names::ROOTS_SECRET};
 
 /// The most unanswered responses of one type. After that, sending waits for an answer.
 const UNANSWERED_MAX: usize = 32;
@@ -160,7 +160,7 @@ impl Session {
                 subscription.change(first, resource_type, subscribe, &unsubscribe);
                 if first {
                     subscription.resume(held, resources);
-                    if let Some(Some(roots)) = subscription.held.get(ROOTS) {
+                    if let Some(Some(roots)) = subscription.held.get(ROOTS_SECRET) {
                         self.roots_acknowledged = Some(roots.version.since());
                     }
                 }
@@ -213,7 +213,7 @@ impl Session {
         if changed.is_empty() && missing.is_empty() && !subscription.needs_response {
             return None;
         }
-        if let Some(roots) = changed.iter().find(|resource| resource.name == ROOTS).cloned() {
+        if let Some(roots) = changed.iter().find(|resource| resource.name == ROOTS_SECRET).cloned() {
             changed = vec![roots];
         } else if protocol == Protocol::Delta {
             truncate(&mut changed);
@@ -290,7 +290,7 @@ impl Session {
     ) -> Response {
         self.nonces += 1;
         let (nonce, revision) = (self.nonces.to_string(), self.config.revision);
-        if let Some(roots) = resources.iter().find(|resource| resource.name == ROOTS) {
+        if let Some(roots) = resources.iter().find(|resource| resource.name == ROOTS_SECRET) {
             self.roots_sent = Some((nonce.clone(), roots.version.since()));
         }
         let subscription = self.subscription(resource_type);

@@ -19,7 +19,12 @@ use super::{
     session::{Names, Session},
     wire::Flavor,
 };
-use crate::{callers::OpenStream, directory::NO_LEADER, registry::Entry, trust::Trust};
+use crate::{
+    callers::{OpenStream, stopping},
+    directory::NO_LEADER,
+    registry::Entry,
+    trust::Trust,
+};
 
 /// The most unsent responses to requests for unsupported types. After that, the stream ends.
 const UNSUPPORTED_MAX: usize = 64;
@@ -98,15 +103,14 @@ impl<F: Flavor> Connection<F> {
                 self.requests.message().await
             };
             tokio::select! {
-                () = self.config.stop.cancelled() => return Err(Status::unavailable("the server is stopping")),
                 () = &mut self.leader_lost => return Err(Status::unavailable(NO_LEADER)),
-                replaced = self.open.replaced() => return Err(replaced),
+                ended = self.open.ended() => return Err(ended),
                 request = request => match request? {
                     Some(request) => self.request(request).await?,
                     None => return Ok(None),
                 },
                 changed = self.compiled.changed(), if has_proxy => {
-                    changed.map_err(|_| Status::unavailable("the server is stopping"))?;
+                    changed.map_err(|_| stopping())?;
                     self.recompile();
                 }
                 () = changed(&mut self.trust), if has_proxy => self.replace_trust(),
@@ -214,7 +218,7 @@ impl<F: Flavor> Connection<F> {
         }
         let compiled = self.compiled.wait_for(Option::is_some).await;
         let compiled = compiled.ok().and_then(|compiled| compiled.clone());
-        let compiled = compiled.ok_or_else(|| Status::unavailable("the server is stopping"))?;
+        let compiled = compiled.ok_or_else(stopping)?;
         self.compiled.mark_unchanged();
         if self.config.log.allows(self.peer()) {
             info!(peer = %self.peer(), node = %proxy.id, protocol = ?F::PROTOCOL, revision = %compiled.revision(), "proxy connected");

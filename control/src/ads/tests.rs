@@ -54,7 +54,8 @@ impl Bench {
         let snapshot = mesh(&BOOKINFO.replace("8080", &free_port().to_string()));
         let (publish, compiled) = watch::channel(None);
         let (metrics, stop) = (Metrics::default(), CancellationToken::new());
-        let (directory, _) = directory::follow(Store::new().client(), None, stop.clone());
+        let directory =
+            directory::follow(Store::new().client(), None, &tasks::Supervisor::default().group(stop.clone()));
         let log = LogLimiter::new(&limits);
         let trust = watch::channel(Trust::default()).1;
         let (registry, until) = (metrics.registry.clone(), stop.clone());

@@ -29,7 +29,12 @@ fn sources(text: &str) -> Vec<Source> {
 
 /// The API of another member.
 fn api(store: &Store, cipher: Cipher, txn_ops_max: usize) -> MeshApi {
-    Control::start(store.client(), Config { txn_ops_max, cipher, ..Config::new(trust_domain()) }).mesh
+    Control::start(
+        store.client(),
+        Config { txn_ops_max, cipher, ..Config::new(trust_domain()) },
+        &tasks::Supervisor::default(),
+    )
+    .mesh
 }
 
 struct Bench {
@@ -53,6 +58,42 @@ impl Bench {
         let name = ResourceName { kind: kind.to_owned(), name: name.to_owned(), ..Default::default() };
         let request = DeleteRequest { names: vec![name], ..Default::default() };
         self.api.delete(by(ADMIN, request)).await.expect("answered").into_inner()
+    }
+
+    async fn delete_strictly(&self, kind: &str, name: &str) -> DeleteResponse {
+        let name = ResourceName { kind: kind.to_owned(), name: name.to_owned(), ..Default::default() };
+        let request = DeleteRequest { names: vec![name], strict: true, ..Default::default() };
+        self.api.delete(by(ADMIN, request)).await.expect("answered").into_inner()
+    }
+
+    /// Writes a value past the editor, as another release or a damaged backup would, and waits until it is compiled.
+    async fn damage(&self, key: &str, value: &str) {
+        let written =
+            self.store.client().put(client::Put::new(key.to_owned(), value.to_owned())).await.expect("stored");
+        while self.api.editor.newest().await.expect("compiled").revision() < written.revision {
+            tokio::task::yield_now().await;
+        }
+    }
+
+    async fn allows(&self, service: &str, path: &str) -> bool {
+        let request = CheckRequest {
+            namespace: "default".to_owned(),
+            service: service.to_owned(),
+            caller: "spiffe://cluster.local/ns/default/sa/productpage".to_owned(),
+            address: "10.0.0.1".to_owned(),
+            method: "GET".to_owned(),
+            path: path.to_owned(),
+            headers: Vec::new(),
+        };
+        let checked = self.api.check(by(ADMIN, request)).await.expect("answered").into_inner();
+        checked.verdicts.iter().all(|verdict| verdict.is_allowed)
+    }
+
+    async fn documents(&self, kind: &str, name: &str) -> Vec<serde_json::Value> {
+        let (kind, name) = (kind.to_owned(), name.to_owned());
+        let request = GetRequest { kind, name, namespace: "default".to_owned(), revision: 0 };
+        let found = self.api.get(by(ADMIN, request)).await.expect("answered").into_inner();
+        found.resources.iter().map(|resource| serde_json::from_str(&resource.json).expect("JSON")).collect()
     }
 
     async fn get(&self, kind: &str) -> Vec<String> {
@@ -158,8 +199,6 @@ async fn a_call_with_a_mistake_stores_nothing() {
     let fields: Vec<_> = refused.problems.iter().map(|problem| &*problem.field).collect();
     let of_route = ["spec.http[0].retries.attempts", "spec.http[0].route[0].weight", "spec.http[0].timeout"];
     assert_eq!(fields, [&["spec.port"], &of_route[..], &["spec.ports[0].port"]].concat(), "{:?}", refused.problems);
-    let dangling = bench.apply(&BOOKINFO.replace("subset: v2", "subset: v9"), false).await;
-    assert_eq!(dangling.problems.len(), 1, "{:?}", dangling.problems);
     assert_eq!(bench.store.revision(), 1);
 }
 
@@ -179,22 +218,76 @@ async fn a_change_that_exceeds_a_transaction_stores_routes_after_their_services(
 async fn a_member_that_compiles_nothing_validates_against_the_store() {
     let mut bench = Bench::new();
     bench.apply(BOOKINFO, false).await;
-    bench.api.editor.compiled = watch::channel(None).1;
-    assert_eq!(bench.delete("svc", "reviews").await.revision, 0);
-    assert_eq!(bench.delete("svc", "details").await.revision, 3);
+    bench.api.editor = Editor::new(&bench.store.source(), 128);
+    assert_eq!(bench.delete_strictly("svc", "reviews").await.revision, 0);
+    assert_eq!(bench.delete_strictly("svc", "details").await.revision, 3);
 }
 
 #[tokio::test]
-async fn a_resource_that_others_refer_to_is_not_deleted() {
+async fn a_deletion_warns_of_the_references_that_it_breaks() {
     let bench = Bench::new();
     bench.apply(BOOKINFO, false).await;
-    let refused = bench.delete("svc", "reviews").await;
+    let refused = bench.delete_strictly("svc", "reviews").await;
     assert!(refused.revision == 0 && !refused.problems.is_empty());
     let missing = bench.delete("svc", "detials").await;
     assert_eq!(missing.problems[0].suggestion, "did you mean \"details\"?");
-    let deleted = bench.delete("service", "details").await;
+    let deleted = bench.delete("service", "reviews").await;
     assert_eq!((deleted.revision, actions(&deleted.changes)), (3, vec![Action::Deleted]));
-    assert_eq!(bench.store.get("/mesh/config/core/Service/default/details"), None);
+    assert_eq!(deleted.warnings, refused.problems);
+    assert_eq!(bench.store.get("/mesh/config/core/Service/default/reviews"), None);
+
+    let names = vec![ResourceName { kind: "svc".to_owned(), name: "reviews".to_owned(), ..Default::default() }];
+    let request = DeleteRequest { names, ignore_not_found: true, ..Default::default() };
+    assert_eq!(bench.api.delete(by(ADMIN, request)).await.expect("answered").into_inner(), DeleteResponse::default());
+}
+
+#[tokio::test]
+async fn resources_apply_and_delete_one_at_a_time_in_any_order() {
+    let mut resources: Vec<_> = config::testing::read(BOOKINFO).into_iter().map(|parsed| parsed.resource).collect();
+    for round in 0..2 * resources.len() {
+        // Each resource comes first once, forwards and backwards.
+        if round == resources.len() {
+            resources.reverse();
+        } else {
+            resources.rotate_left(1);
+        }
+        let bench = Bench::new();
+        for resource in &resources {
+            assert_eq!(bench.apply(&resource.to_json(), false).await.problems, [], "{}", resource.id);
+        }
+        for document in bench.documents("all", "").await {
+            assert!(!document["status"].to_string().contains("False"), "{document}");
+        }
+        for Id { kind, namespace, name } in resources.iter().map(|resource| resource.id.clone()) {
+            let names = vec![ResourceName { kind: kind.name().to_owned(), namespace, name }];
+            let deleted = bench.api.delete(by(ADMIN, DeleteRequest { names, ..Default::default() })).await;
+            assert_eq!(deleted.expect("answered").into_inner().problems, []);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_missing_subset_is_a_warning_and_a_condition_until_it_comes() {
+    let bench = Bench::new();
+    let dangling = BOOKINFO.replace("subset: v2", "subset: v9");
+    let strict = ApplyRequest { sources: sources(&dangling), strict: true, ..Default::default() };
+    let refused = bench.api.apply(by(ADMIN, strict)).await.expect("answered").into_inner();
+    assert_eq!((refused.revision, refused.problems.len()), (0, 1), "{refused:?}");
+    assert_eq!(bench.apply(&dangling, false).await.warnings, refused.problems);
+    let route = bench.documents("vs", "reviews").await.remove(0);
+    let resolved = &route["status"]["conditions"][1];
+    assert_eq!((&resolved["type"], &resolved["status"]), (&"ResolvedRefs".into(), &"False".into()), "{route}");
+    assert_eq!(
+        (&route["status"]["owner"], &route["status"]["author"]["administrator"]),
+        (&"user".into(), &ADMIN.into())
+    );
+
+    bench.apply(BOOKINFO, false).await;
+    let route = bench.documents("vs", "reviews").await.remove(0);
+    assert_eq!(
+        (&route["status"]["conditions"][1]["status"], &route["metadata"]["generation"]),
+        (&"True".into(), &2.into())
+    );
 }
 
 #[tokio::test]
@@ -205,18 +298,93 @@ async fn concurrent_changes_never_break_a_reference_unnoticed() {
         bench.apply(BOOKINFO, false).await;
         let other = Bench { api: api(&bench.store, cipher(), 128), store: bench.store.clone() };
         let (applied, deleted) = tokio::join!(bench.apply(text, false), other.delete("svc", "details"));
-        assert!(applied.warnings.is_empty() == (deleted.revision == 0), "{applied:?} {deleted:?}");
+        assert_eq!(applied.warnings.len() + deleted.warnings.len(), 1, "{applied:?} {deleted:?}");
     }
+}
+
+#[tokio::test]
+async fn reading_one_resource_reads_no_other() {
+    let bench = Bench::new();
+    bench.apply(BOOKINFO, false).await;
+    bench.get("all").await;
+    let before = bench.store.values_read();
+    assert_eq!(bench.documents("vs", "reviews").await.len(), 1);
+    assert_eq!(bench.store.values_read() - before, 2, "the resource, and the revision of the last change");
+}
+
+const DENY_ADMIN: &str = "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: no-admin}, \
+    spec: {selector: {matchLabels: {app: details}}, action: DENY, rules: [{to: [{operation: {paths: [/admin]}}]}]}}";
+
+#[tokio::test]
+async fn an_unreadable_policy_denies_and_can_be_listed_replaced_and_deleted() {
+    let bench = Bench::new();
+    bench.apply(BOOKINFO, false).await;
+    bench.apply(DENY_ADMIN, false).await;
+    let key = "/mesh/config/security.istio.io/AuthorizationPolicy/default/no-admin";
+    let (json, _) = bench.store.get(key).expect("stored");
+    assert!(!bench.allows("details", "/admin").await && bench.allows("details", "/").await);
+
+    bench.damage(key, &json.replace("\"paths\"", "\"laterField\"")).await;
+    assert!(!bench.allows("details", "/admin").await && !bench.allows("details", "/").await);
+    assert!(bench.allows("reviews", "/").await, "its selector is readable");
+    let shown = bench.documents("authorizationpolicy", "no-admin").await.remove(0);
+    let accepted = &shown["status"]["conditions"][0];
+    assert!(accepted["reason"] == "Unreadable" && accepted["message"].to_string().contains("laterField"), "{shown}");
+    assert_eq!(actions(&bench.apply(DENY_ADMIN, false).await.changes), [Action::Updated]);
+    assert!(bench.allows("details", "/").await);
+
+    bench.damage(key, "\u{0}").await;
+    assert!(!bench.allows("reviews", "/").await, "nothing says which workloads of the namespace it was for");
+    assert_eq!(actions(&bench.delete("authorizationpolicy", "no-admin").await.changes), [Action::Deleted]);
+    assert!(bench.allows("details", "/admin").await);
+}
+
+#[tokio::test]
+async fn what_policies_depend_on_denies_too_if_it_is_unreadable() {
+    let settings = r#"{"metadata": {"name": "istio", "namespace": "istio-system"}, "data": {"mesh": "laterField: 1"}}"#;
+    for (key, value, kind) in [
+        ("security.istio.io/RequestAuthentication/default/x", "{}", "requestauthentication"),
+        ("security.istio.io/LaterPolicy/default/x", "{}", "laterpolicy"),
+        ("core/ConfigMap/istio-system/istio", settings, "configmap"),
+    ] {
+        let bench = Bench::new();
+        bench.apply(BOOKINFO, false).await;
+        bench.damage(&format!("/mesh/config/{key}"), value).await;
+        assert!(!bench.allows("details", "/").await, "{key}");
+        let mut found =
+            bench.api.get(by(ADMIN, GetRequest { kind: kind.to_owned(), ..Default::default() })).await.expect("known");
+        assert_eq!(found.get_ref().unreadable.len(), 1, "{key}");
+        assert_eq!(bench.get("all").await.len(), 16, "{key}");
+        let proto::mesh::Resource { kind, namespace, name, .. } = found.get_mut().resources.remove(0);
+        let request = DeleteRequest { names: vec![ResourceName { kind, namespace, name }], ..Default::default() };
+        assert_eq!(bench.api.delete(by(ADMIN, request)).await.expect("answered").into_inner().problems, []);
+        assert!(bench.allows("details", "/").await, "{key}");
+    }
+}
+
+#[tokio::test]
+async fn a_field_is_refused_until_every_member_knows_it() {
+    let bench = Bench::new();
+    let older = resources::SCHEMA.replace("AuthorizationPolicy spec.rules.*.to.*.operation.paths\n", "");
+    bench.damage("/mesh/config-schemas/a1", &older).await;
+    assert_eq!(bench.apply(BOOKINFO, false).await.problems, []);
+    let refused = bench.apply(DENY_ADMIN, false).await;
+    assert!(
+        refused.revision == 0 && refused.problems[0].message.contains("member a1 runs an earlier release"),
+        "{refused:?}"
+    );
+    bench.damage("/mesh/config-schemas/a1", resources::SCHEMA).await;
+    assert_eq!(bench.apply(DENY_ADMIN, false).await.problems, []);
 }
 
 #[tokio::test]
 async fn only_the_administrator_may_call_the_api() {
     let bench = Bench::new();
-    let request = || ProxyStatusRequest {};
-    assert!(bench.api.proxy_status(by(ADMIN, request())).await.is_ok());
+    let request = || GetRequest::default();
+    assert!(bench.api.get(by(ADMIN, request())).await.is_ok());
     let workload = "spiffe://cluster.local/ns/default/sa/admin";
-    let refused = bench.api.proxy_status(by(workload, request())).await.expect_err("refused");
+    let refused = bench.api.get(by(workload, request())).await.expect_err("refused");
     assert_eq!(refused.code(), tonic::Code::PermissionDenied);
-    let unknown = bench.api.proxy_status(Request::new(request())).await.expect_err("refused");
+    let unknown = bench.api.get(Request::new(request())).await.expect_err("refused");
     assert_eq!(unknown.code(), tonic::Code::Unauthenticated);
 }

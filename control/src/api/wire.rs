@@ -1,35 +1,16 @@
 //! Converts messages of the mesh API.
 
-use client::KeyValue;
-use config::{ResourceType, problem, resource_name};
+use config::{ResourceType, problem};
 use proto::mesh::{self, ProxyState, TypeStatus};
-use resources::{Id, Problem};
-use serde_json::json;
+use resources::Problem;
 use types::Revision;
 
-use crate::{
-    cipher::Cipher,
-    registry::{Progress, Protocol, ProxyStatus},
-};
+use crate::registry::{Progress, Protocol, ProxyStatus};
 
 /// Converts problems, in the order of files and lines.
 pub(super) fn problems(mut problems: Vec<Problem>) -> Vec<mesh::Problem> {
     problems.sort();
     problems.into_iter().map(problem).collect()
-}
-
-/// A resource with its content, but for what nobody may read.
-pub(super) fn stored(id: &Id, kv: &KeyValue, cipher: &Cipher) -> mesh::Resource {
-    let json = if id.kind.is_confidential() {
-        let shown = cipher.read(id, &kv.value).map(|mut resource| {
-            resource.hide_secrets();
-            resource.to_json()
-        });
-        shown.unwrap_or_else(|error| json!({ "unreadable": error.to_string() }).to_string())
-    } else {
-        String::from_utf8_lossy(&kv.value).into_owned()
-    };
-    mesh::Resource { json, ..resource_name(id, kv.create_revision.get(), kv.mod_revision.get()) }
 }
 
 pub(super) fn proxy(status: ProxyStatus) -> ProxyState {

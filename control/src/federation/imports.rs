@@ -1,14 +1,14 @@
 //! The services of a peer in the store.
 
-use client::{Client, ClientError, Get, KeyValue, Op};
-use config::{Peer, Snapshot, validate_workload};
+use client::{ClientError, Get};
+use config::{Peer, Snapshot};
 use proto::federation::{ExportedPort, ExportedService, ExportedSubset};
 use resources::{
-    Id, Kind, Resource, Spec, Typed,
+    Id, KEY_PREFIX, Kind, Resource, Spec, Typed,
     kinds::service_import::{ImportedPort, ImportedSubset, ServiceImport},
 };
 
-use super::key_prefix;
+use crate::editor::{Change, Editor};
 
 /// The most bytes of one import. It is enough for some hundred subsets.
 const BYTES_MAX: usize = 64 << 10;
@@ -38,9 +38,9 @@ impl Import {
         })
     }
 
-    /// The operation that deletes it.
-    pub fn delete(&self) -> Op {
-        Op::delete(self.id.key())
+    /// The change that deletes it.
+    pub fn delete(&self) -> Change {
+        Change::delete(&self.id)
     }
 }
 
@@ -53,18 +53,18 @@ fn port(ExportedPort { number, name, protocol, subsets }: ExportedPort) -> Impor
     ImportedPort { number, name, protocol, subsets: subsets.into_iter().map(subset).collect() }
 }
 
-/// Its services in the store, which may be ahead of this member's configuration.
-pub async fn read_imports(peer: &Peer, store: &Client) -> Result<Vec<Import>, ClientError> {
-    let all = store.get(Get::prefix(key_prefix(Kind::ServiceImport))).await?;
-    let read = |kv: &KeyValue| Import::of(&Resource::from_json(&Id::of_key(&kv.key)?, &kv.value).ok()?, peer.name());
-    Ok(all.kvs.iter().filter_map(read).collect())
+/// The services of `peer` in the store, which may be ahead of this member's configuration.
+pub async fn read_imports(peer: &Peer, editor: &Editor) -> Result<Vec<Import>, ClientError> {
+    let prefix = format!("{KEY_PREFIX}{}/{}/", Kind::ServiceImport.key_group(), Kind::ServiceImport.name());
+    let all = editor.read(Get::prefix(prefix)).await?;
+    Ok(all.iter().filter_map(|record| Import::of(record.content.as_ref().ok()?, peer.name())).collect())
 }
 
-/// Checks a service that it has sent. Returns its import, and the operation that stores it.
+/// Checks a service that `peer` has sent. Returns its import, and the change that stores it.
 ///
 /// # Errors
 /// What is wrong with the service.
-pub fn put_import(peer: &Peer, service: ExportedService) -> Result<(Import, Op), String> {
+pub fn put_import(peer: &Peer, service: ExportedService) -> Result<(Import, Change), String> {
     let ExportedService { namespace, name, digest, service_accounts, ports } = service;
     let import = ServiceImport { digest, service_accounts, ports: ports.into_iter().map(port).collect() };
     let import = Resource::new(ServiceImport::id(&namespace, &name, peer.name()), Spec::ServiceImport(import));
@@ -72,8 +72,9 @@ pub fn put_import(peer: &Peer, service: ExportedService) -> Result<(Import, Op),
     if json.len() > BYTES_MAX {
         return Err(format!("it takes {} bytes, and the limit is {BYTES_MAX}", json.len()));
     }
-    if let Some(problem) = validate_workload(&import).into_iter().next() {
+    let [mistakes, _] = import.validate();
+    if let Some(problem) = mistakes.into_iter().next() {
         return Err(problem.message);
     }
-    Ok((Import::of(&import, peer.name()).expect("its name ends with the peer's"), Op::put(import.id.key(), json)))
+    Ok((Import::of(&import, peer.name()).expect("its name ends with the peer's"), Change::put(import)))
 }

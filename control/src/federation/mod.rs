@@ -1,33 +1,28 @@
-//! The configuration's part in a federation, for the room that talks to the peers.
+//! The configuration's part in a federation, for the crate that talks to the peers.
 //!
 //! Owns: the translation between the messages of peers and the resources `PeerState` and `ServiceImport`.
 //! In:   each compiled revision.
-//! Out:  the peers, what this cluster exports to each, and operations that store what a peer has sent.
+//! Out:  the peers, what this cluster exports to each, and changes that store what a peer has sent.
 //!
 //! - Proxies are configured from the local store alone. So nothing waits for a peer, and nothing is lost while one is away.
 
 mod imports;
-mod peer;
 
 use std::sync::Arc;
 
-use client::{Compare, Op, Txn};
-use config::Compiled;
+use client::{Compare, Comparison};
+use config::{Compiled, Peer};
 use proto::federation::{ExportedService, Gateway};
 use resources::{
-    Id, KEY_PREFIX, Kind,
+    Id, Kind,
     kinds::{config_map::DEFAULT_TRUST_DOMAIN, peer_state::PeerState, service_export::ServiceExport},
 };
 use tokio::sync::watch;
 use types::Revision;
 
-pub use config::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, GATEWAY_PORT_NAME, Learned, Peer};
+use crate::editor::Change;
+
 pub use imports::{Import, put_import, read_imports};
-pub use peer::{is_unchanged, put_learned, read_learned};
-pub use resources::{
-    is_label,
-    kinds::cluster_peer::{ADDRESSES_MAX, PEERS_NAMESPACE, is_host_port},
-};
 
 /// Follows the configuration. Each clone remembers which revision it has seen.
 #[derive(Clone, Debug)]
@@ -36,6 +31,17 @@ pub struct FederationWatch(pub(crate) watch::Receiver<Option<Arc<Compiled>>>);
 /// Peers, exports and imports at one revision.
 #[derive(Clone, Debug)]
 pub struct FederationView(Arc<Compiled>);
+
+/// What was learned from a peer that has been removed.
+#[derive(Debug)]
+pub struct Leftover {
+    /// The name of the peer.
+    pub peer: String,
+    /// The condition that it has not been added again.
+    pub is_removed: Comparison,
+    /// The `PeerState` goes last, so the peer is a leftover until nothing of it is left.
+    pub deletions: Vec<Change>,
+}
 
 impl FederationWatch {
     /// The newest configuration. Waits until this member has read one.
@@ -101,23 +107,20 @@ impl FederationView {
         imports::in_snapshot(&self.0.snapshot, peer.name())
     }
 
-    /// The names of removed peers, each with a transaction that deletes some of what was learned from it. The `PeerState` goes
-    /// last, so a peer is listed until nothing of it is left.
-    pub fn leftovers(&self, ops_max: usize) -> Vec<(String, Txn)> {
+    /// What was learned from peers that have been removed.
+    pub fn leftovers(&self) -> Vec<Leftover> {
         let snapshot = &self.0.snapshot;
         let states = snapshot.all::<PeerState>().map(|(stored, _)| stored.id());
-        let forget = |state: &Id| {
-            let is_removed = Compare::version(Id { kind: Kind::ClusterPeer, ..state.clone() }.key()).equal(0);
+        let leftover = |state: &Id| {
             let imports = imports::in_snapshot(snapshot, &state.name);
-            let ops = imports.iter().map(Import::delete).chain([Op::delete(state.key())]).take(ops_max);
-            (state.name.clone(), ops.fold(Txn::new().when(is_removed), Txn::then))
+            Leftover {
+                peer: state.name.clone(),
+                is_removed: Compare::version(Id { kind: Kind::ClusterPeer, ..state.clone() }.key()).equal(0),
+                deletions: imports.iter().map(Import::delete).chain([Change::delete(state)]).collect(),
+            }
         };
-        states.filter(|state| Peer::named(snapshot, &state.name).is_none()).map(forget).collect()
+        states.filter(|state| Peer::named(snapshot, &state.name).is_none()).map(leftover).collect()
     }
-}
-
-fn key_prefix(kind: Kind) -> String {
-    format!("{KEY_PREFIX}{}/{}/", kind.key_group(), kind.name())
 }
 
 #[cfg(test)]

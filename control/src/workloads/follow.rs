@@ -6,7 +6,10 @@ use tonic::Status;
 use types::SpiffeId;
 
 use super::{Config, Responses};
-use crate::{callers::OpenStream, directory::NO_LEADER};
+use crate::{
+    callers::{OpenStream, stopping},
+    directory::NO_LEADER,
+};
 
 /// What `read` finds for the stream's proxy: at once, and again after each change.
 pub(super) fn follow<T: Clone + PartialEq + Send + 'static>(
@@ -16,14 +19,12 @@ pub(super) fn follow<T: Clone + PartialEq + Send + 'static>(
 ) -> Responses<T> {
     let (mut compiled, leader_lost) = (config.compiled.clone(), Box::pin(config.directory.clone().leader_lost()));
     compiled.mark_changed();
-    let state = (compiled, None::<T>, leader_lost, config.stop.clone(), open, read);
+    let state = (compiled, None::<T>, leader_lost, open, read);
     Box::pin(stream::unfold(Some(state), |state| async {
-        let (mut compiled, known, mut leader_lost, stop, open, read) = state?;
-        let stopping = || Status::unavailable("the server is stopping");
+        let (mut compiled, known, mut leader_lost, open, read) = state?;
         loop {
             tokio::select! {
-                replaced = open.replaced() => return Some((Err(replaced), None)),
-                () = stop.cancelled() => return Some((Err(stopping()), None)),
+                ended = open.ended() => return Some((Err(ended), None)),
                 () = &mut leader_lost => return Some((Err(Status::unavailable(NO_LEADER)), None)),
                 changed = compiled.changed() => if changed.is_err() {
                     return Some((Err(stopping()), None));
@@ -32,7 +33,7 @@ pub(super) fn follow<T: Clone + PartialEq + Send + 'static>(
             let current = compiled.borrow_and_update().clone();
             let current = current.map(|current| read(&current, open.account()));
             if let Some(current) = current.filter(|current| known.as_ref() != Some(current)) {
-                return Some((Ok(current.clone()), Some((compiled, Some(current), leader_lost, stop, open, read))));
+                return Some((Ok(current.clone()), Some((compiled, Some(current), leader_lost, open, read))));
             }
         }
     }))

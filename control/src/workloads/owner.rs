@@ -4,26 +4,24 @@
 //! - A name belongs to the workload that registered it, until it leaves or its lease expires. The workload is recognized by
 //!   its instance, a random text that its proxy keeps on disk. So it keeps its name when it restarts or changes to another
 //!   member.
-//! - Proxies of earlier releases have no instance. They take a name from each other.
 
-use client::KeyValue;
-use resources::{Resource, Typed, kinds::workload_entry::WorkloadEntry};
+use resources::{Owner, Record, Resource, Typed, kinds::workload_entry::WorkloadEntry};
 use tonic::Status;
 
 /// The annotation with the workload's instance.
 pub(super) const INSTANCE: &str = "meshstore.io/instance";
 
 /// Checks that the stored entry `found` may be replaced by `new`. Both have the same account, which is a part of the name.
-pub(super) fn check_owner(found: &KeyValue, new: &Resource) -> Result<(), Status> {
+pub(super) fn check_owner(found: &Record, new: &Resource) -> Result<(), Status> {
     let name = format!("{}/{}", new.id.namespace, new.id.name);
-    let stored = Resource::from_json(&new.id, &found.value).ok();
-    let entry = stored.as_ref().and_then(|stored| WorkloadEntry::of(&stored.spec));
-    let (Some(stored), Some(entry), Some(_)) = (&stored, entry, found.lease) else {
+    if found.owner() != Owner::Registration {
         let text = format!(
             "the name {name} belongs to a WorkloadEntry that an administrator applied: give this workload another --name"
         );
         return Err(Status::already_exists(text));
-    };
+    }
+    let Ok(stored) = &found.content else { return Ok(()) };
+    let Some(entry) = WorkloadEntry::of(&stored.spec) else { return Ok(()) };
     let instance = |resource: &Resource| resource.annotations.get(INSTANCE).cloned();
     if let (Some(stored), Some(new)) = (instance(stored), instance(new))
         && stored != new

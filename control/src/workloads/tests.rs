@@ -2,13 +2,12 @@
 
 use std::net::Ipv4Addr;
 
-use config::testing::trust_domain;
 use proto::mesh::{KeepAlive, Leave, workloads_client::WorkloadsClient, workloads_server::WorkloadsServer};
 use tokio::{net::TcpListener, sync::mpsc};
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 
 use super::*;
-use crate::{cipher::Cipher, directory, metrics::Metrics, source, testing::Store};
+use crate::{directory, testing::Store};
 
 const KEY: &str = "/mesh/config/networking.istio.io/WorkloadEntry/default/reviews-1.reviews";
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -19,18 +18,15 @@ async fn serve(store: &Store, caller: &str, stop: &CancellationToken) -> String 
 }
 
 async fn serve_with(store: &Store, caller: &str, stop: &CancellationToken, limits: Limits) -> String {
-    let (directory, following) = directory::follow(store.client(), None, stop.clone());
-    tokio::spawn(following);
-    let (publish, compiled) = watch::channel(None);
-    let source = source::Source {
-        client: store.client(),
-        cipher: Cipher::default(),
-        trust_domain: trust_domain(),
-        metrics: Metrics::default(),
-    };
-    tokio::spawn(source::watch_config(source, publish, stop.clone()));
+    let tasks = tasks::Supervisor::default().group(stop.clone());
+    let directory = directory::follow(store.client(), None, &tasks);
+    let source = store.source();
+    let editor = Editor::new(&source, 128);
+    let compiled = source.publish.subscribe();
+    tasks.spawn("watch", source.follow());
     let workloads = Workloads::new(Config {
         client: store.client(),
+        editor,
         log: LogLimiter::new(&limits),
         limits,
         compiled,

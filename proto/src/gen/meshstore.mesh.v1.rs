@@ -18,6 +18,9 @@ pub struct ApplyRequest {
     /// The namespace of resources without one; empty means "default".
     #[prost(string, tag = "3")]
     pub default_namespace: ::prost::alloc::string::String,
+    /// Refuses the change if a reference cannot be resolved after it. Otherwise that is a warning.
+    #[prost(bool, tag = "4")]
+    pub strict: bool,
 }
 /// A stored resource.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -31,7 +34,8 @@ pub struct Resource {
     pub namespace: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
     pub name: ::prost::alloc::string::String,
-    /// The whole resource as canonical JSON.
+    /// The whole resource as JSON, with `metadata.generation` and a `status`: its owner, its last author and, unless an earlier
+    /// revision is read, its conditions.
     #[prost(string, tag = "5")]
     pub json: ::prost::alloc::string::String,
     /// The store revisions that created and last changed the resource.
@@ -149,6 +153,9 @@ pub struct GetResponse {
     pub revision: i64,
     #[prost(message, repeated, tag = "2")]
     pub resources: ::prost::alloc::vec::Vec<Resource>,
+    /// The stored resources of the whole mesh that the answering member cannot read; at most 100.
+    #[prost(message, repeated, tag = "3")]
+    pub unreadable: ::prost::alloc::vec::Vec<Problem>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ResourceName {
@@ -171,6 +178,12 @@ pub struct DeleteRequest {
     /// Only validates, and deletes nothing.
     #[prost(bool, tag = "4")]
     pub dry_run: bool,
+    /// Refuses to delete what other resources refer to. Otherwise that is a warning.
+    #[prost(bool, tag = "5")]
+    pub strict: bool,
+    /// A resource that does not exist is no problem.
+    #[prost(bool, tag = "6")]
+    pub ignore_not_found: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeleteResponse {
@@ -180,9 +193,56 @@ pub struct DeleteResponse {
     pub changes: ::prost::alloc::vec::Vec<Change>,
     #[prost(message, repeated, tag = "3")]
     pub problems: ::prost::alloc::vec::Vec<Problem>,
+    /// The references of other resources that the deletion breaks.
+    #[prost(message, repeated, tag = "4")]
+    pub warnings: ::prost::alloc::vec::Vec<Problem>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ProxyStatusRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckRequest {
+    /// The Service that is called.
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub service: ::prost::alloc::string::String,
+    /// The caller's SPIFFE ID; empty for a caller without a certificate.
+    #[prost(string, tag = "3")]
+    pub caller: ::prost::alloc::string::String,
+    /// The caller's IP address.
+    #[prost(string, tag = "4")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub method: ::prost::alloc::string::String,
+    /// With the query.
+    #[prost(string, tag = "6")]
+    pub path: ::prost::alloc::string::String,
+    /// Each is "NAME: VALUE".
+    #[prost(string, repeated, tag = "7")]
+    pub headers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// What the proxy of one workload decides.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckVerdict {
+    /// Empty for the future workloads of a Service that has none.
+    #[prost(string, tag = "1")]
+    pub workload: ::prost::alloc::string::String,
+    /// Whether the request passes all filters of the proxy.
+    #[prost(bool, tag = "2")]
+    pub is_allowed: bool,
+    /// The rules that decided, in order, as access logs name them.
+    #[prost(string, repeated, tag = "3")]
+    pub rules: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The rules because of which an external authorizer is asked, which may still refuse the request.
+    #[prost(string, repeated, tag = "4")]
+    pub asking: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The rules that audit the request.
+    #[prost(string, repeated, tag = "5")]
+    pub auditing: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CheckResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub verdicts: ::prost::alloc::vec::Vec<CheckVerdict>,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TypeStatus {
     #[prost(string, tag = "1")]
@@ -217,13 +277,6 @@ pub struct ProxyState {
     pub roots_version: i64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ProxyStatusResponse {
-    #[prost(int64, tag = "1")]
-    pub revision: i64,
-    #[prost(message, repeated, tag = "2")]
-    pub proxies: ::prost::alloc::vec::Vec<ProxyState>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegisterRequest {
     #[prost(oneof = "register_request::Request", tags = "1, 2, 3")]
     pub request: ::core::option::Option<register_request::Request>,
@@ -237,7 +290,7 @@ pub mod register_request {
         /// Renews the registration.
         #[prost(message, tag = "2")]
         KeepAlive(super::KeepAlive),
-        /// Ends the registration. The response comes when the workload is removed. Release 0.2 does not know this message.
+        /// Ends the registration. The response comes when the workload is removed.
         #[prost(message, tag = "3")]
         Leave(super::Leave),
     }
@@ -519,7 +572,7 @@ pub mod mesh_client {
                 .insert(GrpcMethod::new("meshstore.mesh.v1.Mesh", "Get"));
             self.inner.unary(req, path, codec).await
         }
-        /// Deletes resources in one transaction. Refused if another resource still refers to one of them.
+        /// Deletes resources in one transaction.
         pub async fn delete(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteRequest>,
@@ -541,15 +594,11 @@ pub mod mesh_client {
                 .insert(GrpcMethod::new("meshstore.mesh.v1.Mesh", "Delete"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns what each proxy of the answering member has acknowledged and rejected. For command lines before 0.3; Observe
-        /// answers for the whole cluster.
-        pub async fn proxy_status(
+        /// Says whether the policies allow a request, and which rule decides. Sends nothing to the service.
+        pub async fn check(
             &mut self,
-            request: impl tonic::IntoRequest<super::ProxyStatusRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ProxyStatusResponse>,
-            tonic::Status,
-        > {
+            request: impl tonic::IntoRequest<super::CheckRequest>,
+        ) -> std::result::Result<tonic::Response<super::CheckResponse>, tonic::Status> {
             self.inner
                 .ready()
                 .await
@@ -560,11 +609,11 @@ pub mod mesh_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/meshstore.mesh.v1.Mesh/ProxyStatus",
+                "/meshstore.mesh.v1.Mesh/Check",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("meshstore.mesh.v1.Mesh", "ProxyStatus"));
+                .insert(GrpcMethod::new("meshstore.mesh.v1.Mesh", "Check"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -592,20 +641,16 @@ pub mod mesh_server {
             &self,
             request: tonic::Request<super::GetRequest>,
         ) -> std::result::Result<tonic::Response<super::GetResponse>, tonic::Status>;
-        /// Deletes resources in one transaction. Refused if another resource still refers to one of them.
+        /// Deletes resources in one transaction.
         async fn delete(
             &self,
             request: tonic::Request<super::DeleteRequest>,
         ) -> std::result::Result<tonic::Response<super::DeleteResponse>, tonic::Status>;
-        /// Returns what each proxy of the answering member has acknowledged and rejected. For command lines before 0.3; Observe
-        /// answers for the whole cluster.
-        async fn proxy_status(
+        /// Says whether the policies allow a request, and which rule decides. Sends nothing to the service.
+        async fn check(
             &self,
-            request: tonic::Request<super::ProxyStatusRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ProxyStatusResponse>,
-            tonic::Status,
-        >;
+            request: tonic::Request<super::CheckRequest>,
+        ) -> std::result::Result<tonic::Response<super::CheckResponse>, tonic::Status>;
     }
     /// Callers need the client certificate of the cluster's administrator.
     #[derive(Debug)]
@@ -813,23 +858,23 @@ pub mod mesh_server {
                     };
                     Box::pin(fut)
                 }
-                "/meshstore.mesh.v1.Mesh/ProxyStatus" => {
+                "/meshstore.mesh.v1.Mesh/Check" => {
                     #[allow(non_camel_case_types)]
-                    struct ProxyStatusSvc<T: Mesh>(pub Arc<T>);
-                    impl<T: Mesh> tonic::server::UnaryService<super::ProxyStatusRequest>
-                    for ProxyStatusSvc<T> {
-                        type Response = super::ProxyStatusResponse;
+                    struct CheckSvc<T: Mesh>(pub Arc<T>);
+                    impl<T: Mesh> tonic::server::UnaryService<super::CheckRequest>
+                    for CheckSvc<T> {
+                        type Response = super::CheckResponse;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::ProxyStatusRequest>,
+                            request: tonic::Request<super::CheckRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as Mesh>::proxy_status(&inner, request).await
+                                <T as Mesh>::check(&inner, request).await
                             };
                             Box::pin(fut)
                         }
@@ -840,7 +885,7 @@ pub mod mesh_server {
                     let max_encoding_message_size = self.max_encoding_message_size;
                     let inner = self.inner.clone();
                     let fut = async move {
-                        let method = ProxyStatusSvc(inner);
+                        let method = CheckSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -10,7 +10,7 @@ use client::{
     Client, ClientError, Code,
     federation::{Addresses, InviteRequest, JoinRequest, JoinResponse, VerifyRequest, VerifyResponse},
 };
-use control::federation::PEERS_NAMESPACE;
+use resources::kinds::cluster_peer::PEERS_NAMESPACE;
 use tokio::time::sleep;
 
 use crate::cli::{

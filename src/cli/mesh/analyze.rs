@@ -5,7 +5,7 @@ use std::{
     path::PathBuf,
 };
 
-use control::{Level, Message};
+use config::{Level, Message};
 use serde_json::{Value, json};
 
 use super::{Output, files, pretty, render, yaml};
@@ -47,7 +47,7 @@ pub(crate) struct AnalyzeArgs {
 
 impl AnalyzeArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let mut messages = control::analyze(files::collect(&self.filenames, self.recursive)?, &self.namespace);
+        let mut messages = config::analyze(files::collect(&self.filenames, self.recursive)?, &self.namespace);
         messages.retain(|message| !self.suppress.iter().any(|rule| suppresses(rule, message)));
         print(&messages, self.output, &mut io::stdout().lock())?;
         let threshold = self.failure_threshold;

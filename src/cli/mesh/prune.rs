@@ -38,7 +38,7 @@ impl PruneArgs {
         if !self.prune {
             return Ok(None);
         }
-        let declared = control::declared_resources(sources.to_vec(), namespace);
+        let declared = config::declared_resources(sources.to_vec(), namespace);
         let kept: BTreeSet<_> = declared.iter().map(name).collect();
         let mut documents = Vec::new();
         // The other resources without a namespace belong to other people.

@@ -13,7 +13,7 @@ use types::{Revision, TrustDomain};
 
 use crate::{
     mesh::{Mesh, Snapshot},
-    validate::{validate, validate_alone},
+    validate::validate,
     wire,
 };
 
@@ -42,19 +42,16 @@ pub struct Message {
 /// Checks the files. Returns the messages in the order of files and lines.
 #[must_use]
 pub fn analyze(sources: Vec<mesh::Source>, default_namespace: &str) -> Vec<Message> {
-    let Documents { parsed, mut problems, passed_over, .. } =
-        Documents::read(&wire::sources(sources), default_namespace);
-    let mut warnings = Vec::new();
-    if problems.is_empty() {
-        [problems, warnings] = check_together(&parsed);
+    let documents = Documents::read(&wire::sources(sources), default_namespace);
+    let [problems, warnings] = if documents.problems.is_empty() {
+        check_together(&documents.parsed)
     } else {
-        // References to the resources that could not be read would seem broken.
-        problems.extend(validate_alone(&parsed, &problems));
-    }
+        [documents.all_problems(), Vec::new()]
+    };
     let errors = problems.into_iter().map(|problem| (Level::Error, problem));
     let warnings = warnings.into_iter().map(|warning| (warning.code.map_or(Level::Warning, level), warning));
     let mut all: Vec<_> =
-        errors.chain(warnings).chain(passed_over.into_iter().map(|note| (Level::Info, note))).collect();
+        errors.chain(warnings).chain(documents.passed_over.into_iter().map(|note| (Level::Info, note))).collect();
     all.sort_by(|(_, left), (_, right)| left.cmp(right));
     all.into_iter().map(|(level, problem)| message(level, problem)).collect()
 }
@@ -63,7 +60,7 @@ pub fn analyze(sources: Vec<mesh::Source>, default_namespace: &str) -> Vec<Messa
 #[must_use]
 pub fn declared_resources(sources: Vec<mesh::Source>, default_namespace: &str) -> Vec<mesh::Resource> {
     let Documents { parsed, deleted, .. } = Documents::read(&wire::sources(sources), default_namespace);
-    parsed.iter().chain(&deleted).map(|parsed| wire::resource_name(&parsed.resource.id, 0, 0)).collect()
+    parsed.iter().chain(&deleted).map(|parsed| wire::resource_name(&(&parsed.resource.id).into(), 0, 0)).collect()
 }
 
 /// The problems and the warnings of a mesh that consists of these resources.
@@ -78,7 +75,7 @@ fn check_together(parsed: &[Parsed]) -> [Vec<Problem>; 2] {
     let mut verdict = validate(parsed, &before, &after, &trust_domain.expect("the default trust domain is valid"));
     let mesh = Mesh::new(after, None);
     verdict.warnings.extend(parsed.iter().flat_map(|parsed| lints::check(&mesh, parsed)));
-    [verdict.problems, verdict.warnings]
+    [verdict.problems, [verdict.unresolved, verdict.warnings].concat()]
 }
 
 fn message(level: Level, problem: Problem) -> Message {

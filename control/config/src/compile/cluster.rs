@@ -35,7 +35,7 @@ use resources::{
         destination_rule::{ConnectionPool, SimpleLb, Subset},
     },
 };
-use types::TrustDomain;
+use types::{TrustDomain, names::PASSTHROUGH_CLUSTER};
 
 use super::{
     endpoint,
@@ -175,13 +175,13 @@ pub(super) fn inbound(
 /// The cluster that sends a request to the address that its host names. Envoy looks the host up in an HTTP filter, see
 /// `http_filters.rs`.
 pub(super) fn passthrough(mesh: &MeshConfig) -> Cluster {
-    let name = text(names::PASSTHROUGH);
+    let name = text(PASSTHROUGH_CLUSTER);
     let service = structure(fields([("host", name.clone()), ("name", name)]));
     Cluster {
         lb_policy: LbPolicy::ClusterProvided.into(),
         cluster_discovery_type: Some(by_request()),
         metadata: Some(metadata([("istio", fields([("services", list(vec![service]))]))])),
-        ..with_pool(names::PASSTHROUGH.to_owned(), Version::OfClient, &Policy::default(), mesh)
+        ..with_pool(PASSTHROUGH_CLUSTER.to_owned(), Version::OfClient, &Policy::default(), mesh)
     }
 }
 
@@ -202,7 +202,7 @@ fn by_request() -> ClusterDiscoveryType {
 /// The DNS settings of the passthrough cluster. In Envoy, the cluster and the HTTP filter share one cache by its name.
 pub(super) fn dns_cache() -> DnsCacheConfig {
     DnsCacheConfig {
-        name: names::PASSTHROUGH.to_owned(),
+        name: PASSTHROUGH_CLUSTER.to_owned(),
         dns_lookup_family: DnsLookupFamily::V4Preferred.into(),
         dns_refresh_rate: Some(duration(DNS_REFRESH)),
         ..Default::default()

@@ -32,6 +32,7 @@ use proto::envoy::{
     },
 };
 use resources::kinds::config_map::{Authorizer, HttpAuthorizer, RequestBody, Service};
+use types::names::EXT_AUTHZ_PREFIX;
 
 use super::{
     names::outbound_cluster,
@@ -45,9 +46,7 @@ pub(super) const NETWORK: &str = "envoy.filters.network.ext_authz";
 const RULES: &str = "istio-ext-authz-";
 /// What ends the name of a rule whose provider cannot be asked. As in Istio.
 const REFUSED: &str = "-deny-due-to-bad-CUSTOM-action";
-/// The prefix of what Envoy tells about the rules that mark requests. As in Istio.
-const MARKS: &str = "istio_ext_authz_";
-/// The same for policies on trial.
+/// As [`EXT_AUTHZ_PREFIX`], for policies in a dry run.
 const MARKS_ON_TRIAL: &str = "istio_ext_authz_dry_run_";
 
 /// The providers that policies name. `None`: it cannot be asked.
@@ -110,7 +109,7 @@ impl Providers {
             let rules = policies.iter().flat_map(|applying| rules_of(applying));
             let policies: HashMap<_, _> =
                 rules.map(|(rule, policy)| (format!("{prefix}{rule}{end}"), policy)).collect();
-            let marks = if *is_dry_run { MARKS_ON_TRIAL } else { MARKS };
+            let marks = if *is_dry_run { MARKS_ON_TRIAL } else { EXT_AUTHZ_PREFIX };
             Some(Asking {
                 rules: Rbac { action: rbac::Action::Deny.into(), policies, ..Rbac::default() },
                 provider: provider.map(|provider| Marked { provider, rules: prefix, marks }),

@@ -33,7 +33,7 @@ type Configure = fn(Side) -> Option<Any>;
 const FILTERS: &[(&str, Configure)] = &[
     (GRPC_WEB, |side| match side {
         Side::Inbound { grpc_web } | Side::Gateway { grpc_web, .. } => grpc_web.then(|| any(&GrpcWeb::default())),
-        Side::Outbound { .. } => None,
+        Side::Outbound => None,
     }),
     (FAULT, |side| side.routes().then(|| any(&HttpFault::default()))),
     (CORS, |side| side.routes().then(|| any(&Cors::default()))),

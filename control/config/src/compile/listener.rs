@@ -49,7 +49,7 @@ pub(super) enum Routes {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Side {
     /// From the proxy's own workload, which may open tunnels.
-    Outbound { tunnels: bool },
+    Outbound,
     /// From other workloads of the mesh.
     Inbound { grpc_web: bool },
     /// From outside the mesh, through a number of proxies that tell the client's address.
@@ -138,7 +138,7 @@ pub(super) fn connection_manager(
     };
     let upgrade =
         |name: &str| http_connection_manager::UpgradeConfig { upgrade_type: name.to_owned(), ..Default::default() };
-    let tunnels = side == Side::Outbound { tunnels: true };
+    let tunnels = side == Side::Outbound;
     let normalization = snapshot.settings.normalization();
     let decodes = normalization == Normalization::DecodeAndMergeSlashes;
     let escaped_slashes = if decodes {
@@ -154,7 +154,7 @@ pub(super) fn connection_manager(
         use_remote_address: boolean(matches!(side, Side::Gateway { .. })),
         xff_num_trusted_hops: match side {
             Side::Gateway { trusted_proxies, .. } => trusted_proxies,
-            Side::Inbound { .. } | Side::Outbound { .. } => 0,
+            Side::Inbound { .. } | Side::Outbound => 0,
         },
         normalize_path: boolean(normalization != Normalization::None),
         merge_slashes: decodes || normalization == Normalization::MergeSlashes,

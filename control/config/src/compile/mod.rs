@@ -78,7 +78,7 @@ pub(crate) use endpoint::own_name;
 pub(crate) use inbound::connection_manager;
 pub use resource::{Encoded, Named, Resources, named};
 pub use resource_type::{ResourceType, Stage};
-pub use tls::{ROOTS, roots_secret, with_secrets_from};
+pub use tls::{roots_secret, with_secrets_from};
 
 /// The number of revisions that are remembered. A proxy may be further behind.
 const RECENT_MAX: usize = 100;
@@ -238,6 +238,11 @@ impl Compiled {
     /// The revision of the store that it was compiled from.
     pub fn revision(&self) -> Revision {
         self.snapshot.revision
+    }
+
+    /// The trust domain of the mesh.
+    pub(crate) fn trust_domain(&self) -> &TrustDomain {
+        &self.trust_domain
     }
 
     /// The last revisions, in order. They tell how far behind a proxy is.

@@ -1,21 +1,16 @@
 //! Names of generated resources. They are the same as in Istio, because its tools and dashboards expect them.
 
 use resources::Id;
+use types::names::ClusterName;
 
 use crate::mesh::{Port, Read, note};
-
-/// The route table of the outbound HTTP proxy.
-pub(crate) const HTTP_PROXY_ROUTES: &str = "http_proxy";
-
-/// The cluster of hosts that the mesh does not know.
-pub(crate) const PASSTHROUGH: &str = "PassthroughCluster";
 
 /// `outbound|9080|v1|reviews.default.svc.cluster.local`
 ///
 /// To name a cluster counts as reading its host. By that, a proxy that loads hosts on demand gets the cluster.
 pub(crate) fn outbound_cluster(port: u16, subset: &str, host: &str) -> String {
     note(|| Read::Host(host.to_owned()));
-    format!("outbound|{port}|{subset}|{host}")
+    ClusterName::Outbound { port, subset, host }.to_string()
 }
 
 /// The TLS server name of a cluster: `outbound_.9080_.v1_.reviews.default.svc.cluster.local`
@@ -25,7 +20,7 @@ pub(crate) fn server_name(port: &Port, subset: &str, host: &str) -> String {
 
 /// `inbound|9080||`, with the port of the workload.
 pub(crate) fn inbound_cluster(port: u16) -> String {
-    format!("inbound|{port}||")
+    ClusterName::Inbound(port).to_string()
 }
 
 /// `http.8080`

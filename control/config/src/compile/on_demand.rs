@@ -12,10 +12,10 @@ use std::sync::Arc;
 
 use proto::envoy::config::route::v3::RouteConfiguration;
 use resources::MESH;
+use types::names::HTTP_PROXY_ROUTES;
 
 use super::{
     Compiled, Named, Origin, named,
-    names::HTTP_PROXY_ROUTES,
     outbound::http_proxy_routes,
     selection::Selection,
     tables::{Part, Tables},

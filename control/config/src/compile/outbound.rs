@@ -18,7 +18,7 @@ use resources::{
 
 use super::{
     listener,
-    names::{HTTP_PROXY_ROUTES, PASSTHROUGH, outbound_cluster},
+    names::outbound_cluster,
     routes::{Context, connection_routes, default_route, http_routes},
     selection::Selection,
     wire,
@@ -29,6 +29,7 @@ use crate::{
 };
 pub(super) use listeners::listeners;
 use routes::{answer, block, host_regex, only_for, tunnel, tunnels, with_any_port};
+use types::names::{ALLOW_ANY_ROUTE, HTTP_PROXY_ROUTES, PASSTHROUGH_CLUSTER};
 
 /// The port of HTTP requests whose host has none.
 const HTTP_PORT: u16 = 80;
@@ -41,11 +42,10 @@ pub(super) fn http_proxy_routes(mesh: &Mesh, proxy: &Proxy, selection: &Selectio
     for host in &hosts {
         router.add_host(&mut table, host);
     }
-    // A Service gets no requests for other ports, and they are not sent outside of the mesh either. Release 0.2.0 of our
-    // proxy would need long for so many domains.
-    let services_seen = hosts.iter().filter(|host| host.is_service() && proxy.tunnels);
+    // A Service gets no requests for other ports, and they are not sent outside of the mesh either.
+    let services_seen = hosts.iter().filter(|host| host.is_service());
     let other_ports = services_seen.flat_map(|host| names_of(host, &proxy.namespace)).map(|name| format!("{name}:*"));
-    table.add("other_ports".to_owned(), other_ports.collect(), block(proxy.tunnels));
+    table.add("other_ports".to_owned(), other_ports.collect(), block());
     let mut added: BTreeSet<_> = hosts.iter().map(|host| &host.name).collect();
     hosts.retain(|host| host.name.starts_with('*'));
     hosts.sort_by(|left, right| more_specific(&left.name, &right.name));
@@ -185,21 +185,18 @@ impl<'a> Router<'a> {
             _ => vec![default_route(cluster.clone(), &self.mesh.snapshot.settings)],
         };
         if let Some(clusters) = resolver.service_clusters(host, port, caller) {
-            routes.extend(self.proxy.tunnels.then(|| tunnel(clusters)));
+            routes.push(tunnel(clusters));
             return routes;
         }
         // A tunnel leads to any port. As in Istio, `tls` and `tcp` entries do not count on a port for HTTP.
         if let Some(service) = service.filter(|_| matches!(port.protocol, Protocol::Tcp | Protocol::Unknown)) {
             routes.extend(self.tunnels(&service, name, &host.addresses(), port.number));
         }
-        routes.extend(self.proxy.tunnels.then(|| tunnel(vec![(cluster, 1)])));
+        routes.push(tunnel(vec![(cluster, 1)]));
         routes
     }
 
     fn tunnels(&self, service: &Bound<'a>, name: &str, addresses: &[Subnet], port: u16) -> Vec<Route> {
-        if !self.proxy.tunnels {
-            return Vec::new();
-        }
         tunnels(connection_routes(service.spec, name, addresses, self.context(service, port)))
     }
 
@@ -237,17 +234,16 @@ impl<'a> Router<'a> {
 
     /// The routes of hosts that the mesh does not know.
     fn unknown_hosts(&self) -> Vec<Route> {
-        let tunnels = self.proxy.tunnels;
         if self.scope.mode == OutboundTrafficMode::RegistryOnly {
-            return block(tunnels);
+            return block();
         }
         // The names of Services are never looked up outside of the mesh.
         let services = wire::short_regex(&format!(r".*\.svc\.{}(:[0-9]+)?", host_regex(DOMAIN)));
-        let mut routes = only_for(services, block(tunnels));
-        let cluster = self.egress_proxy().unwrap_or_else(|| PASSTHROUGH.to_owned());
+        let mut routes = only_for(services, block());
+        let cluster = self.egress_proxy().unwrap_or_else(|| PASSTHROUGH_CLUSTER.to_owned());
         let all = std::iter::once(default_route(cluster.clone(), &self.mesh.snapshot.settings))
-            .chain(tunnels.then(|| tunnel(vec![(cluster, 1)])));
-        routes.extend(all.map(|route| Route { name: "allow_any".to_owned(), ..route }));
+            .chain([tunnel(vec![(cluster, 1)])]);
+        routes.extend(all.map(|route| Route { name: ALLOW_ANY_ROUTE.to_owned(), ..route }));
         routes
     }
 

@@ -30,7 +30,7 @@ pub(super) fn manager(side: Side, settings: &MeshConfig) -> HttpConnectionManage
         generate_request_id: headers.request_id.and_then(|id| boolean(!id.disabled)),
         // The port of an outbound listener means nothing to anybody else.
         append_x_forwarded_port: headers.x_forwarded_port.is_some_and(|port| port.enabled)
-            && !matches!(side, Side::Outbound { .. }),
+            && !matches!(side, Side::Outbound),
         forward_client_cert_details: mode.into(),
         set_current_client_cert_details: adds_entry.then(|| client_cert_details(side, settings)),
         ..Default::default()
@@ -41,7 +41,7 @@ fn client_cert_mode(side: Side, settings: &MeshConfig) -> Mode {
     let (of_gateways, of_all) =
         (mode(settings.gateway_client_cert()), mode(settings.proxy_headers().forwarded_client_cert));
     match side {
-        Side::Outbound { .. } => Mode::Sanitize,
+        Side::Outbound => Mode::Sanitize,
         Side::Gateway { .. } => of_gateways.or(of_all).unwrap_or(Mode::SanitizeSet),
         Side::Inbound { .. } => of_all.unwrap_or(match of_gateways {
             None | Some(Mode::Sanitize) => Mode::SanitizeSet,

@@ -39,7 +39,6 @@ pub(super) struct RouteKey {
     namespace: String,
     /// For a sidecar: only the labels that some rule asks for.
     labels: BTreeMap<String, String>,
-    tunnels: bool,
 }
 
 impl Compiled {
@@ -74,6 +73,6 @@ impl Compiled {
         if proxy.role == Role::Sidecar {
             labels.retain(|label, _| self.source_labels.contains(label));
         }
-        RouteKey { role: proxy.role, namespace: proxy.namespace.clone(), labels, tunnels: proxy.tunnels }
+        RouteKey { role: proxy.role, namespace: proxy.namespace.clone(), labels }
     }
 }

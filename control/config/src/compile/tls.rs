@@ -28,6 +28,7 @@ use proto::envoy::{
     r#type::matcher::v3::StringMatcher,
 };
 use resources::{Protocol, kinds::destination_rule::ClientTls};
+use types::names::ROOTS_SECRET;
 
 use super::{
     Encoded,
@@ -39,8 +40,6 @@ pub(crate) use server::{downstream, edge, istio_mutual};
 
 /// The secret with the proxy's certificate and key.
 const CERTIFICATE: &str = "default";
-/// The secret with the root certificates that the proxy trusts.
-pub const ROOTS: &str = "ROOTCA";
 /// The authorities that a host trusts, on most Linux distributions. Our proxy reads it as the host's own, wherever they are.
 const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
 
@@ -163,7 +162,7 @@ pub fn roots_secret(roots: &str, revocations: &str) -> Secret {
         only_verify_leaf_cert_crl: has_lists,
         ..Default::default()
     };
-    Secret { name: ROOTS.to_owned(), r#type: Some(secret::Type::ValidationContext(context)) }
+    Secret { name: ROOTS_SECRET.to_owned(), r#type: Some(secret::Type::ValidationContext(context)) }
 }
 
 /// The same for another cluster. It has the name of its trust domain, as in SPIRE.
@@ -218,7 +217,7 @@ fn common(names: Vec<SubjectAltNameMatcher>, alpn_protocols: Vec<String>) -> Com
     let validation = CertificateValidationContext { match_typed_subject_alt_names: names, ..Default::default() };
     let combined = CombinedCertificateValidationContext {
         default_validation_context: Some(validation),
-        validation_context_sds_secret_config: Some(own_secret(ROOTS)),
+        validation_context_sds_secret_config: Some(own_secret(ROOTS_SECRET)),
         ..Default::default()
     };
     CommonTlsContext {

@@ -127,7 +127,7 @@ impl Host {
 
 /// All hosts of a snapshot.
 #[derive(Clone, Debug, Default)]
-pub struct Catalog {
+pub(crate) struct Catalog {
     /// By name. Several namespaces may declare the same host. Services come first, then the oldest resource.
     hosts: OrderedMap<String, Vec<Arc<Host>>>,
     /// The names of the hosts that select workloads.
@@ -167,7 +167,8 @@ impl Host {
 
 impl Catalog {
     /// Indexes the hosts of a snapshot.
-    pub fn new(snapshot: &Snapshot) -> Self {
+    #[cfg(test)]
+    pub(crate) fn new(snapshot: &Snapshot) -> Self {
         let (nothing, mut catalog) = (Snapshot::empty(snapshot.revision), Self::default());
         catalog.update(snapshot, &snapshot.differences(&nothing));
         catalog

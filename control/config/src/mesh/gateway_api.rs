@@ -27,11 +27,9 @@ pub(crate) use status::Report;
 
 /// Follows the references between resources.
 #[derive(Clone, Copy)]
-pub struct Resolver<'a> {
-    /// The resources.
-    pub snapshot: &'a Snapshot,
-    /// The hosts.
-    pub catalog: &'a Catalog,
+pub(crate) struct Resolver<'a> {
+    pub(crate) snapshot: &'a Snapshot,
+    pub(crate) catalog: &'a Catalog,
 }
 
 impl<'a> Resolver<'a> {

@@ -25,8 +25,7 @@ pub(crate) mod virtual_services;
 mod visibility;
 mod workload_groups;
 
-pub use catalog::Catalog;
-pub(crate) use catalog::{Host, Port, Source, Target};
+pub(crate) use catalog::{Catalog, Host, Port, Source, Target};
 pub(crate) use endpoints::{service_of, without_selector};
 pub use identities::{Registered, granting, registered};
 pub use indexed::Mesh;

@@ -6,7 +6,7 @@ use std::{
 };
 
 use resources::{
-    Id, Kind, ROOT_NAMESPACE, Stored, Typed,
+    Id, Key, Kind, Problem, ROOT_NAMESPACE, Record, SchemaGap, Stored, Typed, Version,
     kinds::{
         config_map::{self, MeshConfig},
         service_export::merged_host,
@@ -15,6 +15,14 @@ use resources::{
 use types::Revision;
 
 use super::{Host, OrderedMap, Read, attachments::Attachments, note, ordered_map::Difference};
+
+/// A stored resource that cannot be read.
+#[derive(Clone, Debug)]
+struct Unreadable {
+    reason: String,
+    /// The resource that is enforced in its place.
+    substitute: Option<Id>,
+}
 
 type OfKind = OrderedMap<Id, Arc<Stored>>;
 
@@ -30,6 +38,10 @@ pub struct Snapshot {
     attachments: Attachments,
     /// The keys of issuers of tokens, by the URLs that policies name.
     pub issuer_keys: Arc<BTreeMap<String, String>>,
+    /// The stored resources that cannot be read. `kinds` has their substitutes.
+    unreadable: Arc<BTreeMap<Key, Unreadable>>,
+    /// What members of earlier releases cannot read, by their IDs.
+    pub schema_gaps: Arc<BTreeMap<String, SchemaGap>>,
     /// The settings of the mesh, from one of its resources.
     pub settings: Arc<MeshConfig>,
 }
@@ -43,13 +55,77 @@ impl Snapshot {
             kinds,
             attachments: Attachments::default(),
             issuer_keys: Arc::default(),
+            unreadable: Arc::default(),
+            schema_gaps: Arc::default(),
             settings: Arc::default(),
         }
     }
 
+    /// Adds or replaces what the store holds under a key. An unreadable resource fails closed: see [`Record::substitute`].
+    pub fn load(&mut self, record: Record) {
+        let Version { created, modified, .. } = record.version;
+        let reason = match record.content {
+            Ok(resource) => return self.replace(Stored { resource, created, modified }),
+            Err(ref unreadable) => unreadable.to_string(),
+        };
+        self.delete(&record.key);
+        let substitute = record.substitute().map(|resource| Arc::new(Stored { resource, created, modified }));
+        let unreadable = Unreadable { reason, substitute: substitute.as_ref().map(|stored| stored.id().clone()) };
+        Arc::make_mut(&mut self.unreadable).insert(record.key, unreadable);
+        if let Some(stored) = substitute {
+            self.put(stored);
+        }
+    }
+
+    /// Adds a resource, in place of a readable or unreadable one with its name.
+    pub fn replace(&mut self, stored: Stored) {
+        if !self.unreadable.is_empty() {
+            self.forget_unreadable(&stored.id().into());
+        }
+        self.put(Arc::new(stored));
+    }
+
+    /// Removes a readable or unreadable resource.
+    pub fn delete(&mut self, key: &Key) {
+        self.forget_unreadable(key);
+        if let Some(id) = key.id() {
+            self.remove(&id);
+        }
+    }
+
+    fn forget_unreadable(&mut self, key: &Key) {
+        if self.unreadable.contains_key(key)
+            && let Some(Unreadable { substitute: Some(id), .. }) = Arc::make_mut(&mut self.unreadable).remove(key)
+        {
+            self.remove(&id);
+        }
+    }
+
+    /// The stored resources whose kind this release does not know.
+    pub fn of_unknown_kinds(&self) -> impl Iterator<Item = &Key> {
+        self.unreadable.keys().filter(|key| key.id().is_none())
+    }
+
+    /// A problem for each stored resource that cannot be read: why, and what happens meanwhile.
+    pub fn unreadable(&self) -> impl ExactSizeIterator<Item = Problem> {
+        self.unreadable.iter().map(|(key, Unreadable { reason, substitute })| {
+            let effect = match substitute.as_ref().map(|id| id.kind) {
+                None => "it has no effect",
+                Some(Kind::PeerAuthentication) => "its workloads require mutual TLS",
+                Some(_) => "the traffic that it may apply to is refused",
+            };
+            Problem {
+                message: format!("{reason}; {effect}"),
+                suggestion: "apply a valid version, delete it, or upgrade this member".to_owned(),
+                resource: key.to_string(),
+                ..Problem::default()
+            }
+        })
+    }
+
     /// Adds or replaces a resource.
-    pub fn put(&mut self, stored: Arc<Stored>) {
-        if let Some(settings) = config_map::settings(&stored) {
+    pub(crate) fn put(&mut self, stored: Arc<Stored>) {
+        if let Some(settings) = config_map::settings(&stored.resource) {
             self.settings = Arc::new(settings);
         }
         let of_kind = self.kinds.entry(stored.id().kind).or_default();
@@ -117,7 +193,7 @@ impl Snapshot {
     }
 
     /// All resources of one kind in one namespace, ordered by name.
-    pub(crate) fn all_in<'a, T: Typed + 'static>(&'a self, namespace: &str) -> impl Iterator<Item = &'a Arc<Stored>> {
+    pub fn all_in<'a, T: Typed + 'static>(&'a self, namespace: &str) -> impl Iterator<Item = &'a Arc<Stored>> {
         note(|| Read::KindIn(T::KIND, namespace.to_owned()));
         let first = Id { kind: T::KIND, namespace: namespace.to_owned(), name: String::new() };
         let of_kind = self.kinds.get(&T::KIND);

@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, HashMap};
 use resources::covers;
 use types::TrustDomain;
 
-use super::{References, references::Subject};
+use super::references::{References, Subject};
 use crate::mesh::{Mesh, Read, Reads, recording};
 
 /// A configuration, and which checks depend on each of its parts.

@@ -10,7 +10,7 @@ mod services;
 mod telemetry;
 mod virtual_service;
 
-use std::{collections::BTreeMap, fmt::Display, sync::Arc};
+use std::{fmt::Display, sync::Arc};
 
 use resources::{Code, Id, Issue, Kind, Spec, Stored, kinds::gateway_api::GROUP};
 use types::TrustDomain;
@@ -79,13 +79,14 @@ fn check_kind(kind: Kind, mesh: &MeshIndex<'_>, references: &mut References) {
     }
 }
 
-/// The references between resources, and the mistakes in them.
+/// What is wrong between resources.
 #[derive(Default)]
 pub(crate) struct References {
-    pub(super) issues: Vec<Issue>,
+    /// Resources that contradict each other. No later resource can repair that, so a strict commit is refused.
+    pub(super) conflicts: Vec<Issue>,
+    /// References to something that is missing. It may still come, since tools apply and delete in any order.
+    pub(super) unresolved: Vec<Issue>,
     pub(super) warnings: Vec<Issue>,
-    /// The resources that each resource uses.
-    pub(super) used: BTreeMap<Id, Vec<Id>>,
     suggestions_left: usize,
 }
 
@@ -118,63 +119,43 @@ impl References {
     }
 
     /// A suggestion that takes a search of the whole mesh. Empty if nobody will read it, or after too many.
-    pub(crate) fn suggest(&mut self, search: impl FnOnce() -> String) -> String {
+    fn suggest(&mut self, search: impl FnOnce() -> String) -> String {
         let Some(left) = self.suggestions_left.checked_sub(1) else { return String::new() };
         self.suggestions_left = left;
         search()
     }
 
-    /// Notes that resource `id` refers to the existing resource `used`.
-    pub(crate) fn uses(&mut self, id: &Id, used: &Id) {
-        self.used.entry(id.clone()).or_default().push(used.clone());
-    }
-
-    /// Notes a mistake in `field` of resource `id`.
-    pub(crate) fn issue(
+    /// Notes that `field` of resource `id` contradicts another resource. `code`: Istio's, if it has one.
+    fn conflict(
         &mut self,
-        id: &Id,
-        field: impl Display,
-        message: impl Into<String>,
-        suggestion: impl Into<String>,
-    ) {
-        self.issues.push(Issue::new(id, field, message, suggestion));
-    }
-
-    /// Notes a mistake for which Istio has a code.
-    pub(crate) fn coded(
-        &mut self,
-        code: Code,
+        code: Option<Code>,
         id: &Id,
         field: impl Display,
         message: String,
         suggestion: impl Into<String>,
     ) {
-        self.issues.push(Issue { code: Some(code), ..Issue::new(id, field, message, suggestion) });
+        self.conflicts.push(Issue { code, ..Issue::new(id, field, message, suggestion) });
     }
 
-    /// Notes that `field` names a resource that does not exist. Writing such a field gets a warning, since the other resource
-    /// may follow. Deleting the other resource is refused.
-    pub(crate) fn missing(&mut self, id: &Id, field: impl Display, message: String, suggestion: impl Into<String>) {
-        self.issues.push(Issue {
-            code: Some(Code::NotFound),
-            is_pending: true,
-            ..Issue::new(id, field, message, suggestion)
-        });
-    }
-
-    /// Notes that `field` of resource `id` names something that is not there, where its standard allows that.
-    pub(crate) fn warn_of_missing(&mut self, id: &Id, field: impl Display, message: String) {
-        self.warnings.push(Issue { code: Some(Code::NotFound), ..Issue::new(id, field, message, "") });
-    }
-
-    /// Notes that `field` of resource `id` is accepted, but has no effect, or another one than it seems.
-    pub(crate) fn warn(
+    /// Notes that `field` of resource `id` cannot be resolved. `code`: Istio's, if it has one.
+    fn unresolved(
         &mut self,
+        code: Option<Code>,
         id: &Id,
         field: impl Display,
         message: impl Into<String>,
         suggestion: impl Into<String>,
     ) {
+        self.unresolved.push(Issue { code, ..Issue::new(id, field, message, suggestion) });
+    }
+
+    /// Notes that `field` of resource `id` names a host, port, subset or resource that does not exist.
+    fn missing(&mut self, id: &Id, field: impl Display, message: String, suggestion: impl Into<String>) {
+        self.unresolved(Some(Code::NotFound), id, field, message, suggestion);
+    }
+
+    /// Notes that `field` of resource `id` is accepted, but has no effect, or another one than it seems.
+    fn warn(&mut self, id: &Id, field: impl Display, message: impl Into<String>, suggestion: impl Into<String>) {
         self.warnings.push(Issue::new(id, field, message, suggestion));
     }
 }

@@ -3,9 +3,10 @@
 use resources::{Id, Kind};
 use types::Revision;
 
+use super::Verdict;
 use crate::{
     mesh::Snapshot,
-    testing::{BOOKINFO, mesh, problems, problems_without, read, warnings},
+    testing::{BOOKINFO, mesh, problems, read, warnings, without},
 };
 
 fn nothing() -> Snapshot {
@@ -173,7 +174,7 @@ fn other_kinds_are_checked_too() {
 }
 
 #[test]
-fn a_missing_resource_gets_a_warning_and_a_missing_part_of_one_is_refused() {
+fn a_missing_host_subset_or_port_gets_a_warning() {
     let bookinfo = mesh(BOOKINFO);
     let cases: &[(&str, u32, &str, &str, &str)] = &[
         (
@@ -220,7 +221,7 @@ fn a_missing_resource_gets_a_warning_and_a_missing_part_of_one_is_refused() {
         ),
     ];
     for (rest, line, field, message, suggestion) in cases {
-        let check = if *message == "no Service" { warnings } else { problems };
+        let check = if *message == "not among spec.gateways" { problems } else { warnings };
         let found = check(&bookinfo, &format!("{VS}  http:\n{rest}"));
         let [problem] = &found[..] else { panic!("{rest}: {found:?}") };
         assert_eq!((problem.line, &*problem.field), (*line, *field), "{problem:?}");
@@ -249,7 +250,7 @@ fn one_call_may_contain_resources_in_any_order() {
 }
 
 #[test]
-fn a_resource_that_others_refer_to_cannot_be_deleted() {
+fn a_deletion_reports_the_references_that_it_breaks() {
     let bookinfo = mesh(BOOKINFO);
     let id = |kind, name: &str| Id { kind, namespace: "default".to_owned(), name: name.to_owned() };
     for gone in [
@@ -258,18 +259,17 @@ fn a_resource_that_others_refer_to_cannot_be_deleted() {
         id(Kind::Gateway, "bookinfo"),
         id(Kind::Service, "productpage"),
     ] {
-        let found = problems_without(&bookinfo, std::slice::from_ref(&gone));
-        assert!(!found.is_empty(), "{gone}");
-        assert!(found.iter().all(|problem| problem.resource == gone.to_string()), "{found:?}");
-        assert!(found.iter().all(|problem| problem.message.starts_with("VirtualService default/")), "{found:?}");
+        let Verdict { problems, unresolved, .. } = without(&bookinfo, std::slice::from_ref(&gone));
+        assert!(problems.is_empty() && !unresolved.is_empty(), "{gone}");
+        assert!(unresolved.iter().all(|problem| problem.resource.starts_with("VirtualService")), "{unresolved:?}");
     }
-    assert_eq!(problems_without(&bookinfo, &[id(Kind::Service, "details")]), []);
+    assert_eq!(without(&bookinfo, &[id(Kind::Service, "details")]).unresolved, []);
     let both = [id(Kind::Gateway, "bookinfo"), id(Kind::VirtualService, "bookinfo")];
-    assert_eq!(problems_without(&bookinfo, &both), []);
+    assert_eq!(without(&bookinfo, &both).unresolved, []);
 
-    // A rule that loses the subset that a stored resource uses is refused for that resource's sake.
+    // So does a rule that loses the subset that a stored resource uses.
     let rule = "apiVersion: networking.istio.io/v1\nkind: DestinationRule\nmetadata: {name: reviews}\nspec: {host: reviews, subsets: [{name: v1}, {name: v2}]}\n";
-    let found = problems(&bookinfo, rule);
+    let found = warnings(&bookinfo, rule);
     assert_eq!((found.len(), &*found[0].resource), (1, "VirtualService default/reviews"), "{found:?}");
 }
 

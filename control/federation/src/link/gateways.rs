@@ -5,10 +5,10 @@
 
 use std::{collections::BTreeMap, convert::Infallible, net::SocketAddr, time::Duration};
 
-use control::federation::ADDRESSES_MAX;
 use futures_util::future::join_all;
 use net::AddressFilter;
 use proto::federation::Gateway;
+use resources::kinds::cluster_peer::ADDRESSES_MAX;
 use tokio::{
     net::{TcpStream, lookup_host},
     sync::watch,

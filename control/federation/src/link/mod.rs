@@ -12,10 +12,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use client::{ClientError, Comparison, Op, Txn};
-use control::federation::{Learned, Peer};
+use client::{ClientError, Compare, Comparison, Op, Txn};
+use config::{Learned, Peer};
+use control::{Change, Mode};
 use parking_lot::Mutex;
 use proto::federation::Gateway;
+use resources::{Author, Problem};
 use tasks::Backoff;
 use tls::TrustBundle;
 use tokio::{sync::watch, time::sleep};
@@ -23,10 +25,12 @@ use tonic::transport::Channel;
 use tracing::{debug, error, warn};
 use types::RateLimiter;
 
-use crate::{Config, TXN_OPS_MAX, dial, ledger::KnownLedger, status::Record};
+use crate::{Config, dial, ledger::KnownLedger, status::Record};
 
 /// The delays after a failure of the store.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(2));
+/// The most changes that are paid for and committed at once.
+const CHANGES_MAX: usize = 100;
 /// The shortest wait for the budget of writes.
 const BUDGET_WAIT_MIN: Duration = Duration::from_millis(500);
 /// The shortest time between two checks of a growing ledger.
@@ -41,6 +45,8 @@ enum LinkError {
     Store(#[from] ClientError),
     #[error("the peer was changed, or another member has taken over")]
     Replaced,
+    #[error("{}: {}", .0.resource, .0.message)]
+    Refused(Box<Problem>),
 }
 
 struct Link<'a> {
@@ -76,7 +82,9 @@ async fn run_once(
     has_lock: &Comparison,
     budget: &Mutex<RateLimiter<()>>,
 ) -> Result<Infallible, LinkError> {
-    let learned = control::federation::read_learned(peer, &config.store).await?;
+    // The store may be ahead of this member's configuration.
+    let state = config.editor.get(&peer.state_id(), None).await?;
+    let learned = peer.with_state(state.and_then(resources::Record::into_stored).map(Arc::new)).learned();
     let link = Link {
         config,
         peer,
@@ -89,12 +97,11 @@ async fn run_once(
     };
     if learned.trust.digest.is_empty() {
         // It precedes all other keys, since it is the sign that a removed peer has left something behind.
-        link.write(&[control::federation::put_learned(peer, learned)]).await?;
+        link.store_learned(learned).await?;
     }
-    let put_record = |record| Op::put(Record::key(peer.name()), serde_json::json!(record).to_string());
     tokio::select! {
-        failed = link.keep_stored(link.learned.subscribe(), |learned| control::federation::put_learned(peer, learned)) => failed,
-        failed = link.keep_stored(link.record.subscribe(), put_record) => failed,
+        failed = keep_stored(link.learned.subscribe(), |learned| link.store_learned(learned)) => failed,
+        failed = keep_stored(link.record.subscribe(), |record| link.store_record(record)) => failed,
         failed = updates::follow(&link) => failed,
         never = gateways::keep_probing(&link) => Ok(never),
         never = link.keep_auditing() => Ok(never),
@@ -107,26 +114,31 @@ impl Link<'_> {
         dial::peer(self.config, self.peer, servers).await
     }
 
-    async fn keep_stored<T: Clone>(
-        &self,
-        mut state: watch::Receiver<T>,
-        put: impl Fn(T) -> Op,
-    ) -> Result<Infallible, LinkError> {
-        loop {
-            state.changed().await.expect("the link has the sender");
-            let newest = state.borrow_and_update().clone();
-            self.write(&[put(newest)]).await?;
-        }
+    /// The conditions of each write: this member has the lock, and nobody has changed or removed the `ClusterPeer`.
+    fn fence(&self) -> Vec<Comparison> {
+        vec![self.has_lock.clone(), Compare::mod_revision(self.peer.id().key()).equal(self.peer.declared_at().get())]
     }
 
-    async fn write(&self, ops: &[Op]) -> Result<(), LinkError> {
-        for ops in ops.chunks(TXN_OPS_MAX) {
-            let bytes = |op: &Op| if let Op::Put(put) = op { put.key.len() + put.value.len() } else { 0 };
-            self.spend(ops.iter().map(bytes).sum::<usize>() as u64).await;
-            let txn = Txn::new().when(self.has_lock.clone()).when(control::federation::is_unchanged(self.peer));
-            let txn = ops.iter().cloned().fold(txn, Txn::then);
-            if !self.config.store.txn(txn).await?.succeeded {
-                return Err(LinkError::Replaced);
+    async fn store_learned(&self, learned: Learned) -> Result<(), LinkError> {
+        self.commit(vec![Change::put(self.peer.state_with(learned))]).await
+    }
+
+    async fn store_record(&self, record: Record) -> Result<(), LinkError> {
+        let key = Record::key(self.peer.name());
+        let value = serde_json::json!(record).to_string();
+        self.spend((key.len() + value.len()) as u64).await;
+        let txn = self.fence().into_iter().fold(Txn::new(), Txn::when).then(Op::put(key, value));
+        if self.config.store.txn(txn).await?.succeeded { Ok(()) } else { Err(LinkError::Replaced) }
+    }
+
+    async fn commit(&self, changes: Vec<Change>) -> Result<(), LinkError> {
+        for changes in changes.chunks(CHANGES_MAX) {
+            self.spend(changes.iter().map(Change::bytes).sum::<usize>() as u64).await;
+            let author = Author::Peer(self.peer.name().to_owned());
+            let outcome =
+                self.config.editor.commit(changes.to_vec(), author, Mode::PerObject { fence: self.fence() }).await?;
+            if let Some(problem) = outcome.problems.into_iter().next() {
+                return Err(LinkError::Refused(Box::new(problem)));
             }
         }
         Ok(())
@@ -167,6 +179,18 @@ impl Link<'_> {
     async fn audit(&self, known: &KnownLedger) -> Result<KnownLedger, String> {
         let roots = TrustBundle::from_pem(self.learned.borrow().trust.roots.as_bytes());
         known.advance(self.connect().await?, &roots.map_err(|error| error.to_string())?).await
+    }
+}
+
+/// Stores each new value of `state`.
+async fn keep_stored<T: Clone, F: Future<Output = Result<(), LinkError>>>(
+    mut state: watch::Receiver<T>,
+    store: impl Fn(T) -> F,
+) -> Result<Infallible, LinkError> {
+    loop {
+        state.changed().await.expect("the link has the sender");
+        let newest = state.borrow_and_update().clone();
+        store(newest).await?;
     }
 }
 

@@ -8,10 +8,13 @@ use std::{
     time::Duration,
 };
 
-use client::Op;
-use control::federation::{ADDRESSES_MAX, Import, is_host_port};
+use control::{
+    Change,
+    federation::{Import, put_import, read_imports},
+};
 use prost::Message;
 use proto::federation::{ExportedService, FollowRequest, Topology, Trust, Update, peering_client::PeeringClient};
+use resources::kinds::cluster_peer::{ADDRESSES_MAX, is_host_port};
 use tasks::Backoff;
 use tls::TrustBundle;
 use tokio::time::{Instant, timeout};
@@ -42,7 +45,7 @@ struct Receiver<'a> {
 
 /// Follows the peer, and connects again whenever the stream ends.
 pub(super) async fn follow(link: &Link<'_>) -> Result<Infallible, LinkError> {
-    let imports = control::federation::read_imports(link.peer, &link.config.store).await?;
+    let imports = read_imports(link.peer, &link.config.editor).await?;
     let imports = imports.into_iter().map(|import| (import.service.clone(), import)).collect();
     let mut receiver = Receiver { link, imports, refused: BTreeMap::new() };
     let mut backoff = RECONNECT;
@@ -109,8 +112,8 @@ impl Receiver<'_> {
         if let Some(topology) = topology {
             self.take_topology(topology);
         }
-        link.write(&self.remove_services(&removed)).await?;
-        link.write(&self.take_services(services)).await?;
+        link.commit(self.remove_services(&removed)).await?;
+        link.commit(self.take_services(services)).await?;
         change(&link.ledger_size, |size| *size = ledger_size);
         // The time is stored with the next change only.
         link.record.send_if_modified(|record| {
@@ -144,7 +147,7 @@ impl Receiver<'_> {
         change(&self.link.offered, |offered| *offered = gateways.collect());
     }
 
-    fn remove_services(&mut self, names: &[String]) -> Vec<Op> {
+    fn remove_services(&mut self, names: &[String]) -> Vec<Change> {
         let remove = |name: &String| {
             self.note(&format!("service {name}"), Ok(()));
             self.imports.remove(name).as_ref().map(Import::delete)
@@ -152,26 +155,26 @@ impl Receiver<'_> {
         names.iter().filter_map(remove).collect()
     }
 
-    fn take_services(&mut self, services: Vec<ExportedService>) -> Vec<Op> {
-        let (mut ops, mut seen) = (Vec::new(), BTreeSet::new());
+    fn take_services(&mut self, services: Vec<ExportedService>) -> Vec<Change> {
+        let (mut changes, mut seen) = (Vec::new(), BTreeSet::new());
         for service in services {
             let name = format!("{}/{}", service.namespace, service.name);
             // A transaction must not write a key twice.
             if seen.insert(name.clone()) {
-                let outcome = self.take_service(&name, service).map(|op| ops.push(op));
+                let outcome = self.take_service(&name, service).map(|put| changes.push(put));
                 self.note(&format!("service {name}"), outcome);
             }
         }
-        ops
+        changes
     }
 
-    fn take_service(&mut self, name: &str, service: ExportedService) -> Result<Op, String> {
+    fn take_service(&mut self, name: &str, service: ExportedService) -> Result<Change, String> {
         if !self.imports.contains_key(name) && self.imports.len() >= self.link.config.limits.peer_services_max {
             return Err("it exceeds the limit peer-services-max".to_owned());
         }
-        let (import, op) = control::federation::put_import(self.link.peer, service)?;
+        let (import, put) = put_import(self.link.peer, service)?;
         self.imports.insert(import.service.clone(), import);
-        Ok(op)
+        Ok(put)
     }
 
     fn note(&mut self, part: &str, outcome: Result<(), String>) {

@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use control::ServiceDescription;
+use config::ServiceDescription;
 use proto::mesh::{Edge, ObservedProxy, Party, Traffic};
 
 use super::{

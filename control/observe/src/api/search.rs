@@ -1,6 +1,6 @@
 //! Finds services, workloads, SPIFFE IDs and resources by a part of their names.
 
-use control::FoundResource;
+use config::FoundResource;
 
 use super::{
     catalog::{Name, Place},

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use control::ServiceDescription;
+use config::ServiceDescription;
 use proto::mesh::{Edge, ObserveRequest, ProxiesResponse, ServiceState, Traffic, TrafficResponse};
 use tonic::Status;
 
@@ -130,7 +130,7 @@ impl Shared {
 
     fn resources(&self, host: &str) -> Vec<AppliedResource> {
         let resources = self.description.resources(host).into_iter();
-        let resource = |one: control::ResourceDescription| AppliedResource {
+        let resource = |one: config::ResourceDescription| AppliedResource {
             kind: one.kind,
             namespace: one.namespace,
             name: one.name,
@@ -152,7 +152,7 @@ fn received(links: &Links, service: &Name) -> Traffic {
 }
 
 fn ports(service: &ServiceDescription) -> Vec<Port> {
-    let port = |port: &control::PortDescription| Port {
+    let port = |port: &config::PortDescription| Port {
         name: port.name.clone(),
         number: port.number,
         protocol: port.protocol.clone(),
@@ -230,7 +230,7 @@ fn endpoint_state(
     proxies: &ProxiesResponse,
     service: &Name,
     host: &str,
-    endpoint: &control::EndpointDescription,
+    endpoint: &config::EndpointDescription,
 ) -> (InstanceState, Option<String>) {
     let gone = catalog.workloads(service).find(|(name, _)| **name == endpoint.workload);
     if let Some(seconds) = gone.and_then(|(_, workload)| workload.gone) {

@@ -1,6 +1,6 @@
 //! How requests are divided among versions: as routes ask for it, and as it is seen.
 
-use control::{DestinationDescription, SplitDescription};
+use config::{DestinationDescription, SplitDescription};
 use proto::mesh::{Edge, TrafficResponse};
 
 use super::types::{Split, SplitDestination};

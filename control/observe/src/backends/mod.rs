@@ -8,7 +8,7 @@
 //! - Nothing is lost that fits the queue: a batch leaves it only after the back end has taken it.
 //! - The values of headers are secrets. They appear in no log, error or answer.
 //!
-//! **A new kind of back end** is one file here that implements [`Exporter`], a variant of `control::BackendTarget` and a line in
+//! **A new kind of back end** is one file here that implements [`Exporter`], a variant of `resources::kinds::telemetry_backend::BackendTarget` and a line in
 //! [`exporter`].
 
 mod delivery;
@@ -28,12 +28,13 @@ use std::{
     time::Duration,
 };
 
-use control::{BackendSettings, BackendTarget, TelemetrySettings};
+use config::TelemetrySettings;
 use parking_lot::RwLock;
 use proto::{
     mesh::{BackendState, LoggedRequest},
     opentelemetry::collector::trace::v1::ExportTraceServiceRequest,
 };
+use resources::kinds::telemetry_backend::{BackendSettings, BackendTarget};
 use tokio::{sync::watch, task::JoinSet, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use control::BackendTarget;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
+use resources::kinds::telemetry_backend::BackendTarget;
 
 /// The shortest value that is hidden. Shorter ones would hide parts of ordinary words.
 const LENGTH_MIN: usize = 4;

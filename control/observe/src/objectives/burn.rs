@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use control::ObjectiveSettings;
 use proto::mesh::{BurnRate, ObjectiveState};
+use resources::kinds::objective::ObjectiveSettings;
 
 use super::{
     goal::{self, Counts},
@@ -98,7 +98,7 @@ pub(super) fn span_words(span: Duration) -> String {
 
 #[cfg(test)]
 mod tests {
-    use control::Goal;
+    use resources::kinds::objective::Goal;
 
     use super::*;
 

@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use control::{Goal, ObjectiveSettings};
 use proto::mesh::{Traffic, TrafficResponse};
+use resources::kinds::objective::{Goal, ObjectiveSettings};
 use serde::{Deserialize, Serialize};
 use types::Durations;
 

@@ -8,8 +8,9 @@ use std::{
 };
 
 use client::{ClientError, Comparison};
-use control::{ObjectiveSettings, TelemetrySettings};
+use config::TelemetrySettings;
 use proto::mesh::{ObjectiveState, ObserveRequest};
+use resources::kinds::objective::ObjectiveSettings;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
@@ -120,7 +121,7 @@ impl Keeper<'_> {
         let mut state = burn::state(id, settings, &kept.sums, now / 60);
         let mut changed = note_state(id, &state, &mut kept.record, now);
         if let Some(route) = &settings.rollback {
-            changed |= rollback::follow(&self.clients.mesh, route, &mut kept.record, now).await;
+            changed |= rollback::follow(&self.clients.editor, id, route, &mut kept.record, now).await;
         }
         if changed || kept.saved.elapsed() >= SAVE_INTERVAL {
             record::write(&self.clients.store, &self.fence, id, &kept.record, &mut kept.sums).await?;

@@ -31,8 +31,8 @@ use crate::{
 pub struct Clients {
     /// The store. It may write `/mesh/objectives/`.
     pub store: Client,
-    /// The mesh API, as an administrator.
-    pub mesh: Client,
+    /// The write path of the configuration, for rollbacks.
+    pub editor: control::Editor,
 }
 
 /// The states of all objectives, if this member computes them.

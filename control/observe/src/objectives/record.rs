@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, iter::once};
 
 use client::{Client, ClientError, Comparison, Delete, Get, Op};
-use control::{Goal, ObjectiveSettings};
+use resources::kinds::objective::{Goal, ObjectiveSettings};
 use serde::{Deserialize, Serialize};
 use types::KeyRange;
 

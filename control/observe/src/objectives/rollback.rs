@@ -4,11 +4,11 @@
 //! - A rollback that fails is tried again at each evaluation, as long as the change is to blame.
 //! - It happens once for each change. The change that sets the resource back is none.
 
-use client::{
-    Client, ClientError,
-    mesh::{ApplyRequest, GetRequest, Resource, Source},
-};
+use client::ClientError;
+use control::{Change, Editor, Mode};
+use resources::{Author, Id, Kind, Version};
 use tracing::{debug, error, warn};
+use types::Revision;
 
 use super::{burn::FAST, record::Record};
 
@@ -16,12 +16,22 @@ use super::{burn::FAST, record::Record};
 const BLAMED: u64 = 3600;
 
 /// A resource's namespace and name.
-type Id = (String, String);
+type Name = (String, String);
+
+/// Why a rollback has failed.
+#[derive(Debug, thiserror::Error)]
+enum RollbackError {
+    #[error(transparent)]
+    Store(#[from] ClientError),
+    #[error("{0}")]
+    Refused(String),
+}
 
 /// Notes changes of the resource, and sets it back if it has to be. Returns whether the record has changed.
-pub(super) async fn follow(mesh: &Client, route: &Id, record: &mut Record, now: u64) -> bool {
-    let current = match read(mesh, route, 0).await {
-        Ok(Some(current)) => current,
+pub(super) async fn follow(editor: &Editor, objective: &Name, route: &Name, record: &mut Record, now: u64) -> bool {
+    let route = Id::new(Kind::VirtualService, &route.0, &route.1);
+    let current = match editor.get(&route, None).await {
+        Ok(Some(current)) => current.version,
         Ok(None) => return false,
         Err(error) => {
             debug!(%error, "cannot read the VirtualService of an objective, will try again");
@@ -29,9 +39,9 @@ pub(super) async fn follow(mesh: &Client, route: &Id, record: &mut Record, now: 
         }
     };
     let before = record.clone();
-    note_change(record, current.mod_revision, now);
+    note_change(record, current.modified.get(), now);
     if is_to_blame(record, now) {
-        set_back(mesh, route, &current, record).await;
+        set_back(editor, Author::Rollback(format!("{}/{}", objective.0, objective.1)), &route, current, record).await;
     }
     *record != before
 }
@@ -52,24 +62,23 @@ fn is_to_blame(record: &Record, now: u64) -> bool {
         && record.decided != record.route_revision
 }
 
-async fn set_back(mesh: &Client, route: &Id, current: &Resource, record: &mut Record) {
-    let name = format!("VirtualService {}/{}", route.0, route.1);
-    let changed = current.mod_revision;
-    record.rollout = match apply_earlier(mesh, route, current).await {
+async fn set_back(editor: &Editor, author: Author, route: &Id, current: Version, record: &mut Record) {
+    let changed = current.modified.get();
+    record.rollout = match apply_earlier(editor, author, route, current).await {
         Ok(Some(revision)) => {
             (record.route_revision, record.decided) = (revision, revision);
             let text = format!(
-                "{name} was set back at revision {revision}: its change at revision {changed} burned the error budget"
+                "{route} was set back at revision {revision}: its change at revision {changed} burned the error budget"
             );
             warn!(objective = %record.counted, "{text}");
             text
         }
         Ok(None) => {
             record.decided = changed;
-            format!("{name} burns the error budget, but there is no earlier version of it")
+            format!("{route} burns the error budget, but there is no earlier version of it")
         }
         Err(problem) => {
-            let text = format!("{name} burns the error budget, and could not be set back: {problem}");
+            let text = format!("{route} burns the error budget, and could not be set back: {problem}");
             if text != record.rollout {
                 error!(objective = %record.counted, "{text}");
             }
@@ -79,25 +88,21 @@ async fn set_back(mesh: &Client, route: &Id, current: &Resource, record: &mut Re
 }
 
 /// Applies the resource as it was before its last change. Returns the new revision; `None` if it did not exist.
-async fn apply_earlier(mesh: &Client, route: &Id, current: &Resource) -> Result<Option<i64>, String> {
-    let text = |error: ClientError| error.to_string();
-    if current.create_revision == current.mod_revision {
-        return Ok(None);
+async fn apply_earlier(
+    editor: &Editor,
+    author: Author,
+    route: &Id,
+    current: Version,
+) -> Result<Option<i64>, RollbackError> {
+    let earlier = editor.get(route, Revision::new(current.modified.get() - 1)).await?;
+    let Some(Ok(earlier)) = earlier.map(|record| record.content) else { return Ok(None) };
+    // An edit that was made meanwhile is not overwritten.
+    let change = Change::put(earlier).if_revision(Some(current.modified));
+    let outcome = editor.commit(vec![change], author, Mode::STRICT).await?;
+    match outcome.problems.into_iter().next() {
+        Some(problem) => Err(RollbackError::Refused(problem.message)),
+        None => Ok(Some(outcome.revision.unwrap_or(current.modified).get())),
     }
-    let Some(earlier) = read(mesh, route, current.mod_revision - 1).await.map_err(text)? else { return Ok(None) };
-    let source = Source { name: "the earlier version".to_owned(), text: earlier.json };
-    let request = ApplyRequest { sources: vec![source], ..ApplyRequest::default() };
-    let applied = mesh.mesh_apply(request).await.map_err(text)?;
-    match applied.problems.first() {
-        Some(problem) => Err(problem.message.clone()),
-        None => Ok(Some(applied.revision)),
-    }
-}
-
-async fn read(mesh: &Client, (namespace, name): &Id, revision: i64) -> Result<Option<Resource>, ClientError> {
-    let (namespace, name) = (namespace.clone(), name.clone());
-    let request = GetRequest { kind: "virtualservice".to_owned(), namespace, name, revision };
-    Ok(mesh.mesh_get(request).await?.resources.into_iter().next())
 }
 
 #[cfg(test)]
@@ -123,9 +128,13 @@ mod tests {
     async fn a_failed_rollback_is_tried_again() {
         let mut record = Record { state: FAST.to_owned(), since: 2060, route_revision: 10, ..Record::default() };
         note_change(&mut record, 12, 2000);
-        let failing = Client::in_process(tonic::service::Routes::default());
-        let current = Resource { create_revision: 10, mod_revision: 12, ..Resource::default() };
-        set_back(&failing, &Id::default(), &current, &mut record).await;
+        let failing = client::Client::in_process(tonic::service::Routes::default());
+        let config = control::Config::new(types::TrustDomain::parse("cluster.local").unwrap());
+        let editor = control::Control::start(failing, config, &tasks::Supervisor::default()).editor();
+        let [created, modified] = [10, 12].map(|revision| Revision::new(revision).unwrap());
+        let current = Version { created, modified, generation: 2, lease: None };
+        let route = Id::new(Kind::VirtualService, "default", "reviews");
+        set_back(&editor, Author::Rollback("default/slo".to_owned()), &route, current, &mut record).await;
         assert!(record.rollout.contains("could not be"), "{}", record.rollout);
         assert!(is_to_blame(&record, 2100));
     }

@@ -53,8 +53,7 @@ impl AccessLogService for AccessLogs {
         while let Some(message) = next {
             shared.receive_log(account, &own, &log_name, message);
             next = tokio::select! {
-                () = shared.stop.cancelled() => return Err(Status::unavailable("the server is stopping")),
-                replaced = open.replaced() => return Err(replaced),
+                ended = open.ended() => return Err(ended),
                 message = messages.message() => message?,
             };
         }

@@ -48,8 +48,7 @@ impl Stream {
     async fn next_order(&mut self) -> Result<Option<TapOrder>, Status> {
         loop {
             tokio::select! {
-                () = self.shared.stop.cancelled() => return Err(Status::unavailable("the server is stopping")),
-                replaced = self.open.replaced() => return Err(replaced),
+                ended = self.open.ended() => return Err(ended),
                 changed = self.orders.changed() => {
                     let stopping = |_| Status::unavailable("the server is stopping");
                     changed.map_err(stopping)?;

@@ -6,7 +6,7 @@ use types::Namespace;
 
 use super::resource::{Id, Resource};
 use crate::{
-    document::{Code, GoDuration, Percent, StringMatch},
+    document::{Code, GoDuration, Percent, StringMatch, did_you_mean},
     host::{Protocol, Subnet},
 };
 
@@ -211,6 +211,22 @@ impl Check {
         self.log_format(field, value);
     }
 
+    /// A text in Envoy's format language, such as `%RESPONSE_CODE%`. The proxy's own reader decides.
+    pub(crate) fn log_format(&mut self, field: impl Display, text: &str) {
+        self.accepted_by_proxy(field, xds::check_log_format(text));
+    }
+
+    /// An expression in CEL, such as `response.code >= 400`. The proxy's own reader decides.
+    pub(crate) fn expression(&mut self, field: impl Display, text: &str) {
+        self.accepted_by_proxy(field, xds::check_expression(text));
+    }
+
+    fn accepted_by_proxy(&mut self, field: impl Display, verdict: Result<(), xds::CheckError>) {
+        let Err(error) = verdict else { return };
+        let meant = error.unknown.map(|unknown| did_you_mean(&unknown.name, unknown.known));
+        self.issue(field, error.message, meant.filter(|meant| !meant.is_empty()).unwrap_or(error.suggestion));
+    }
+
     /// Text that becomes a part of a header.
     pub(crate) fn header_text(&mut self, field: impl Display, text: &str) {
         if text.bytes().any(|byte| byte < b' ' && byte != b'\t' || byte == 0x7f) {
@@ -299,26 +315,13 @@ pub struct Issue {
     pub suggestion: String,
     /// Its class, if Istio has one for it.
     pub code: Option<Code>,
-    /// Whether it is about a resource that may be applied later.
-    pub is_pending: bool,
 }
 
 impl Issue {
     /// An issue without a code.
     pub fn new(id: &Id, field: impl Display, message: impl Into<String>, suggestion: impl Into<String>) -> Self {
         let (field, message, suggestion) = (field.to_string(), message.into(), suggestion.into());
-        Self { id: id.clone(), field, message, suggestion, code: None, is_pending: false }
-    }
-
-    /// Whether it was hidden by `earlier`, as a missing subset is by the missing host beside it.
-    pub fn follows(&self, earlier: &Self) -> bool {
-        let destination = earlier.field.strip_suffix(".host");
-        earlier.is_pending && earlier.id == self.id && destination.is_some_and(|field| self.field.starts_with(field))
-    }
-
-    /// Identifies the mistake. The suggestion may change with other resources.
-    pub fn key(&self) -> (&Id, &str, &str) {
-        (&self.id, &self.field, &self.message)
+        Self { id: id.clone(), field, message, suggestion, code: None }
     }
 }
 

@@ -72,7 +72,7 @@ impl ClusterPeer {
 }
 
 /// The namespace of `ClusterPeer`s.
-pub const PEERS_NAMESPACE: &str = "meshstore-system";
+pub const PEERS_NAMESPACE: &str = types::SYSTEM_NAMESPACE;
 
 /// The most servers, and the most gateways, of one peer.
 pub const ADDRESSES_MAX: usize = 32;

@@ -52,6 +52,32 @@ fn the_list_of_fields_is_that_of_the_kinds() {
     );
 }
 
+#[test]
+fn the_schema_is_that_of_the_kinds() {
+    let mut lines = Vec::new();
+    for kind in Kind::ALL {
+        let name = format!("{}/{}", kind.key_group(), kind.name());
+        let mut paths = Vec::new();
+        match kind.fields() {
+            Type::Struct(_, fields) if kind.has_fields_at_top() => {
+                for (field, of) in &fields {
+                    of.paths(field, &mut paths);
+                }
+            }
+            spec => spec.paths("spec", &mut paths),
+        }
+        if *kind == Kind::ConfigMap {
+            fields::type_of::<MeshConfig>().paths("data.mesh", &mut paths);
+        }
+        lines.push(format!("{name}\n"));
+        lines.extend(paths.iter().map(|path| format!("{name} {path}\n")));
+    }
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        return std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/schema.txt"), lines.concat()).expect("writable");
+    }
+    assert!(lines.concat() == crate::SCHEMA, "run UPDATE_DOCS=1 cargo test -p meshstore-resources documentation");
+}
+
 fn generate() -> String {
     let metadata = fields::describe(&[("metadata", fields::type_of::<Metadata>())], UNSUPPORTED);
     let mut sections = vec![format!("\n## Fields\n\n### All kinds\n{metadata}")];

@@ -2,7 +2,7 @@
 //!
 //! - A grant has the name of its host, and covers service accounts of its own namespace only.
 
-use types::{HOSTS_NAMESPACE, ServiceAccount};
+use types::{HOSTS_NAMESPACE, SYSTEM_NAMESPACE, ServiceAccount};
 
 use super::{ConfigKind, Names, check::Check};
 use crate::document::field::message;
@@ -25,7 +25,7 @@ impl ConfigKind for HostGrant {
     const HAS_REFERENCES: bool = false;
 
     fn validate(&self, check: &mut Check) {
-        if ["meshstore-system", HOSTS_NAMESPACE].contains(&check.id().namespace.as_str()) {
+        if [SYSTEM_NAMESPACE, HOSTS_NAMESPACE].contains(&check.id().namespace.as_str()) {
             let message = "programs get no identity of the cluster's own namespaces";
             check.issue("metadata.namespace", message, "use the namespace of the programs");
         }

@@ -11,7 +11,8 @@
 //!    `spec`, such as `Secret`, has `FIELDS_AT_TOP`.
 //! 3. In this file, add its `mod` line and its line in the table, and delete it from `other_kinds.rs`.
 //! 4. Say in the first table of `docs/mesh.md` what it does. `UPDATE_DOCS=1 cargo test -p meshstore-resources documentation`
-//!    adds its fields to that file.
+//!    adds its fields to that file and to `schema.txt`. If its absence would open something, give it a substitute in
+//!    `record/fail_closed.rs`.
 //! 5. In the crate `config`: check what it refers to in `validate/references.rs`, and compile it in `compile/`.
 
 pub mod authorization_policy;
@@ -22,13 +23,11 @@ pub mod destination_rule;
 #[cfg(test)]
 mod documentation;
 pub mod endpoints;
-mod expression;
 pub mod gateway;
 pub mod gateway_api;
 pub mod health_check;
 pub mod host_grant;
 mod label_selector;
-mod log_format;
 mod names;
 pub mod namespace;
 pub mod objective;

@@ -3,7 +3,7 @@
 //! - An entry names the proxies that may hand out the identity. No other proxy can.
 //! - The identity is a service account of the entry's namespace.
 
-use types::{Namespace, ServiceAccount, SpiffeId};
+use types::{Namespace, SYSTEM_NAMESPACE, ServiceAccount, SpiffeId};
 
 use super::{ConfigKind, Names, check::Check};
 use crate::document::field::message;
@@ -21,8 +21,6 @@ message! {
     }
 }
 
-/// The namespace of the cluster's own identities.
-const SYSTEM_NAMESPACE: &str = "meshstore-system";
 /// The most selectors of an entry, and the longest one. Linux has no longer paths.
 const SELECTORS_MAX: usize = 8;
 const SELECTOR_BYTES_MAX: usize = 4096;

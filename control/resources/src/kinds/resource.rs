@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::{Map, Value as Json};
 use types::Revision;
 
@@ -34,16 +34,6 @@ impl Id {
     pub fn key(&self) -> String {
         format!("{KEY_PREFIX}{}/{}/{}/{}", self.kind.key_group(), self.kind.name(), self.namespace, self.name)
     }
-
-    /// Reads a key of the store. `None` if it is not the key of a resource.
-    pub fn of_key(key: &[u8]) -> Option<Self> {
-        let rest = std::str::from_utf8(key).ok()?.strip_prefix(KEY_PREFIX)?;
-        let mut parts = rest.split('/');
-        let (group, kind, namespace, name) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
-        let kind = Kind::of_name(group, kind).filter(|kind| kind.key_group() == group)?;
-        let named = parts.next().is_none() && namespace.is_empty() != kind.is_namespaced() && !name.is_empty();
-        named.then(|| Self { kind, namespace: namespace.to_owned(), name: name.to_owned() })
-    }
 }
 
 impl fmt::Display for Id {
@@ -66,18 +56,30 @@ pub struct Resource {
     pub spec: Spec,
 }
 
-/// Why a stored value cannot be used. The mesh API never writes such values.
+/// Why a stored value cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum UnreadableResource {
     /// It is damaged, or has a field that this release does not know.
-    #[error("the value is not valid JSON of its kind: {0}")]
+    #[error("the stored value is damaged, or from a later release: {0}")]
     Json(#[from] serde_json::Error),
+    /// The same for a confidential kind, whose content must not be quoted.
+    #[error("the stored value is damaged, or from a later release")]
+    Confidential,
+    /// The `MeshConfig` in it has a field that this release does not know.
+    #[error("the stored MeshConfig is damaged, or from a later release: {0}")]
+    Settings(String),
+    /// A later release has written it.
+    #[error("this release does not know its kind")]
+    UnknownKind,
     /// This member lacks the key, or the value is damaged.
-    #[error("cannot decrypt the value: {0}")]
+    #[error("cannot decrypt the stored value: {0}")]
     Encrypted(#[from] CipherError),
     /// The value names another resource than its key does.
-    #[error("the value belongs to {0}")]
+    #[error("the stored value belongs to {0}")]
     OtherName(Id),
+    /// A controller has only sent invalid versions of it.
+    #[error("it has never been valid: {0}")]
+    NeverValid(String),
 }
 
 message! {
@@ -98,6 +100,20 @@ struct Document<S> {
     kind: String,
     metadata: Metadata,
     spec: S,
+}
+
+/// A resource as the store keeps it. Its `status` is read apart from it.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct StoredDocument<S> {
+    #[serde(rename = "apiVersion")]
+    _api_version: IgnoredAny,
+    #[serde(rename = "kind")]
+    _kind: IgnoredAny,
+    metadata: Metadata,
+    spec: S,
+    #[serde(rename = "status")]
+    _status: IgnoredAny,
 }
 
 /// The fields that every document has beside those of its kind.
@@ -167,7 +183,7 @@ fn with_spec(document: &Node) -> Node {
 
 /// Reads canonical JSON.
 pub(crate) fn read_document<S: ConfigKind>(json: &[u8], spec: fn(S) -> Spec) -> serde_json::Result<Content> {
-    let document: Document<S> = if S::FIELDS_AT_TOP {
+    let document: StoredDocument<S> = if S::FIELDS_AT_TOP {
         let fields: Map<String, Json> = serde_json::from_slice(json)?;
         let (mut document, fields): (Map<_, _>, Map<_, _>) =
             fields.into_iter().partition(|(name, _)| ENVELOPE.contains(&name.as_str()));

@@ -58,7 +58,7 @@ fn a_resource_is_read_and_written_as_canonical_json() {
     let resource = one(REVIEWS);
     assert_eq!(resource.id.to_string(), "VirtualService default/reviews");
     assert_eq!(resource.id.key(), "/mesh/config/networking.istio.io/VirtualService/default/reviews");
-    assert_eq!(Id::of_key(resource.id.key().as_bytes()), Some(resource.id.clone()));
+    assert_eq!(crate::Key::parse(resource.id.key().as_bytes()).and_then(|key| key.id()), Some(resource.id.clone()));
     let spec = virtual_service(&resource);
     assert_eq!(spec.http[1].route[0].weight, 100);
     assert_eq!(spec.http[0].r#match[1].uri.as_ref().and_then(|uri| uri.prefix.as_deref()), Some("/api"));

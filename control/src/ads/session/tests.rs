@@ -411,9 +411,9 @@ fn the_roots_of_the_mesh_have_a_version_of_their_own() {
             bench.session.set_config(Arc::new(config));
         };
         publish(&mut bench, 7, "one");
-        bench.subscribe(ResourceType::Secret, &[ROOTS]);
+        bench.subscribe(ResourceType::Secret, &[ROOTS_SECRET]);
         assert_eq!(bench.session.roots(), None);
-        assert_eq!(bench.accept_all(), [(ResourceType::Secret, names(&[ROOTS]), vec![])]);
+        assert_eq!(bench.accept_all(), [(ResourceType::Secret, names(&[ROOTS_SECRET]), vec![])]);
         assert_eq!(bench.session.roots(), Revision::new(7));
         publish(&mut bench, 9, "two");
         let response = bench.session.next().expect("the new roots");

@@ -5,10 +5,11 @@ use proto::{
     envoy::config::route::v3::{Route, RouteConfiguration, VirtualHost},
     google::protobuf::value::Kind,
 };
+use types::names::HTTP_PROXY_ROUTES;
 
 use super::*;
 use crate::{
-    compile::{Stage, names::HTTP_PROXY_ROUTES, on_demand::Used, wire},
+    compile::{Stage, on_demand::Used, wire},
     mesh::{Read, recording},
     proxy::{Demand, Role},
 };

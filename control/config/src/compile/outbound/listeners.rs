@@ -4,12 +4,13 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use proto::envoy::config::{core::v3::TrafficDirection, listener::v3::Listener};
 use resources::{Protocol, full_name, kinds::sidecar::EgressListener};
+use types::names::HTTP_PROXY_ROUTES;
 
 use super::Router;
 use crate::{
     compile::{
         listener,
-        names::{HTTP_PROXY_ROUTES, outbound_cluster},
+        names::outbound_cluster,
         routes::{Called, connection_routes},
     },
     mesh::{Mesh, gateway_api::Resolver, sidecars::sidecar_of},
@@ -52,7 +53,7 @@ impl Router<'_> {
     fn http_listener(&self, address: SocketAddr) -> Listener {
         let stats = listener::stat_prefix("outbound", address.ip(), address.port(), Protocol::Http);
         let routes = listener::Routes::Named(HTTP_PROXY_ROUTES.to_owned());
-        let side = listener::Side::Outbound { tunnels: self.proxy.tunnels };
+        let side = listener::Side::Outbound;
         let filter = listener::http(&stats, routes, side, Vec::new(), &self.mesh.snapshot);
         listener::listener(address.ip(), address.port(), TrafficDirection::Outbound, vec![filter])
     }

@@ -11,14 +11,12 @@ use proto::envoy::{
     },
     r#type::matcher::v3::{RegexMatcher, StringMatcher, string_matcher::MatchPattern},
 };
+use types::names::BLOCK_ALL_ROUTE;
 
 use crate::compile::{
     routes::{Called, ConnectionRoute, WeightedClusters},
     wire,
 };
-
-/// The route of requests for hosts that may not be reached. Our proxy answers them with a text that names the host.
-const BLOCKED: &str = "block_all";
 
 /// The tunnels of `tls` and `tcp` entries.
 pub(super) fn tunnels(routes: Vec<ConnectionRoute>) -> Vec<Route> {
@@ -60,9 +58,9 @@ pub(super) fn only_for(regex: RegexMatcher, mut routes: Vec<Route>) -> Vec<Route
 }
 
 /// The routes of hosts that may not be reached.
-pub(super) fn block(tunnels: bool) -> Vec<Route> {
-    let requests = answer(BLOCKED, 502);
-    let connect = tunnels.then(|| Route { r#match: Some(connect()), ..requests.clone() });
+pub(super) fn block() -> Vec<Route> {
+    let requests = answer(BLOCK_ALL_ROUTE, 502);
+    let connect = Some(Route { r#match: Some(connect()), ..requests.clone() });
     std::iter::once(requests).chain(connect).collect()
 }
 

@@ -23,9 +23,9 @@ const RESOLVED_REFS: &str = "ResolvedRefs";
 const LISTENERS_NOT_VALID: &str = "ListenersNotValid";
 
 impl Resolver<'_> {
-    /// The status of a resource. `None` if its kind has none.
-    pub fn status(self, stored: &Stored) -> Option<Value> {
-        Report { resolver: self, stored, faults: Vec::new() }.status()
+    /// The status of a resource of this `generation`. `None` if its kind has none.
+    pub(crate) fn status(self, stored: &Stored, generation: i64) -> Option<Value> {
+        Report { resolver: self, stored, generation, faults: Vec::new() }.status()
     }
 }
 
@@ -33,6 +33,7 @@ impl Resolver<'_> {
 pub(crate) struct Report<'a> {
     pub(crate) resolver: Resolver<'a>,
     pub(crate) stored: &'a Stored,
+    pub(crate) generation: i64,
     pub(crate) faults: Vec<(String, Fault)>,
 }
 
@@ -194,8 +195,7 @@ impl<'a> Report<'a> {
 
     /// The revision of a resource's last change is its generation.
     fn condition(&self, kind: &str, status: &str, reason: &str, message: &str) -> Value {
-        let generation = self.stored.modified.get();
-        json!({ "type": kind, "status": status, "reason": reason, "message": message, "observedGeneration": generation })
+        json!({ "type": kind, "status": status, "reason": reason, "message": message, "observedGeneration": self.generation })
     }
 }
 

@@ -48,7 +48,7 @@ fn resource(kind: &str, name: &str, spec: &str) -> String {
 fn status(before: &Snapshot, text: &str) -> Value {
     let (snapshot, id) = (with(before, text), read(text).pop().expect("a resource").resource.id);
     let resolver = Resolver { snapshot: &snapshot, catalog: &Catalog::new(&snapshot) };
-    resolver.status(snapshot.get(&id).expect("applied")).expect("a status")
+    resolver.status(snapshot.get(&id).expect("applied"), 1).expect("a status")
 }
 
 /// The conditions that tell of something unusual, as `TYPE:REASON`.

@@ -51,7 +51,7 @@ fn check_secrets(rule: &DestinationRule, id: &Id, mesh: &MeshIndex<'_>, referenc
         };
         if !mesh.snapshot.all::<Secret>().any(|(secret, _)| fits(secret.id())) {
             let message = format!("there is no Secret {name:?}, so callers do not connect to this host");
-            references.warn(id, "spec", message, "create it in the namespace of the callers");
+            references.unresolved(None, id, "spec", message, "create it in the namespace of the callers");
         }
     }
 }
@@ -67,7 +67,13 @@ pub(super) fn check_health_check(
     let name = full_name(&spec.host, &id.namespace);
     match mesh.catalog.find(&name, &id.namespace) {
         None if !name.starts_with('*') => {
-            references.warn(id, "spec.host", format!("there is no Service or ServiceEntry with host {name:?}"), "");
+            references.unresolved(
+                None,
+                id,
+                "spec.host",
+                format!("there is no Service or ServiceEntry with host {name:?}"),
+                "",
+            );
         }
         Some(host) if !host.ports.iter().any(|port| is_checked(spec, port)) => {
             let suggestion = "check spec.ports; http needs a port for HTTP, and grpc one for gRPC or HTTP/2";

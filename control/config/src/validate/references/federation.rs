@@ -16,7 +16,7 @@ pub(super) fn check_peers(mesh: &MeshIndex<'_>, references: &mut References) {
     for (stored, peer) in mesh.snapshot.oldest_first::<ClusterPeer>() {
         if let Some(owner) = owners.insert(&peer.trust_domain, stored.id().to_string()) {
             let message = format!("{owner} has the trust domain {} already", peer.trust_domain);
-            references.issue(stored.id(), "spec.trustDomain", message, "each cluster needs one of its own");
+            references.conflict(None, stored.id(), "spec.trustDomain", message, "each cluster needs one of its own");
         }
     }
 }
@@ -31,10 +31,10 @@ pub(super) fn check_export(
     let service = Id { kind: Kind::Service, ..stored.id().clone() };
     if mesh.snapshot.get(&service).is_none() {
         let message = format!("there is no {service}");
-        references.warn(stored.id(), "metadata.name", message, "it is exported as soon as it exists");
+        references.unresolved(None, stored.id(), "metadata.name", message, "it is exported as soon as it exists");
     }
     for peer in spec.to.iter().filter(|peer| Peer::named(mesh.snapshot, peer).is_none()) {
         let message = format!("there is no peer {peer}");
-        references.warn(stored.id(), "spec.to", message, "'meshstore federation list' shows the peers");
+        references.unresolved(None, stored.id(), "spec.to", message, "'meshstore federation list' shows the peers");
     }
 }

@@ -20,8 +20,8 @@ pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
             for (other, earlier) in older.iter().copied().chain(own) {
                 let Some((field, message)) = conflict(server, earlier) else { continue };
                 let message = format!("{} already {message}", other.id());
-                references.coded(
-                    Code::ConflictingGateways,
+                references.conflict(
+                    Some(Code::ConflictingGateways),
                     stored.id(),
                     format!("spec.servers[{index}].{field}"),
                     message,

@@ -1,21 +1,17 @@
 //! Reports the conditions of Gateway API resources that are not met.
 
-use resources::{Stored, kinds::gateway_api::Fault};
+use resources::{Code, Stored, kinds::gateway_api::Fault};
 
 use super::{MeshIndex, References};
 use crate::mesh::gateway_api::{NO_BACKEND, Report, Resolver};
 
-/// Warns of the faults of a resource.
+/// Notes the faults of a resource. The Gateway API accepts it all the same, and reports them in its status.
 pub(super) fn check(stored: &Stored, mesh: &MeshIndex<'_>, references: &mut References) {
     let resolver = Resolver { snapshot: mesh.snapshot, catalog: mesh.catalog };
-    let mut report = Report { resolver, stored, faults: Vec::new() };
+    let mut report = Report { resolver, stored, generation: 0, faults: Vec::new() };
     report.status();
     for (field, Fault { reason, message }) in report.faults {
-        let message = format!("{reason}: {message}");
-        if reason == NO_BACKEND {
-            references.warn_of_missing(stored.id(), field, message);
-        } else {
-            references.warn(stored.id(), field, message, "");
-        }
+        let code = (reason == NO_BACKEND).then_some(Code::NotFound);
+        references.unresolved(code, stored.id(), field, format!("{reason}: {message}"), "");
     }
 }

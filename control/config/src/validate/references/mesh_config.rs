@@ -21,7 +21,7 @@ pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
     if !matches!(given.as_str(), "" | DEFAULT_TRUST_DOMAIN) && *given != own.to_string() {
         let message = format!("the trust domain of this mesh is {own}, and cannot change");
         let suggestion = "trustDomainAliases may have others";
-        references.issue(stored.id(), format_args!("data.{MESH}.trustDomain"), message, suggestion);
+        references.conflict(None, stored.id(), format_args!("data.{MESH}.trustDomain"), message, suggestion);
     }
 }
 
@@ -34,12 +34,12 @@ pub(super) fn check_authorizers(id: &Id, mesh: &MeshIndex<'_>, references: &mut 
         let Some(host) = provider_host(service.name, mesh.catalog) else {
             let message = format!("there is no Service or ServiceEntry {:?} yet: it cannot be asked", service.name);
             let suggestion = did_you_mean(parts(service.name).1, mesh.catalog.names());
-            references.warn(id, format_args!("{field}.service"), message, suggestion);
+            references.unresolved(None, id, format_args!("{field}.service"), message, suggestion);
             continue;
         };
         if host.ports.iter().all(|port| u32::from(port.number) != service.port) {
             let message = format!("{} has no port {}: it cannot be asked", host.name, service.port);
-            references.warn(id, format_args!("{field}.port"), message, "");
+            references.unresolved(None, id, format_args!("{field}.port"), message, "");
         }
     }
 }

@@ -31,7 +31,7 @@ pub(super) fn check_providers(mesh: &MeshIndex<'_>, references: &mut References)
         if !providers.iter().any(|provider| provider.name == **name && provider.authorizer().is_some()) {
             let message = format!("the mesh has no provider {name:?}: what the rules match gets status 403");
             let known = providers.iter().map(|provider| provider.name.as_str());
-            references.warn(stored.id(), field, message, did_you_mean(name, known));
+            references.unresolved(None, stored.id(), field, message, did_you_mean(name, known));
         }
         let mut others = enforced.iter().filter(|(_, _, provider)| provider != name);
         let same = others
@@ -106,7 +106,7 @@ pub(super) fn check_targets(scope: Scope<'_>, policy: &Id, snapshot: &Snapshot, 
             }
             _ => continue,
         };
-        references.warn(policy, field, message, "");
+        references.unresolved(None, policy, field, message, "");
     }
 }
 

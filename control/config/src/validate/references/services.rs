@@ -10,7 +10,7 @@ use crate::mesh::{Snapshot, service_of, without_selector};
 pub(super) fn check_endpoints(stored: &Stored, snapshot: &Snapshot, references: &mut References) {
     if service_of(stored).and_then(|id| without_selector(snapshot, &id)).is_none() {
         let message = "these addresses have no effect: they belong to no Service without a selector";
-        references.warn(stored.id(), "metadata", message, "");
+        references.unresolved(None, stored.id(), "metadata", message, "");
     }
 }
 
@@ -30,7 +30,8 @@ pub(super) fn check_service_entry(
         let entries = winner.stored.spec::<ServiceEntry>().zip(own.stored.spec::<ServiceEntry>());
         if winner.is_visible(&id.namespace) && !entries.is_some_and(|(other, own)| other.differs_in_ports_only(own)) {
             let message = format!("{} already declares {host:?}", winner.stored.id());
-            references.issue(
+            references.conflict(
+                None,
                 id,
                 format!("spec.hosts[{index}]"),
                 message,

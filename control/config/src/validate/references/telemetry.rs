@@ -3,7 +3,7 @@
 use std::{fmt::Display, sync::Arc};
 
 use resources::{
-    Id, Stored, did_you_mean, full_name,
+    Code, Id, Stored, did_you_mean, full_name,
     kinds::{
         objective::Objective,
         telemetry::{ProviderRef, Telemetry},
@@ -14,7 +14,7 @@ use resources::{
 
 use super::{MeshIndex, References, policies::check_targets};
 use crate::mesh::{
-    Catalog, Snapshot,
+    Snapshot,
     telemetry::{ENVOY, PROMETHEUS, Provider, Signal, find_provider, taking},
 };
 
@@ -74,18 +74,19 @@ pub(super) fn check_provider(
         let backends = snapshot.all::<TelemetryBackend>().map(|(stored, _)| &*stored.id().name);
         let others = snapshot.settings.extension_providers.iter().map(|provider| &*provider.name);
         let meant = did_you_mean(name, backends.chain(others).chain([ENVOY, PROMETHEUS]));
-        let suggestion = if meant.is_empty() { "add a TelemetryBackend with this name".to_owned() } else { meant };
-        return references.issue(id, field, format!("there is no TelemetryBackend {name:?}"), suggestion);
+        let suggestion = if meant.is_empty() {
+            "add a TelemetryBackend with this name, or an entry in extensionProviders".to_owned()
+        } else {
+            meant
+        };
+        let message = format!("there is no TelemetryBackend or extension provider {name:?}");
+        return references.missing(id, field, message, suggestion);
     };
-    let declaring = snapshot.all::<TelemetryBackend>().map(|(stored, _)| stored.id()).find(|id| id.name == name);
-    if let Some(declared) = declaring {
-        references.uses(id, declared);
-    }
     if !signals.contains(&signal) {
         let message = format!("{name:?} takes no {}", signal.name());
         let takes: Vec<_> = signals.iter().map(|signal| signal.name()).collect();
         let suggestion = if takes.is_empty() { String::new() } else { format!("it takes {}", takes.join(", ")) };
-        references.issue(id, field, message, suggestion);
+        references.unresolved(Some(Code::Invalid), id, field, message, suggestion);
     } else if matches!(provider, Provider::Unusable) {
         let message = format!("the mesh cannot use the provider {name:?}, so this has no effect");
         references.warn(id, field, message, "add a TelemetryBackend");
@@ -99,7 +100,7 @@ pub(super) fn check_backends(mesh: &MeshIndex<'_>, references: &mut References) 
         let id = stored.id();
         if let Some((other, _)) = all[..at].iter().find(|(other, _)| other.id().name == id.name) {
             let message = format!("{} has the same name, by which Telemetry resources refer to it", other.id());
-            references.issue(id, "metadata.name", message, "use another name");
+            references.conflict(None, id, "metadata.name", message, "use another name");
         }
     }
 }
@@ -112,27 +113,19 @@ pub(super) fn check_objective(
     references: &mut References,
 ) {
     let id = stored.id();
-    match objective_host(spec, id, mesh.catalog) {
-        Ok(declared) => references.uses(id, &declared),
-        Err(name) => {
-            let message = format!("there is no Service or ServiceEntry with host {name:?}");
-            references.issue(id, "spec.service", message, did_you_mean(&name, mesh.catalog.names()));
-        }
+    let host = full_name(&spec.service, &id.namespace);
+    if mesh.catalog.find(&host, &id.namespace).is_none() {
+        let message = format!("there is no Service or ServiceEntry with host {host:?}");
+        let suggestion = references.suggest(|| did_you_mean(&host, mesh.catalog.names()));
+        references.missing(id, "spec.service", message, suggestion);
     }
     let Some(service) = spec.rollback_id(id) else { return };
     if mesh.snapshot.get(&service).is_some() {
-        references.uses(id, &service);
         return;
     }
     let known = mesh.snapshot.all::<VirtualService>().map(|(stored, _)| &*stored.id().name);
     let message = format!("there is no VirtualService {}/{}", service.namespace, service.name);
-    references.issue(id, "spec.rollback.virtualService", message, did_you_mean(&service.name, known));
-}
-
-/// The resource that declares the service, or the name that nothing declares.
-pub(super) fn objective_host(spec: &Objective, id: &Id, catalog: &Catalog) -> Result<Id, String> {
-    let name = full_name(&spec.service, &id.namespace);
-    catalog.find(&name, &id.namespace).map(|host| host.stored.id().clone()).ok_or(name)
+    references.missing(id, "spec.rollback.virtualService", message, did_you_mean(&service.name, known));
 }
 
 #[cfg(test)]

@@ -71,15 +71,10 @@ impl Checker<'_> {
         }
     }
 
-    fn issue(&mut self, code: Code, field: String, message: String, suggestion: String) {
-        self.references.coded(code, self.id, field, message, suggestion);
-    }
-
     fn gateways(&mut self) {
         for (index, name) in self.service.gateways.iter().enumerate().filter(|(_, name)| *name != MESH) {
             let gateway = gateway_id(name, &self.id.namespace);
             if self.mesh.snapshot.get(&gateway).is_some() {
-                self.references.uses(self.id, &gateway);
                 continue;
             }
             let name = |id: &Id| format!("{}/{}", id.namespace, id.name);
@@ -103,8 +98,9 @@ impl Checker<'_> {
             let is_bound = own.contains(&full(name)) || own.is_empty() && name == MESH;
             if !is_bound && !self.service.is_delegate() {
                 let message = format!("gateway {name:?} is not among spec.gateways");
-                self.issue(
-                    Code::Invalid,
+                self.references.conflict(
+                    Some(Code::Invalid),
+                    self.id,
                     format!("{field}[{index}]"),
                     message,
                     format!("add {name:?} to spec.gateways"),
@@ -122,7 +118,6 @@ impl Checker<'_> {
             let suggestion = self.references.suggest(|| Self::suggest_host(mesh, &destination.host, &name));
             return self.references.missing(self.id, format!("{field}.host"), message, suggestion);
         };
-        self.references.uses(self.id, host.stored.id());
         let host = mesh.catalog.resolve(&name, &self.id.namespace).unwrap_or(host);
         if host.resolution == Resolution::Requested && field.contains(".mirror") {
             let message = format!("{} gets no copies: it has no endpoints of its own", host.name);
@@ -155,12 +150,12 @@ impl Checker<'_> {
         match &destination.port {
             Some(port) if host.ports.iter().all(|known| u32::from(known.number) != port.number) => {
                 let message = format!("{} has no port {}", host.name, port.number);
-                self.issue(Code::NotFound, format!("{field}.port.number"), message, ports);
+                self.references.missing(self.id, format!("{field}.port.number"), message, ports);
             }
             // At a sidecar, the request's own port decides. At a gateway it has nothing to do with the service's ports.
             None if host.ports.len() > 1 && self.service.gateways.iter().any(|gateway| gateway != MESH) => {
                 let message = format!("{} has several ports: add port.number", host.name);
-                self.issue(Code::PortRequired, field.to_owned(), message, ports);
+                self.references.unresolved(Some(Code::PortRequired), self.id, field, message, ports);
             }
             _ => {}
         }
@@ -173,7 +168,7 @@ impl Checker<'_> {
         for stored in &rules {
             let Some(rule) = stored.spec::<DestinationRule>() else { continue };
             if rule.subsets.iter().any(|defined| defined.name == *subset) {
-                return self.references.uses(self.id, stored.id());
+                return;
             }
             known.extend(rule.subsets.iter().map(|defined| defined.name.as_str()));
         }
@@ -183,7 +178,7 @@ impl Checker<'_> {
         } else {
             (format!("{} has no subset {subset:?}", names(&rules)), suggest_subset(subset, &known))
         };
-        self.issue(Code::NotFound, format!("{field}.subset"), message, suggestion);
+        self.references.missing(self.id, format!("{field}.subset"), message, suggestion);
     }
 }
 
@@ -210,7 +205,7 @@ fn check_duplicate_hosts(id: &Id, service: &VirtualService, mesh: &MeshIndex<'_>
         if let Some(older) = oldest.filter(|oldest| oldest.id() != id) {
             let message = format!("{} already routes {host:?}, and the older resource wins", older.id());
             let suggestion = "put both into one resource";
-            references.coded(Code::ConflictingHosts, id, format!("spec.hosts[{index}]"), message, suggestion);
+            references.conflict(Some(Code::ConflictingHosts), id, format!("spec.hosts[{index}]"), message, suggestion);
         }
     }
 }
@@ -227,7 +222,7 @@ pub(super) fn check_delegate(
     match merged_entries(delegate, snapshot, root, entry) {
         Err(why) => {
             let message = format!("this entry has no effect: {id} {why}");
-            references.warn(root, format_args!("spec.http[{at}].delegate"), message, "");
+            references.unresolved(None, root, format_args!("spec.http[{at}].delegate"), message, "");
         }
         Ok(entries) => {
             for (index, _) in entries.iter().enumerate().filter(|(_, merged)| merged.is_none()) {

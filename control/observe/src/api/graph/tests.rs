@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use control::{EndpointDescription, ServiceDescription};
+use config::{EndpointDescription, ServiceDescription};
 use proto::mesh::{ObservedProxy, ProxyState};
 
 use super::*;

@@ -15,11 +15,7 @@ mod unsupported;
 
 use std::collections::BTreeMap;
 
-use super::{
-    ConfigKind, Kind, Names,
-    check::Check,
-    resource::{Id, Stored},
-};
+use super::{ConfigKind, Kind, Names, Resource, Typed, UnreadableResource, check::Check, resource::Id};
 use crate::{
     document::{Finding, Unsupported, decode_text, field::message},
     host::ROOT_NAMESPACE,
@@ -113,8 +109,18 @@ pub fn has_settings(id: &Id) -> bool {
 }
 
 /// The settings of the mesh, if this is the resource that has them.
-pub fn settings(stored: &Stored) -> Option<MeshConfig> {
-    let map = stored.spec::<ConfigMap>().filter(|_| has_settings(stored.id()))?;
-    // Validation refuses settings that cannot be read.
+pub fn settings(resource: &Resource) -> Option<MeshConfig> {
+    let map = ConfigMap::of(&resource.spec).filter(|_| has_settings(&resource.id))?;
+    // Validation refuses settings that cannot be read, and so does `check_settings`.
     Some(decode_text(map.mesh(), MeshConfig::UNSUPPORTED).0.unwrap_or_default())
+}
+
+/// Checks that all settings in a stored resource can be read. They are a text in it, which its JSON does not check.
+pub(crate) fn check_settings(resource: &Resource) -> Result<(), UnreadableResource> {
+    let Some(map) = ConfigMap::of(&resource.spec).filter(|_| has_settings(&resource.id)) else { return Ok(()) };
+    let (_, findings) = decode_text::<MeshConfig>(map.mesh(), MeshConfig::UNSUPPORTED);
+    match findings.into_iter().find(|finding| !finding.is_warning) {
+        Some(finding) => Err(UnreadableResource::Settings(format!("{}: {}", finding.field, finding.message))),
+        None => Ok(()),
+    }
 }

@@ -54,6 +54,23 @@ pub(super) fn row(place: &str, Unsupported { names, reason, is_ignored, .. }: &U
 }
 
 impl Type {
+    /// Collects `path`, and the paths of all fields and values below it, in the form of `schema.txt`.
+    pub(super) fn paths(&self, path: &str, found: &mut Vec<String>) {
+        if !path.ends_with('*') {
+            found.push(path.to_owned());
+        }
+        match self {
+            Self::Plain(_) => {}
+            Self::Enum(_, values) => found.extend(values.iter().map(|value| format!("{path}={value}"))),
+            Self::List(item) | Self::Map(_, item) => item.paths(&format!("{path}.*"), found),
+            Self::Struct(_, fields) => {
+                for (field, of) in fields {
+                    of.paths(&format!("{path}.{field}"), found);
+                }
+            }
+        }
+    }
+
     /// Collects the path at which each struct and enum comes first.
     fn places(&self, path: &str, found: &mut BTreeMap<&'static str, String>) {
         if let Self::Enum(name, _) | Self::Struct(name, _) = self {

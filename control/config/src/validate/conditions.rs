@@ -1,0 +1,66 @@
+//! The conditions in the `status` of stored resources.
+//!
+//! - They are computed when they are read, so they are always those of the current revision, and cost no write.
+//! - Gateway API kinds have the status that their standard defines. All others have `Accepted` and `ResolvedRefs`.
+
+use std::collections::{BTreeSet, HashMap};
+
+use resources::{Id, Issue, Record, kinds::gateway_api::GROUP};
+use serde_json::{Value, json};
+
+use super::references::{References, Subject};
+use crate::{compile::Compiled, mesh::gateway_api::Resolver};
+
+/// Says the status of some resources of one configuration.
+pub struct Conditions<'a> {
+    compiled: &'a Compiled,
+    conflicts: HashMap<Id, Vec<String>>,
+    unresolved: HashMap<Id, Vec<String>>,
+}
+
+impl<'a> Conditions<'a> {
+    /// Checks the references of `records`. The cost depends on their number, not on the size of the mesh.
+    pub fn new(compiled: &'a Compiled, records: &[Record]) -> Self {
+        let ids = records.iter().filter_map(|record| record.key.id()).filter(|id| id.kind.group() != GROUP);
+        let subjects: BTreeSet<_> = ids.flat_map(|id| [Subject::Kind(id.kind), Subject::Resource(id)]).collect();
+        let found = References::default().check(compiled, compiled.trust_domain(), &subjects);
+        Self { compiled, conflicts: by_resource(found.conflicts), unresolved: by_resource(found.unresolved) }
+    }
+
+    /// The `status` of one of the records, without its owner.
+    pub fn status(&self, record: &Record) -> Value {
+        let condition = |kind: &str, reason: &str, messages: &[String]| {
+            let (status, reason) = if messages.is_empty() { ("True", kind) } else { ("False", reason) };
+            let message = messages.join("; ");
+            json!({"type": kind, "status": status, "reason": reason, "message": message, "observedGeneration": record.version.generation})
+        };
+        if !record.status.rejected.is_empty() {
+            return json!({"conditions": [condition("Accepted", "Invalid", &record.status.rejected)]});
+        }
+        let id = match &record.content {
+            Ok(resource) => &resource.id,
+            Err(unreadable) => {
+                return json!({"conditions": [condition("Accepted", "Unreadable", &[unreadable.to_string()])]});
+            }
+        };
+        if id.kind.group() == GROUP {
+            let stored = self.compiled.snapshot.get(id);
+            let status =
+                stored.and_then(|stored| Resolver::of(self.compiled).status(stored, record.version.generation));
+            return status.unwrap_or_else(|| json!({}));
+        }
+        let of = |issues: &HashMap<Id, Vec<String>>| issues.get(id).cloned().unwrap_or_default();
+        json!({"conditions": [
+            condition("Accepted", "Conflicted", &of(&self.conflicts)),
+            condition("ResolvedRefs", "RefNotFound", &of(&self.unresolved)),
+        ]})
+    }
+}
+
+fn by_resource(issues: Vec<Issue>) -> HashMap<Id, Vec<String>> {
+    let mut messages: HashMap<_, Vec<_>> = HashMap::new();
+    for Issue { id, field, message, .. } in issues {
+        messages.entry(id).or_default().push(format!("{field}: {message}"));
+    }
+    messages
+}

@@ -1,0 +1,233 @@
+//! A resource as the store holds it: its key, its author, and its content, which may be unreadable.
+//!
+//! - The value is the resource's canonical JSON with one more field, `status`, which only the control plane writes.
+//! - A record exists for every value, also for one that this release cannot read. So it can be listed, explained and deleted.
+
+mod fail_closed;
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use types::{LeaseId, Revision};
+
+use crate::kinds::{Id, KEY_PREFIX, Kind, Resource, Stored, UnreadableResource, config_map};
+
+/// The name of a stored resource. Unlike an [`Id`], it may name a kind that this release does not know.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Key {
+    /// The API group; `core` for Kubernetes' own.
+    pub group: String,
+    /// The `kind` of its document.
+    pub kind: String,
+    /// Empty for a kind without namespaces.
+    pub namespace: String,
+    /// `metadata.name`.
+    pub name: String,
+}
+
+impl Key {
+    /// Reads a key of the store, `/mesh/config/GROUP/KIND/NAMESPACE/NAME`. `None` for any other.
+    pub fn parse(key: &[u8]) -> Option<Self> {
+        let mut parts = std::str::from_utf8(key).ok()?.strip_prefix(KEY_PREFIX)?.splitn(4, '/').map(str::to_owned);
+        Some(Self { group: parts.next()?, kind: parts.next()?, namespace: parts.next()?, name: parts.next()? })
+    }
+
+    /// The key in the store.
+    pub fn path(&self) -> String {
+        format!("{KEY_PREFIX}{}/{}/{}/{}", self.group, self.kind, self.namespace, self.name)
+    }
+
+    /// `None` if this release does not know its kind.
+    pub fn id(&self) -> Option<Id> {
+        let kind = Kind::of_name(&self.group, &self.kind).filter(|kind| kind.key_group() == self.group)?;
+        let id = Id::new(kind, &self.namespace, &self.name);
+        (id.namespace == self.namespace).then_some(id)
+    }
+}
+
+impl From<&Id> for Key {
+    fn from(Id { kind, namespace, name }: &Id) -> Self {
+        Self {
+            group: kind.key_group().to_owned(),
+            kind: kind.name().to_owned(),
+            namespace: namespace.clone(),
+            name: name.clone(),
+        }
+    }
+}
+
+impl fmt::Display for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let separator = if self.namespace.is_empty() { "" } else { "/" };
+        write!(f, "{} {}{separator}{}", self.kind, self.namespace, self.name)
+    }
+}
+
+/// The writer of a change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Author {
+    /// A caller of the mesh API, by SPIFFE ID.
+    Administrator(String),
+    /// The acceptance of an administrator's invitation to a cluster, by the name of that cluster.
+    Invitation(String),
+    /// The automatic rollback of an SLO, by `NAMESPACE/NAME` of its `Objective`.
+    Rollback(String),
+    /// A proxy that registers its workload, by SPIFFE ID.
+    Workload(String),
+    /// The link to another cluster, by the name of that cluster.
+    Peer(String),
+    /// A controller that mirrors another system, by its name.
+    Controller(String),
+}
+
+/// The kind of author that manages a resource. Other authors do not overwrite it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Owner {
+    /// Administrators, and what acts for them.
+    User,
+    /// The proxies that register workloads.
+    Registration,
+    /// The links to other clusters.
+    Federation,
+    /// The controller with this name.
+    Controller(String),
+}
+
+impl Author {
+    /// The owner of what it writes.
+    pub fn owner(&self) -> Owner {
+        match self {
+            Self::Administrator(_) | Self::Invitation(_) | Self::Rollback(_) => Owner::User,
+            Self::Workload(_) => Owner::Registration,
+            Self::Peer(_) => Owner::Federation,
+            Self::Controller(name) => Owner::Controller(name.clone()),
+        }
+    }
+}
+
+impl fmt::Display for Owner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::User => f.write_str("user"),
+            Self::Registration => f.write_str("registration"),
+            Self::Federation => f.write_str("federation"),
+            Self::Controller(name) => write!(f, "controller/{name}"),
+        }
+    }
+}
+
+/// What the store keeps beside a resource. Unknown fields are ignored, so that a later release may add some.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Status {
+    /// The writer of the last change.
+    pub author: Option<Author>,
+    /// Why the newest version that a controller sent is invalid. The stored content is the last valid version.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub rejected: Vec<String>,
+    /// No version was ever valid. The stored content is the invalid one, and is not used.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub never_valid: bool,
+}
+
+/// What the store says about a key, beside its value.
+#[derive(Clone, Copy, Debug)]
+pub struct Version {
+    /// The revision that created it.
+    pub created: Revision,
+    /// The revision that last changed it.
+    pub modified: Revision,
+    /// 1 when it is created, and one more with each change.
+    pub generation: i64,
+    /// The lease with which it expires.
+    pub lease: Option<LeaseId>,
+}
+
+/// One value of the store.
+#[derive(Debug)]
+pub struct Record {
+    /// Its name.
+    pub key: Key,
+    /// Its revisions and lease.
+    pub version: Version,
+    /// Its author, and whether a later version was rejected.
+    pub status: Status,
+    /// The resource.
+    pub content: Result<Resource, UnreadableResource>,
+    /// What can be seen of an unreadable resource: its JSON, or null. Never that of a confidential kind.
+    remains: Value,
+}
+
+impl Record {
+    /// The value that the store keeps, before it is encrypted.
+    pub fn encode(resource: &Resource, status: &Status) -> String {
+        let mut json = resource.to_json();
+        json.pop();
+        format!("{json},\"status\":{}}}", json!(status))
+    }
+
+    /// Reads a value. `json`: the value, or why it cannot be decrypted.
+    pub fn decode(key: Key, version: Version, json: Result<&[u8], UnreadableResource>) -> Self {
+        #[derive(Deserialize)]
+        struct Envelope {
+            #[serde(default)]
+            status: Status,
+        }
+        let bytes = *json.as_ref().unwrap_or(&&[][..]);
+        let mut status = Status::default();
+        let content = json.and_then(|json| {
+            let id = key.id().ok_or(UnreadableResource::UnknownKind)?;
+            status = serde_json::from_slice::<Envelope>(json)?.status;
+            if status.never_valid {
+                return Err(UnreadableResource::NeverValid(status.rejected.join("; ")));
+            }
+            let resource = Resource::from_json(&id, json)?;
+            config_map::check_settings(&resource)?;
+            Ok(resource)
+        });
+        let is_confidential = key.id().is_some_and(|id| id.kind.is_confidential());
+        let content = content.map_err(|error| match error {
+            // The message may quote a value.
+            UnreadableResource::Json(_) if is_confidential => UnreadableResource::Confidential,
+            other => other,
+        });
+        let is_shown = content.is_err() && !is_confidential;
+        let remains = if is_shown { serde_json::from_slice(bytes).unwrap_or_default() } else { Value::Null };
+        Self { key, version, status, content, remains }
+    }
+
+    /// The resource with its revisions, if it can be read.
+    pub fn into_stored(self) -> Option<Stored> {
+        Some(Stored { resource: self.content.ok()?, created: self.version.created, modified: self.version.modified })
+    }
+
+    /// The kind of author that manages it.
+    pub fn owner(&self) -> Owner {
+        match &self.status.author {
+            Some(author) => author.owner(),
+            None if self.version.lease.is_some() => Owner::Registration,
+            None if self.key.id().is_some_and(|id| id.kind.is_learned()) => Owner::Federation,
+            None => Owner::User,
+        }
+    }
+
+    /// The document that people may see, without a status. That of an unreadable resource has at least its name, so it can be
+    /// passed to `mesh delete -f`.
+    pub fn document(&self) -> Value {
+        if let Ok(resource) = &self.content {
+            let mut shown = resource.clone();
+            shown.hide_secrets();
+            return serde_json::from_str(&shown.to_json()).unwrap_or_default();
+        }
+        let Key { group, kind, namespace, name } = &self.key;
+        let mut document =
+            if self.remains["metadata"].is_object() { self.remains.clone() } else { json!({"metadata": {}}) };
+        document["apiVersion"] = self.key.id().map_or_else(|| format!("{group}/v1"), |id| id.kind.api_version()).into();
+        document["kind"] = kind.as_str().into();
+        document["metadata"]["name"] = name.as_str().into();
+        document["metadata"]["namespace"] = namespace.as_str().into();
+        document
+    }
+}

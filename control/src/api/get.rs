@@ -1,0 +1,92 @@
+//! Reads resources for a client, with their status.
+//!
+//! - Only the keys that the request names are read, so the cost does not depend on the size of the mesh.
+
+use client::{Get, KeyValue};
+use config::{Compiled, Conditions, resource_name};
+use proto::mesh::{self, GetRequest, GetResponse};
+use resources::{Id, KEY_PREFIX, Key, Kind, KindFilter, Record};
+use serde_json::json;
+use tonic::Status;
+use types::{KeyRange, Revision};
+
+use super::{MeshApi, wire};
+use crate::{editor::blocking, status::status};
+
+/// The most unreadable resources that one response reports.
+const UNREADABLE_MAX: usize = 100;
+
+pub(super) async fn get(api: &MeshApi, request: GetRequest) -> Result<GetResponse, Status> {
+    let compiled = api.editor.newest().await.map_err(|error| status(&error))?;
+    let mut revision = Revision::new(request.revision);
+    let mut values: Vec<KeyValue> = Vec::new();
+    for range in ranges(&request, &compiled)? {
+        let found = api.client.get(Get { revision, ..Get::new(range) }).await.map_err(|error| status(&error))?;
+        // All ranges are read at the revision of the first.
+        revision = revision.or(Some(found.revision));
+        values.extend(found.kvs);
+    }
+    let cipher = api.cipher.clone();
+    let respond = move || {
+        let has_name =
+            |kv: &&KeyValue| request.name.is_empty() || Key::parse(&kv.key).is_some_and(|key| key.name == request.name);
+        let mut records: Vec<_> = values.iter().filter(has_name).filter_map(|kv| cipher.read(kv)).collect();
+        records.sort_by_cached_key(|record| (record.key.id(), record.key.clone()));
+        records.dedup_by(|left, right| left.key == right.key);
+        // Conditions are about the current configuration.
+        let conditions = (request.revision == 0).then(|| Conditions::new(&compiled, &records));
+        GetResponse {
+            revision: revision.map_or(0, Revision::get),
+            resources: records.iter().map(|record| resource(record, conditions.as_ref())).collect(),
+            unreadable: wire::problems(compiled.snapshot.unreadable().take(UNREADABLE_MAX).collect()),
+        }
+    };
+    blocking(respond).await.map_err(|error| status(&error))
+}
+
+/// The keys that a request names.
+fn ranges(GetRequest { kind, namespace, name, .. }: &GetRequest, compiled: &Compiled) -> Result<Vec<KeyRange>, Status> {
+    let of_kind = |kind: Kind| match (namespace.is_empty() && kind.is_namespaced(), Id::new(kind, namespace, name)) {
+        (true, _) => KeyRange::prefix(format!("{KEY_PREFIX}{}/{}/", kind.key_group(), kind.name())),
+        (false, id) if name.is_empty() => KeyRange::prefix(id.key()),
+        (false, id) => KeyRange::One(id.key().into()),
+    };
+    let mut ranges = Vec::new();
+    let mut words: Vec<_> = kind.split(',').map(str::trim).collect();
+    words.sort_unstable();
+    words.dedup();
+    for word in words {
+        let filter = KindFilter::parse(word);
+        let is_all = matches!(filter, Ok(KindFilter::All));
+        let unknown = compiled.snapshot.of_unknown_kinds().filter(|key| is_all || key.kind.eq_ignore_ascii_case(word));
+        let unknown: Vec<_> = unknown.collect();
+        match filter {
+            Ok(filter) => ranges.extend(Kind::ALL.iter().copied().filter(|kind| filter.contains(*kind)).map(of_kind)),
+            Err(error) if unknown.is_empty() => {
+                let separator = if error.suggestion.is_empty() { "" } else { ": " };
+                return Err(Status::invalid_argument(format!("{}{separator}{}", error.message, error.suggestion)));
+            }
+            Err(_) => {}
+        }
+        let in_namespace =
+            unknown.into_iter().filter(|key| namespace.is_empty() || [namespace, ""].contains(&&*key.namespace));
+        ranges.extend(in_namespace.map(|key| KeyRange::One(key.path().into())));
+    }
+    Ok(ranges)
+}
+
+/// A resource with its status, but without what nobody may read.
+fn resource(record: &Record, conditions: Option<&Conditions<'_>>) -> mesh::Resource {
+    let mut status = conditions.map_or_else(|| json!({}), |conditions| conditions.status(record));
+    status["owner"] = record.owner().to_string().into();
+    if let Some(author) = &record.status.author {
+        status["author"] = json!(author);
+    }
+    let mut document = record.document();
+    document["metadata"]["generation"] = record.version.generation.into();
+    document["status"] = status;
+    mesh::Resource {
+        json: document.to_string(),
+        ..resource_name(&record.key, record.version.created.get(), record.version.modified.get())
+    }
+}

@@ -1,0 +1,106 @@
+//! A change of one resource, and whether its author may make it.
+
+use resources::{Author, Key, Origin, Owner, Parsed, Problem, Record};
+use types::{LeaseId, Revision};
+
+/// Creates, replaces or deletes one resource.
+#[derive(Clone, Debug)]
+pub struct Change {
+    pub(super) key: Key,
+    /// `None` deletes the resource.
+    pub(super) put: Option<Parsed>,
+    origin: Origin,
+    /// The revision that must have changed the resource last; 0 if it must not exist.
+    expected: Option<i64>,
+    pub(super) lease: Option<LeaseId>,
+    /// Whether the resource to delete may be gone already.
+    pub(super) is_optional: bool,
+}
+
+impl Change {
+    /// Creates or replaces a resource. That of a document has its lines in problems, and honours its `resourceVersion`.
+    pub fn put(resource: impl Into<Parsed>) -> Self {
+        let parsed = resource.into();
+        let change = Self::delete_document(&parsed);
+        Self { put: Some(parsed), ..change }
+    }
+
+    /// Deletes a resource. In a strict commit it has to exist.
+    pub fn delete(key: impl Into<Key>) -> Self {
+        Self { key: key.into(), put: None, origin: Origin::default(), expected: None, lease: None, is_optional: false }
+    }
+
+    /// Deletes the resource that a document names, if it still has the document's `resourceVersion`.
+    pub(crate) fn delete_document(parsed: &Parsed) -> Self {
+        Self { origin: parsed.origin.clone(), ..Self::delete(&parsed.resource.id) }
+    }
+
+    /// Makes the change only if `revision` has changed the resource last. `None`: only if it does not exist.
+    #[must_use]
+    pub fn if_revision(self, revision: Option<Revision>) -> Self {
+        Self { expected: Some(revision.map_or(0, Revision::get)), ..self }
+    }
+
+    /// Lets the resource expire with a lease.
+    #[must_use]
+    pub fn with_lease(self, lease: LeaseId) -> Self {
+        Self { lease: Some(lease), ..self }
+    }
+
+    /// Lets a deletion succeed if the resource does not exist.
+    #[must_use]
+    pub(crate) fn optional(self, is_optional: bool) -> Self {
+        Self { is_optional, ..self }
+    }
+
+    /// About the bytes that it writes to the store.
+    pub fn bytes(&self) -> usize {
+        self.put.as_ref().map_or(0, |parsed| self.key.path().len() + parsed.resource.to_json().len())
+    }
+
+    pub(super) fn problem(&self, field: &str, message: String, suggestion: impl Into<String>) -> Problem {
+        self.origin.problem(&self.key, field, message, suggestion.into())
+    }
+
+    /// Whether the store has this change already. Then it needs no check, so a call whose response was lost may be repeated.
+    pub(super) fn is_stored(&self, current: &Record, author: &Author) -> bool {
+        let Some(parsed) = &self.put else { return false };
+        let has_content = current.content.as_ref().is_ok_and(|stored| *stored == parsed.resource);
+        // An administrator who applies the output of `mesh get all` must not make registered workloads permanent.
+        let is_copy = author.owner() == Owner::User && current.version.lease.is_some();
+        let is_own = author.owner() == current.owner() && self.lease == current.version.lease;
+        has_content && current.status.rejected.is_empty() && (is_own || is_copy)
+    }
+
+    /// Checks the owner. Administrators may take over what a workload has registered, and may delete what cannot be read.
+    pub(super) fn check_owner(&self, current: Option<&Record>, author: &Author) -> Result<(), Box<Problem>> {
+        let is_learned = self.key.id().is_some_and(|id| id.kind.is_learned());
+        let owner = current.map_or_else(|| if is_learned { Owner::Federation } else { author.owner() }, Record::owner);
+        let is_repair = self.put.is_none() && current.is_some_and(|record| record.content.is_err());
+        if owner == author.owner() || (author.owner() == Owner::User && (owner == Owner::Registration || is_repair)) {
+            return Ok(());
+        }
+        let suggestion = match &owner {
+            Owner::Federation => "change the ServiceExport in the other cluster, or the ClusterPeer here",
+            Owner::Controller(_) => "change it where that controller reads it",
+            Owner::User | Owner::Registration => "use another name",
+        };
+        Err(self.problem("metadata.name", format!("{} belongs to the owner {owner}", self.key), suggestion).into())
+    }
+
+    /// Checks that the resource has not been changed since the author read it.
+    pub(super) fn check_revision(&self, current: Option<&Record>) -> Result<(), Box<Problem>> {
+        let actual = current.map_or(0, |record| record.version.modified.get()).to_string();
+        // A document may be applied to another mesh, which lacks the resource.
+        let of_document = || self.origin.expected_version().filter(|_| current.is_some());
+        let Some(expected) = self.expected.map(|revision| revision.to_string()).or_else(of_document) else {
+            return Ok(());
+        };
+        if expected == actual {
+            return Ok(());
+        }
+        let message = format!("{} has been modified: its resourceVersion is {actual}, not {expected}", self.key);
+        let suggestion = "get it again and repeat the edit, or remove resourceVersion to overwrite it";
+        Err(self.problem("metadata.resourceVersion", message, suggestion).into())
+    }
+}

@@ -1,0 +1,265 @@
+//! The one write path of the configuration: [`Editor::commit`].
+//!
+//! Owns: every write below `/mesh/config/`, for administrators, registration, federation and rollbacks alike.
+//! In:   typed changes, their author, and a [`Mode`].
+//! Out:  transactions of the store; an [`Outcome`].
+//!
+//! - Each write compares the revision of the value that it replaces, so no concurrent change is lost.
+//! - A strict commit is validated against the configuration that this member has compiled, once that has the last strict
+//!   commit. So its cost does not depend on the size of the mesh. If the compiled configuration stays behind, all resources
+//!   are read from the store: a configuration that cannot be compiled can still be repaired.
+//! - A per-object commit looks at no other resource. So it waits for no compilation, and many run at the same time.
+//! - Unchanged resources are not written.
+
+mod change;
+mod plan;
+mod transactions;
+
+use std::{sync::Arc, time::Duration};
+
+use client::{Client, ClientError, Code, Comparison, Get, KeyValue, Txn};
+use config::{Compiled, Dependents, Mesh};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use resources::{Author, Id, Problem, Record};
+use tokio::{
+    sync::{Mutex, watch},
+    time::timeout,
+};
+use types::{Revision, TrustDomain};
+
+use crate::{cipher::Cipher, schemas::OlderMembers, source};
+use plan::{Plan, Planner};
+use transactions::{Guard, batches, last_change, store};
+
+pub use change::Change;
+
+/// How often a commit is planned again because of other clients' changes, before it fails.
+const ATTEMPTS: usize = 16;
+/// How long a call waits until this member has compiled the last change.
+const COMPILE_TIMEOUT: Duration = Duration::from_secs(3);
+/// A commit that writes this many resources indexes them itself, so that the next small one does not pay for that.
+const MANY_WRITES: usize = 100;
+/// Reads of one commit that run at the same time. The store confirms them with one round trip to the leader.
+const READS_AT_ONCE: usize = 64;
+
+/// What a commit does with invalid changes.
+#[derive(Clone, Debug)]
+pub enum Mode {
+    /// For people: the changes are validated together with the stored configuration, and all or none are stored.
+    Strict {
+        /// Only validates.
+        dry_run: bool,
+        /// Refuses a change after which a reference cannot be resolved. Otherwise that is a warning and a condition.
+        require_references: bool,
+    },
+    /// For controllers, whose source has accepted the changes already. Each change is validated by itself. An invalid resource
+    /// keeps its last valid version, and is marked. Conflicts and missing references become conditions.
+    PerObject {
+        /// Each transaction is made only if these hold, such as the lock of a leader.
+        fence: Vec<Comparison>,
+    },
+}
+
+impl Mode {
+    /// A strict commit that stores its changes, and only warns of missing references.
+    pub const STRICT: Self = Self::Strict { dry_run: false, require_references: false };
+    /// A per-object commit without a fence.
+    pub const PER_OBJECT: Self = Self::PerObject { fence: Vec::new() };
+}
+
+/// The result of a commit.
+#[derive(Debug, Default)]
+pub struct Outcome {
+    /// The new revision; `None` if nothing was stored.
+    pub revision: Option<Revision>,
+    /// What has happened to each resource without a problem.
+    pub changes: Vec<proto::mesh::Change>,
+    /// Why changes are refused. A strict commit with any has stored nothing.
+    pub problems: Vec<Problem>,
+    /// What is stored, but has no effect, or another one than it seems.
+    pub warnings: Vec<Problem>,
+}
+
+/// Validates and stores changes of the configuration. Clones share one queue of strict commits.
+#[derive(Clone, Debug)]
+pub struct Editor {
+    client: Client,
+    cipher: Cipher,
+    /// The most comparisons, and the most operations, in one transaction of the store.
+    txn_ops_max: usize,
+    trust_domain: TrustDomain,
+    compiled: watch::Receiver<Option<Arc<Compiled>>>,
+    /// The configuration that the last strict commit used. The lock is their queue: of two at once, one would fail.
+    known: Arc<Mutex<Option<Arc<Dependents>>>>,
+}
+
+impl Editor {
+    pub(crate) fn new(source: &source::Source, txn_ops_max: usize) -> Self {
+        Self {
+            client: source.client.clone(),
+            cipher: source.cipher.clone(),
+            txn_ops_max,
+            trust_domain: source.trust_domain.clone(),
+            compiled: source.publish.subscribe(),
+            known: Arc::default(),
+        }
+    }
+
+    /// Validates `changes` and stores them, with `author` as the last writer of each. No two may name the same resource.
+    ///
+    /// # Errors
+    /// The store has failed, other clients kept changing the same resources, or the fence does not hold. Invalid changes are no
+    /// error: they are the [`Outcome::problems`].
+    pub async fn commit(&self, changes: Vec<Change>, author: Author, mode: Mode) -> Result<Outcome, ClientError> {
+        let older_members = OlderMembers::find(&self.client, self.compiled()).await;
+        let planner = Arc::new(Planner { changes, author, older_members, cipher: self.cipher.clone() });
+        let outcome = match mode {
+            Mode::Strict { dry_run, require_references } => {
+                self.commit_strict(&planner, dry_run, require_references).await?
+            }
+            Mode::PerObject { fence } => self.commit_per_object(&planner, &fence).await?,
+        };
+        let text = "other clients kept changing the configuration at the same time, try again";
+        outcome.ok_or_else(|| ClientError::Refused { code: Code::Aborted, text: text.to_owned() })
+    }
+
+    /// Reads one resource from the store, which may be ahead of the compiled configuration. `revision`: `None` is the newest.
+    ///
+    /// # Errors
+    /// The store has failed, or has compacted the revision.
+    pub async fn get(&self, id: &Id, revision: Option<Revision>) -> Result<Option<Record>, ClientError> {
+        Ok(self.read(Get { revision, ..Get::key(id.key()) }).await?.pop())
+    }
+
+    /// The resources in a range of keys.
+    pub(crate) async fn read(&self, range: Get) -> Result<Vec<Record>, ClientError> {
+        Ok(self.client.get(range).await?.kvs.iter().filter_map(|kv| self.cipher.read(kv)).collect())
+    }
+
+    /// The configuration with all strict commits so far.
+    pub(crate) async fn newest(&self) -> Result<Arc<Compiled>, ClientError> {
+        if let Some(compiled) = self.compiled_at(last_change(&self.client).await?).await {
+            return Ok(compiled);
+        }
+        let snapshot = source::load(&self.client, &self.cipher).await?;
+        let trust_domain = self.trust_domain.clone();
+        blocking(move || Arc::new(Compiled::new(snapshot, &trust_domain, None))).await
+    }
+
+    async fn commit_strict(
+        &self,
+        planner: &Arc<Planner>,
+        dry_run: bool,
+        require_references: bool,
+    ) -> Result<Option<Outcome>, ClientError> {
+        let mut known = self.known.lock().await;
+        let mut outdated = None;
+        for _ in 0..ATTEMPTS {
+            let revision = last_change(&self.client).await?.max(outdated.map(Revision::next));
+            let before = match self.dependents_at(revision, &mut known).await? {
+                Some(compiled) => compiled,
+                None => self.load().await?,
+            };
+            let validated = before.mesh.snapshot.revision;
+            let plan = self
+                .plan(planner, move |planner, current| planner.strict(current, &before, require_references))
+                .await?;
+            let batches = batches(&plan.writes, self.txn_ops_max.saturating_sub(1));
+            if dry_run {
+                return Ok(Some(plan.outcome(&batches, &[])));
+            }
+            if let Some(revisions) = store(&self.client, &batches, Guard::ValidatedAt(validated)).await? {
+                if plan.writes.len() >= MANY_WRITES {
+                    // The change is stored. If indexing fails, the next commit says so.
+                    let _indexed = self.dependents_at(revisions.last().copied(), &mut known).await;
+                }
+                return Ok(Some(plan.outcome(&batches, &revisions)));
+            }
+            outdated = Some(validated);
+        }
+        Ok(None)
+    }
+
+    async fn commit_per_object(
+        &self,
+        planner: &Arc<Planner>,
+        fence: &[Comparison],
+    ) -> Result<Option<Outcome>, ClientError> {
+        for _ in 0..ATTEMPTS {
+            let plan = self.plan(planner, Planner::per_object).await?;
+            let batches = batches(&plan.writes, self.txn_ops_max.saturating_sub(fence.len()));
+            if let Some(revisions) = store(&self.client, &batches, Guard::Fence(fence)).await? {
+                return Ok(Some(plan.outcome(&batches, &revisions)));
+            }
+            if !self.client.txn(fence.iter().cloned().fold(Txn::new(), Txn::when)).await?.succeeded {
+                let text = "another member has taken over, or the reason for this change is gone".to_owned();
+                return Err(ClientError::Refused { code: Code::FailedPrecondition, text });
+            }
+        }
+        Ok(None)
+    }
+
+    /// Reads what the store has for each change, and lets `decide` plan the writes.
+    async fn plan(
+        &self,
+        planner: &Arc<Planner>,
+        decide: impl FnOnce(&Planner, &[Option<Record>]) -> Plan + Send + 'static,
+    ) -> Result<Plan, ClientError> {
+        let keys: Vec<_> = planner.changes.iter().map(|change| change.key.path()).collect();
+        let read = |key| async move { self.client.get(Get::key(key)).await.map(|mut found| found.kvs.pop()) };
+        let values: Vec<Option<KeyValue>> = stream::iter(keys).map(read).buffered(READS_AT_ONCE).try_collect().await?;
+        let planner = planner.clone();
+        blocking(move || {
+            let current: Vec<_> = values.iter().map(|value| planner.cipher.read(value.as_ref()?)).collect();
+            decide(&planner, &current)
+        })
+        .await
+    }
+
+    fn compiled(&self) -> Option<Arc<Compiled>> {
+        self.compiled.borrow().clone()
+    }
+
+    /// The configuration at `revision` or a later one. `None` if that is not compiled in time.
+    async fn compiled_at(&self, revision: Option<Revision>) -> Option<Arc<Compiled>> {
+        let mut compiled = self.compiled.clone();
+        let is_recent = |now: &Option<Arc<Compiled>>| now.as_ref().is_some_and(|now| Some(now.revision()) >= revision);
+        timeout(COMPILE_TIMEOUT, async { compiled.wait_for(is_recent).await.ok()?.clone() }).await.ok()?
+    }
+
+    /// Brings `known` to `revision` or a later one, and returns it. `None` if that is not compiled in time.
+    async fn dependents_at(
+        &self,
+        revision: Option<Revision>,
+        known: &mut Option<Arc<Dependents>>,
+    ) -> Result<Option<Arc<Dependents>>, ClientError> {
+        let Some(compiled) = self.compiled_at(revision).await else { return Ok(None) };
+        let earlier = known.take().and_then(Arc::into_inner);
+        let trust_domain = self.trust_domain.clone();
+        let followed = blocking(move || match earlier {
+            Some(mut dependents) => {
+                dependents.follow(Mesh::clone(&compiled));
+                dependents
+            }
+            None => Dependents::new(Mesh::clone(&compiled), &trust_domain),
+        });
+        *known = Some(Arc::new(followed.await?));
+        Ok(known.clone())
+    }
+
+    async fn load(&self) -> Result<Arc<Dependents>, ClientError> {
+        let snapshot = source::load(&self.client, &self.cipher).await?;
+        let trust_domain = self.trust_domain.clone();
+        blocking(move || Arc::new(Dependents::new(Mesh::new(snapshot, None), &trust_domain))).await
+    }
+}
+
+/// Runs work that takes seconds for a large file, without delaying the proxies' streams.
+pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, ClientError> {
+    let failed =
+        |error| ClientError::Refused { code: Code::Internal, text: format!("the control plane has failed: {error}") };
+    tokio::task::spawn_blocking(work).await.map_err(failed)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,215 @@
+//! Validates the changes of a commit, and plans their writes. Nothing here waits or touches the store.
+
+use std::collections::HashMap;
+
+use config::{Dependents, Snapshot, Verdict, resource_name, validate_affected};
+use proto::mesh::change::Action;
+use resources::{
+    Author, CipherError, Key, Kind, Parsed, Problem, Record, Resource, Status, Stored, Version, did_you_mean,
+};
+use types::Revision;
+
+use super::{
+    Change, Outcome,
+    transactions::{TXN_BYTES_MAX, Write},
+};
+use crate::{cipher::Cipher, schemas::OlderMembers};
+
+/// The most problems that are stored in the mark of an invalid resource, and the characters of each.
+const MARKED_PROBLEMS_MAX: usize = 8;
+const MARKED_CHARACTERS_MAX: usize = 512;
+
+/// The inputs of a commit, which stay the same over its attempts.
+pub(super) struct Planner {
+    pub(super) changes: Vec<Change>,
+    pub(super) author: Author,
+    pub(super) older_members: OlderMembers,
+    pub(super) cipher: Cipher,
+}
+
+/// What one attempt of a commit does.
+#[derive(Default)]
+pub(super) struct Plan {
+    /// In the order in which several transactions would store them.
+    pub(super) writes: Vec<Write>,
+    actions: Vec<(Key, Action, Option<Version>)>,
+    problems: Vec<Problem>,
+    warnings: Vec<Problem>,
+}
+
+impl Planner {
+    /// All changes or none. `current`: what the store has for each change.
+    pub(super) fn strict(&self, current: &[Option<Record>], known: &Dependents, require_references: bool) -> Plan {
+        let before = &known.mesh.snapshot;
+        let mut plan = Plan::default();
+        for (change, current) in self.changes.iter().zip(current) {
+            let planned = match (&change.put, current) {
+                (None, None) if !change.is_optional => Err(not_found(change, before).into()),
+                _ => self.add(change, current.as_ref(), &mut plan),
+            };
+            plan.problems.extend(planned.err().map(|problem| *problem));
+        }
+        if plan.problems.is_empty() {
+            let parsed: Vec<Parsed> = self.changes.iter().filter_map(|change| change.put.clone()).collect();
+            let Verdict { problems, unresolved, warnings } = validate_affected(&parsed, known, self.result(before));
+            plan.problems = problems;
+            plan.warnings = warnings;
+            if require_references { &mut plan.problems } else { &mut plan.warnings }.extend(unresolved);
+        }
+        if !plan.problems.is_empty() {
+            return Plan { problems: plan.problems, ..Plan::default() };
+        }
+        plan.writes.sort_by_cached_key(stage);
+        plan
+    }
+
+    /// Each change by itself, in their order.
+    pub(super) fn per_object(&self, current: &[Option<Record>]) -> Plan {
+        let mut plan = Plan::default();
+        for (change, current) in self.changes.iter().zip(current) {
+            let [mut mistakes, warnings] = change.put.as_ref().map(Parsed::validate).unwrap_or_default();
+            mistakes.extend(self.older_members.problem(change.put.as_ref()));
+            let planned = match &change.put {
+                Some(parsed) if !mistakes.is_empty() => {
+                    self.mark(change, &parsed.resource, current.as_ref(), &mistakes, &mut plan)
+                }
+                _ => self.add(change, current.as_ref(), &mut plan),
+            };
+            plan.problems.extend(mistakes.into_iter().chain(planned.err().map(|problem| *problem)));
+            plan.warnings.extend(warnings);
+        }
+        plan
+    }
+
+    fn add(&self, change: &Change, current: Option<&Record>, plan: &mut Plan) -> Result<(), Box<Problem>> {
+        let action = match (&change.put, current) {
+            (None, None) => return Ok(()),
+            (_, Some(current)) if change.is_stored(current, &self.author) => Action::Unchanged,
+            (Some(_), Some(_)) => Action::Updated,
+            (Some(_), None) => Action::Created,
+            (None, Some(_)) => Action::Deleted,
+        };
+        if action != Action::Unchanged {
+            self.older_members.problem(change.put.as_ref()).map_or(Ok(()), |problem| Err(Box::new(problem)))?;
+            let status = Status { author: Some(self.author.clone()), ..Status::default() };
+            plan.writes.push(self.write(
+                change,
+                change.put.as_ref().map(|parsed| &parsed.resource),
+                &status,
+                current,
+            )?);
+        }
+        plan.actions.push((change.key.clone(), action, current.map(|record| record.version)));
+        Ok(())
+    }
+
+    /// Stores why a resource is invalid, beside its last valid version. Without one, the invalid version is stored, but not used.
+    fn mark(
+        &self,
+        change: &Change,
+        invalid: &Resource,
+        current: Option<&Record>,
+        mistakes: &[Problem],
+        plan: &mut Plan,
+    ) -> Result<(), Box<Problem>> {
+        let text = |problem: &Problem| {
+            format!("{}: {}", problem.field, problem.message).chars().take(MARKED_CHARACTERS_MAX).collect()
+        };
+        let valid = current.and_then(|record| record.content.as_ref().ok());
+        let status = Status {
+            author: Some(self.author.clone()),
+            rejected: mistakes.iter().take(MARKED_PROBLEMS_MAX).map(text).collect(),
+            never_valid: valid.is_none(),
+        };
+        // A resource with an invalid name has no key.
+        let has_key =
+            mistakes.iter().all(|problem| !["metadata.name", "metadata.namespace"].contains(&&*problem.field));
+        // What only this member cannot read is the last valid version for the others.
+        let is_unreadable = current.is_some_and(|record| record.content.is_err() && !record.status.never_valid);
+        if has_key && !is_unreadable && current.is_none_or(|record| record.status != status) {
+            plan.writes.push(self.write(change, valid.or(Some(invalid)), &status, current)?);
+        }
+        Ok(())
+    }
+
+    fn write(
+        &self,
+        change: &Change,
+        resource: Option<&Resource>,
+        status: &Status,
+        current: Option<&Record>,
+    ) -> Result<Write, Box<Problem>> {
+        change.check_owner(current, &self.author)?;
+        change.check_revision(current)?;
+        let value = resource.map(|resource| self.cipher.write(resource, status)).transpose();
+        let value = value.map_err(|CipherError(message)| change.problem("", message, ""))?;
+        let replaces = current.map(|record| record.version.modified);
+        let write = Write { key: change.key.clone(), value, lease: change.lease, replaces };
+        if write.bytes() > TXN_BYTES_MAX {
+            let message = format!("it takes {} bytes in the store, and the limit is {TXN_BYTES_MAX}", write.bytes());
+            return Err(change.problem("", message, "").into());
+        }
+        Ok(write)
+    }
+
+    /// The configuration after the changes.
+    fn result(&self, before: &Snapshot) -> Snapshot {
+        let mut after = before.clone();
+        after.revision = before.revision.next();
+        for change in &self.changes {
+            match &change.put {
+                Some(Parsed { resource, .. }) => {
+                    let created = before.get(&resource.id).map_or(after.revision, |stored| stored.created);
+                    after.replace(Stored { resource: resource.clone(), created, modified: after.revision });
+                }
+                None => after.delete(&change.key),
+            }
+        }
+        after
+    }
+}
+
+impl Plan {
+    /// The result, once each batch of writes is stored at its revision. A dry run has no revisions.
+    pub(super) fn outcome(&self, batches: &[&[Write]], revisions: &[Revision]) -> Outcome {
+        let mut warnings = self.warnings.clone();
+        if batches.len() > 1 {
+            let message = format!(
+                "{} changed resources take {} transactions, so they do not take effect at once",
+                self.writes.len(),
+                batches.len()
+            );
+            warnings.push(Problem { message, ..Problem::default() });
+        }
+        let written =
+            batches.iter().zip(revisions).flat_map(|(batch, at)| batch.iter().map(|write| (&write.key, at.get())));
+        let written: HashMap<_, _> = written.collect();
+        let report = |(key, action, version): &(Key, Action, Option<Version>)| {
+            let now = written.get(key).copied().unwrap_or_default();
+            let created = version.map_or(now, |version| version.created.get());
+            let modified =
+                version.filter(|_| *action == Action::Unchanged).map_or(now, |version| version.modified.get());
+            proto::mesh::Change { action: (*action).into(), resource: Some(resource_name(key, created, modified)) }
+        };
+        let changes = self.actions.iter().map(report).collect();
+        Outcome { revision: revisions.last().copied(), changes, problems: self.problems.clone(), warnings }
+    }
+}
+
+/// Orders writes: policies, then services, then the routes that use them. Deletions follow in the reverse order.
+fn stage(write: &Write) -> u8 {
+    let stage = match write.key.id().map(|id| id.kind) {
+        Some(Kind::VirtualService | Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute | Kind::TcpRoute) => 2,
+        kind => u8::from(kind.is_some_and(Kind::has_references)),
+    };
+    if write.value.is_some() { stage } else { u8::MAX - stage }
+}
+
+/// The problem of deleting a resource that does not exist.
+fn not_found(change: &Change, before: &Snapshot) -> Problem {
+    let Key { kind, namespace, name, .. } = &change.key;
+    let siblings =
+        before.iter().map(|stored| stored.id()).filter(|id| id.kind.name() == kind && id.namespace == *namespace);
+    let suggestion = did_you_mean(name, siblings.map(|id| id.name.as_str()));
+    change.problem("", format!("there is no {}", change.key), suggestion)
+}

@@ -1,0 +1,106 @@
+//! Writes a validated change to the store.
+//!
+//! - Every transaction of a strict commit also writes the key [`LAST_CHANGE`], and fails if another commit has written it
+//!   since the validation. So one comparison stands for all resources that the change was validated against.
+//! - A change is one transaction, unless it exceeds the store's limits for one.
+
+use client::{Client, ClientError, Compare, Comparison, Get, Op, Put, Txn};
+use resources::Key;
+use types::{LeaseId, Revision};
+
+/// Its revision is that of the last change by a strict commit. It has no value.
+const LAST_CHANGE: &str = "/mesh/last-change";
+/// The most bytes of keys and values in one transaction. A member accepts 7 MiB from its control plane.
+pub(super) const TXN_BYTES_MAX: usize = 6 << 20;
+
+/// The revision of the last change by a strict commit; `None` if there was none.
+pub(super) async fn last_change(client: &Client) -> Result<Option<Revision>, ClientError> {
+    Ok(client.get(Get::key(LAST_CHANGE)).await?.kvs.first().map(|kv| kv.mod_revision))
+}
+
+/// The new state of one resource.
+#[derive(Debug)]
+pub(super) struct Write {
+    pub(super) key: Key,
+    /// `None` deletes it.
+    pub(super) value: Option<Vec<u8>>,
+    pub(super) lease: Option<LeaseId>,
+    /// The revision of the state that it replaces. Per-object commits do not write [`LAST_CHANGE`].
+    pub(super) replaces: Option<Revision>,
+}
+
+impl Write {
+    /// Its share of a transaction.
+    pub(super) fn bytes(&self) -> usize {
+        2 * self.key.path().len() + self.value.as_ref().map_or(0, Vec::len)
+    }
+}
+
+/// Divides writes into as few transactions as possible, and keeps their order.
+pub(super) fn batches(mut writes: &[Write], writes_max: usize) -> Vec<&[Write]> {
+    let mut batches = Vec::new();
+    while !writes.is_empty() {
+        let mut bytes = 0;
+        let fitting = writes.iter().take(writes_max).take_while(|write| {
+            bytes += write.bytes();
+            bytes <= TXN_BYTES_MAX
+        });
+        let (batch, rest) = writes.split_at(fitting.count().max(1));
+        batches.push(batch);
+        writes = rest;
+    }
+    batches
+}
+
+/// What must hold for a transaction, beside the revisions of the values that it replaces.
+#[derive(Clone, Copy)]
+pub(super) enum Guard<'a> {
+    /// No strict commit has followed this revision.
+    ValidatedAt(Revision),
+    Fence(&'a [Comparison]),
+}
+
+/// Stores batches. Returns the revision of each; `None` if a comparison has failed, and nothing was stored.
+///
+/// # Errors
+/// The store failed, or only the first batches were stored.
+pub(super) async fn store(
+    client: &Client,
+    batches: &[&[Write]],
+    guard: Guard<'_>,
+) -> Result<Option<Vec<Revision>>, ClientError> {
+    let mut revisions = Vec::new();
+    for batch in batches {
+        let reason = match client.txn(transaction(batch, guard, revisions.last().copied())).await {
+            Ok(response) if response.succeeded => {
+                revisions.push(response.revision);
+                continue;
+            }
+            failed if revisions.is_empty() => return failed.map(|_| None),
+            Ok(_) => "another client changed the configuration".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        let (done, all) = (revisions.len(), batches.len());
+        let text = format!(
+            "this large change stopped after {done} of its {all} transactions: {reason}. Repeat it for the rest"
+        );
+        return Err(ClientError::Refused { code: client::Code::Aborted, text });
+    }
+    Ok(Some(revisions))
+}
+
+/// `previous`: the revision of the commit's last transaction, if this is not its first.
+fn transaction(writes: &[Write], guard: Guard<'_>, previous: Option<Revision>) -> Txn {
+    let txn = writes.iter().fold(Txn::new(), |txn, Write { key, value, lease, replaces }| {
+        let put = |value| Op::Put(Put { lease: *lease, ..Put::new(key.path(), value) });
+        let op = value.clone().map_or_else(|| Op::delete(key.path()), put);
+        txn.when(Compare::mod_revision(key.path()).equal(replaces.map_or(0, Revision::get))).then(op)
+    });
+    match guard {
+        Guard::Fence(fence) => fence.iter().cloned().fold(txn, Txn::when),
+        Guard::ValidatedAt(validated) => {
+            let is_latest = Compare::mod_revision(LAST_CHANGE).less(previous.unwrap_or(validated).next().get());
+            txn.when(is_latest).then(Op::put(LAST_CHANGE, ""))
+        }
+    }
+}

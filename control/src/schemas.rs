@@ -1,0 +1,58 @@
+//! Keeps new kinds and fields out of the store until every member can read them.
+//!
+//! Owns: the schema of this member below [`KEY_PREFIX`].
+//!
+//! - Each member publishes the kinds, fields and enum values that it knows. The schema stays while the member is down, since it
+//!   will read the store again. It counts no more once the member is removed from the cluster.
+//! - A member that is older than a stored resource all the same, after a downgrade or a restore, fails closed.
+
+use std::sync::Arc;
+
+use client::{Client, ClientError, Get, Op};
+use config::Compiled;
+use resources::{Parsed, Problem, SCHEMA, SchemaGap};
+
+/// It begins as the prefix of the configuration, so that one watch has both. The ID of the member follows.
+const KEY_PREFIX: &str = "/mesh/config-schemas/";
+
+/// The ID of the member in the key of a schema.
+pub(crate) fn member_of_key(key: &[u8]) -> Option<&str> {
+    std::str::from_utf8(key).ok()?.strip_prefix(KEY_PREFIX)
+}
+
+/// The operation that publishes the schema of this member. `None` if the store has it.
+pub(crate) async fn publish(client: &Client, member: &str) -> Result<Option<Op>, ClientError> {
+    let key = format!("{KEY_PREFIX}{member}");
+    let is_stored = client.get(Get::key(key.clone())).await?.kvs.iter().any(|kv| kv.value == SCHEMA);
+    Ok((!is_stored).then(|| Op::put(key, SCHEMA)))
+}
+
+/// The members that cannot read all that this one can, each with its name. Outside of a rolling upgrade there are none.
+#[derive(Debug, Default)]
+pub(crate) struct OlderMembers(Vec<(String, SchemaGap)>);
+
+impl OlderMembers {
+    /// Those whose schemas `compiled` has. If the store does not list its members, all count as present.
+    pub(crate) async fn find(client: &Client, compiled: Option<Arc<Compiled>>) -> Self {
+        let gaps = compiled.map(|compiled| compiled.snapshot.schema_gaps.clone()).unwrap_or_default();
+        if gaps.is_empty() {
+            return Self::default();
+        }
+        let members = client.member_list().await.ok().map(|list| list.members);
+        let name = |id: &String| match &members {
+            Some(members) => {
+                members.iter().find(|member| format!("{:x}", member.id) == *id).map(|member| member.name.clone())
+            }
+            None => Some(id.clone()),
+        };
+        Self(gaps.iter().filter_map(|(id, gap)| Some((name(id)?, gap.clone()))).collect())
+    }
+
+    /// The problem of storing a resource that one of them could not read.
+    pub(crate) fn problem(&self, parsed: Option<&Parsed>) -> Option<Problem> {
+        let Parsed { resource, origin, .. } = parsed?;
+        let (member, field) = self.0.iter().find_map(|(member, gap)| Some((member, gap.first_used(resource)?)))?;
+        let message = format!("the member {member} runs an earlier release, which does not know this");
+        Some(origin.problem(&resource.id, field, message, "upgrade all members first".to_owned()))
+    }
+}
