@@ -2,14 +2,12 @@
 
 use crate::{
     Client, ClientError, Header, Password,
-    transport::{Link, Retry},
+    transport::{Retry, rpc},
 };
 use proto::{
     authpb,
     etcdserverpb::{self as pb, auth_client::AuthClient},
 };
-use std::future::Future;
-use tonic::{Response, Status};
 use types::{KeyRange, Revision};
 
 /// Whether authentication is enabled.
@@ -91,28 +89,6 @@ pub struct RoleGetResponse {
     pub permissions: Vec<Permission>,
 }
 
-/// Responses with nothing but a header.
-trait Acknowledgement {
-    fn header(self) -> Option<pb::ResponseHeader>;
-}
-
-macro_rules! acknowledgements {
-    ($($name:ident)*) => {
-        $(impl Acknowledgement for pb::$name {
-            fn header(self) -> Option<pb::ResponseHeader> {
-                self.header
-            }
-        })*
-    };
-}
-
-acknowledgements! {
-    AuthEnableResponse AuthDisableResponse AuthUserAddResponse AuthUserDeleteResponse AuthUserChangePasswordResponse
-    AuthUserGrantRoleResponse AuthUserRevokeRoleResponse AuthRoleAddResponse AuthRoleDeleteResponse
-    AuthRoleGrantPermissionResponse AuthRoleRevokePermissionResponse
-}
-
-type Auth = AuthClient<Link>;
 type Acknowledged = Result<(Header, Revision), ClientError>;
 
 /// etcd's `Auth` service. Changes return the responding member and the store's revision. They fail with
@@ -123,8 +99,8 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`] if it has not.
     pub async fn auth_enable(&self) -> Acknowledged {
-        let enable = |mut auth: Auth, request| async move { auth.auth_enable(request).await };
-        self.change(pb::AuthEnableRequest {}, enable).await
+        let response = rpc!(self, Retry::IfUnsent, AuthClient::auth_enable(pb::AuthEnableRequest {}))?;
+        Header::with_revision(response.header, None)
     }
 
     /// Disables authentication.
@@ -132,8 +108,8 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn auth_disable(&self) -> Acknowledged {
-        let disable = |mut auth: Auth, request| async move { auth.auth_disable(request).await };
-        self.change(pb::AuthDisableRequest {}, disable).await
+        let response = rpc!(self, Retry::IfUnsent, AuthClient::auth_disable(pb::AuthDisableRequest {}))?;
+        Header::with_revision(response.header, None)
     }
 
     /// Whether authentication is enabled.
@@ -141,8 +117,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn auth_status(&self) -> Result<AuthStatusResponse, ClientError> {
-        let status = |mut auth: Auth, request| async move { auth.auth_status(request).await };
-        let response = self.ask(pb::AuthStatusRequest {}, status).await?;
+        let response = rpc!(self, Retry::Always, AuthClient::auth_status(pb::AuthStatusRequest {}))?;
         let (header, revision) = Header::with_revision(response.header, None)?;
         let pb::AuthStatusResponse { enabled, auth_revision, .. } = response;
         Ok(AuthStatusResponse { header, revision, enabled, auth_revision })
@@ -159,7 +134,7 @@ impl Client {
             options: Some(authpb::UserAddOptions { no_password: password.is_none() }),
             hashed_password: String::new(),
         };
-        self.change(request, |mut auth: Auth, request| async move { auth.user_add(request).await }).await
+        Header::with_revision(rpc!(self, Retry::IfUnsent, AuthClient::user_add(request))?.header, None)
     }
 
     /// The roles of a user.
@@ -167,8 +142,8 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn user_get(&self, name: &str) -> Result<NamesResponse, ClientError> {
-        let get = |mut auth: Auth, request| async move { auth.user_get(request).await };
-        let response = self.ask(pb::AuthUserGetRequest { name: name.to_owned() }, get).await?;
+        let request = pb::AuthUserGetRequest { name: name.to_owned() };
+        let response = rpc!(self, Retry::Always, AuthClient::user_get(request))?;
         let (header, revision) = Header::with_revision(response.header, None)?;
         Ok(NamesResponse { header, revision, names: response.roles })
     }
@@ -178,8 +153,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn user_list(&self) -> Result<NamesResponse, ClientError> {
-        let list = |mut auth: Auth, request| async move { auth.user_list(request).await };
-        let response = self.ask(pb::AuthUserListRequest {}, list).await?;
+        let response = rpc!(self, Retry::Always, AuthClient::user_list(pb::AuthUserListRequest {}))?;
         let (header, revision) = Header::with_revision(response.header, None)?;
         Ok(NamesResponse { header, revision, names: response.users })
     }
@@ -189,8 +163,8 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn user_delete(&self, name: &str) -> Acknowledged {
-        let delete = |mut auth: Auth, request| async move { auth.user_delete(request).await };
-        self.change(pb::AuthUserDeleteRequest { name: name.to_owned() }, delete).await
+        let request = pb::AuthUserDeleteRequest { name: name.to_owned() };
+        Header::with_revision(rpc!(self, Retry::IfUnsent, AuthClient::user_delete(request))?.header, None)
     }
 
     /// Changes a user's password.
@@ -203,8 +177,7 @@ impl Client {
             password: password.reveal(),
             hashed_password: String::new(),
         };
-        let change = |mut auth: Auth, request| async move { auth.user_change_password(request).await };
-        self.change(request, change).await
+        Header::with_revision(rpc!(self, Retry::IfUnsent, AuthClient::user_change_password(request))?.header, None)
     }
 
     /// Grants a role to a user.
@@ -213,7 +186,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn user_grant_role(&self, user: &str, role: &str) -> Acknowledged {
         let request = pb::AuthUserGrantRoleRequest { user: user.to_owned(), role: role.to_owned() };
-        self.change(request, |mut auth: Auth, request| async move { auth.user_grant_role(request).await }).await
+        Header::with_revision(rpc!(self, Retry::IfUnsent, AuthClient::user_grant_role(request))?.header, None)
     }
 
     /// Revokes a role from a user.
@@ -222,7 +195,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn user_revoke_role(&self, user: &str, role: &str) -> Acknowledged {
         let request = pb::AuthUserRevokeRoleRequest { name: user.to_owned(), role: role.to_owned() };
-        self.change(request, |mut auth: Auth, request| async move { auth.user_revoke_role(request).await }).await
+        Header::with_revision(rpc!(self, Retry::IfUnsent, AuthClient::user_revoke_role(request))?.header, None)
     }
 
     /// Adds a role without permissions.
@@ -230,8 +203,8 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn role_add(&self, name: &str) -> Acknowledged {
-        let add = |mut auth: Auth, request| async move { auth.role_add(request).await };
-        self.change(pb::AuthRoleAddRequest { name: name.to_owned() }, add).await
+        let request = pb::AuthRoleAddRequest { name: name.to_owned() };
+        Header::with_revision(rpc!(self, Retry::IfUnsent, AuthClient::role_add(request))?.header, None)
     }
 
     /// The permissions of a role.
@@ -239,8 +212,8 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn role_get(&self, name: &str) -> Result<RoleGetResponse, ClientError> {
-        let get = |mut auth: Auth, request| async move { auth.role_get(request).await };
-        let response = self.ask(pb::AuthRoleGetRequest { role: name.to_owned() }, get).await?;
+        let request = pb::AuthRoleGetRequest { role: name.to_owned() };
+        let response = rpc!(self, Retry::Always, AuthClient::role_get(request))?;
         let (header, revision) = Header::with_revision(response.header, None)?;
         let permissions = response.perm.into_iter().map(Permission::from_wire).collect::<Result<_, _>>()?;
         Ok(RoleGetResponse { header, revision, permissions })
@@ -251,8 +224,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn role_list(&self) -> Result<NamesResponse, ClientError> {
-        let list = |mut auth: Auth, request| async move { auth.role_list(request).await };
-        let response = self.ask(pb::AuthRoleListRequest {}, list).await?;
+        let response = rpc!(self, Retry::Always, AuthClient::role_list(pb::AuthRoleListRequest {}))?;
         let (header, revision) = Header::with_revision(response.header, None)?;
         Ok(NamesResponse { header, revision, names: response.roles })
     }
@@ -262,8 +234,8 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn role_delete(&self, name: &str) -> Acknowledged {
-        let delete = |mut auth: Auth, request| async move { auth.role_delete(request).await };
-        self.change(pb::AuthRoleDeleteRequest { role: name.to_owned() }, delete).await
+        let request = pb::AuthRoleDeleteRequest { role: name.to_owned() };
+        Header::with_revision(rpc!(self, Retry::IfUnsent, AuthClient::role_delete(request))?.header, None)
     }
 
     /// Grants a permission to a role. It replaces a permission for exactly the same keys.
@@ -272,7 +244,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn role_grant_permission(&self, role: &str, permission: Permission) -> Acknowledged {
         let request = pb::AuthRoleGrantPermissionRequest { name: role.to_owned(), perm: Some(permission.into_wire()) };
-        self.change(request, |mut auth: Auth, request| async move { auth.role_grant_permission(request).await }).await
+        Header::with_revision(rpc!(self, Retry::IfUnsent, AuthClient::role_grant_permission(request))?.header, None)
     }
 
     /// Revokes the permission for exactly these keys.
@@ -282,25 +254,6 @@ impl Client {
     pub async fn role_revoke_permission(&self, role: &str, range: &KeyRange) -> Acknowledged {
         let (key, range_end) = crate::kv::range_to_wire(range);
         let request = pb::AuthRoleRevokePermissionRequest { role: role.to_owned(), key, range_end };
-        self.change(request, |mut auth: Auth, request| async move { auth.role_revoke_permission(request).await }).await
-    }
-
-    async fn change<Q, R, F>(&self, request: Q, send: impl Fn(Auth, Q) -> F) -> Acknowledged
-    where
-        Q: Clone,
-        R: Acknowledgement,
-        F: Future<Output = Result<Response<R>, Status>>,
-    {
-        let attempt = |link| send(AuthClient::new(link), request.clone());
-        let response = self.transport.call(Retry::IfUnsent, attempt).await?;
-        Header::with_revision(response.header(), None)
-    }
-
-    async fn ask<Q, R, F>(&self, request: Q, send: impl Fn(Auth, Q) -> F) -> Result<R, ClientError>
-    where
-        Q: Clone,
-        F: Future<Output = Result<Response<R>, Status>>,
-    {
-        self.transport.call(Retry::Always, |link| send(AuthClient::new(link), request.clone())).await
+        Header::with_revision(rpc!(self, Retry::IfUnsent, AuthClient::role_revoke_permission(request))?.header, None)
     }
 }

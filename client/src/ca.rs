@@ -2,15 +2,17 @@
 //!
 //! The messages are documented in `meshstore/ca.proto`.
 
-use crate::{Client, ClientError, transport::Retry};
+use crate::{
+    Client, ClientError,
+    transport::{Retry, rpc},
+};
 pub use proto::ca::{
     RevokeResponse, TrustedAuthority, revoke_request::Target as RevocationTarget,
     rotate_authority_request::Step as RotationStep, trusted_authority::Phase as AuthorityPhase,
 };
 use proto::{
     ca::{
-        CreateCredentialRequest, CreateCredentialResponse, CreateJoinTokenRequest, CreateJoinTokenResponse,
-        ListAuthoritiesRequest, RevokeRequest, RotateAuthorityRequest,
+        CreateCredentialRequest, CreateJoinTokenRequest, ListAuthoritiesRequest, RevokeRequest, RotateAuthorityRequest,
         certificate_authority_client::CertificateAuthorityClient,
     },
     istio_ca::{IstioCertificateRequest, istio_certificate_service_client::IstioCertificateServiceClient},
@@ -58,11 +60,7 @@ impl Client {
             ttl_seconds: ttl.map_or(0, |ttl| i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX)),
             labels: labels.clone().into_iter().collect(),
         };
-        let create = |link| {
-            let request = request.clone();
-            async move { CertificateAuthorityClient::new(link).create_join_token(request).await }
-        };
-        let made: CreateJoinTokenResponse = self.transport.call(Retry::IfUnsent, create).await?;
+        let made = rpc!(self, Retry::IfUnsent, CertificateAuthorityClient::create_join_token(request))?;
         let spiffe_id =
             SpiffeId::parse(&made.spiffe_id).map_err(|_| ClientError::Protocol("a join token without a SPIFFE ID"))?;
         Ok(JoinToken { token: made.token, spiffe_id, expires_at: made.expires_at })
@@ -75,11 +73,7 @@ impl Client {
     /// [`ClientError::Denied`] unless the caller is an administrator.
     pub async fn create_credential(&self, name: &str, csr: &str) -> Result<Vec<String>, ClientError> {
         let request = CreateCredentialRequest { name: name.to_owned(), csr: csr.to_owned() };
-        let create = |link| {
-            let request = request.clone();
-            async move { CertificateAuthorityClient::new(link).create_credential(request).await }
-        };
-        let made: CreateCredentialResponse = self.transport.call(Retry::Always, create).await?;
+        let made = rpc!(self, Retry::Always, CertificateAuthorityClient::create_credential(request))?;
         Ok(made.cert_chain)
     }
 
@@ -90,11 +84,7 @@ impl Client {
     /// [`ClientError::Denied`] without a client certificate of the mesh.
     pub async fn renew_credential(&self, csr: &str) -> Result<Vec<String>, ClientError> {
         let request = IstioCertificateRequest { csr: csr.to_owned(), ..IstioCertificateRequest::default() };
-        let renew = |link| {
-            let request = request.clone();
-            async move { IstioCertificateServiceClient::new(link).create_certificate(request).await }
-        };
-        Ok(self.transport.call(Retry::Always, renew).await?.cert_chain)
+        Ok(rpc!(self, Retry::Always, IstioCertificateServiceClient::create_certificate(request))?.cert_chain)
     }
 
     /// Revokes certificates. `reason`: why; the log records it.
@@ -103,11 +93,7 @@ impl Client {
     /// [`ClientError::Denied`] unless the caller is the administrator.
     pub async fn revoke(&self, target: RevocationTarget, reason: &str) -> Result<RevokeResponse, ClientError> {
         let request = RevokeRequest { target: Some(target), reason: reason.to_owned() };
-        let revoke = |link| {
-            let request = request.clone();
-            async move { CertificateAuthorityClient::new(link).revoke(request).await }
-        };
-        self.transport.call(Retry::IfUnsent, revoke).await
+        rpc!(self, Retry::IfUnsent, CertificateAuthorityClient::revoke(request))
     }
 
     /// Introduces another authority, or takes a step without waiting for proxies or workloads.
@@ -116,8 +102,7 @@ impl Client {
     /// [`ClientError::Denied`] unless the caller is the administrator.
     pub async fn rotate_authority(&self, step: RotationStep) -> Result<(), ClientError> {
         let request = RotateAuthorityRequest { step: step.into() };
-        let rotate = |link| async move { CertificateAuthorityClient::new(link).rotate_authority(request).await };
-        self.transport.call(Retry::IfUnsent, rotate).await.map(drop)
+        rpc!(self, Retry::IfUnsent, CertificateAuthorityClient::rotate_authority(request)).map(drop)
     }
 
     /// The authorities that the mesh trusts, oldest first.
@@ -125,9 +110,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Denied`] unless the caller is the administrator.
     pub async fn authorities(&self) -> Result<Vec<TrustedAuthority>, ClientError> {
-        let list = |link| async move {
-            CertificateAuthorityClient::new(link).list_authorities(ListAuthoritiesRequest {}).await
-        };
-        Ok(self.transport.call(Retry::Always, list).await?.authorities)
+        Ok(rpc!(self, Retry::Always, CertificateAuthorityClient::list_authorities(ListAuthoritiesRequest {}))?
+            .authorities)
     }
 }

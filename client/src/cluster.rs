@@ -2,7 +2,7 @@
 
 use crate::{
     Client, ClientError, Header,
-    transport::{Link, Retry},
+    transport::{Retry, rpc},
 };
 use proto::etcdserverpb::{self as pb, cluster_client::ClusterClient};
 
@@ -58,10 +58,6 @@ pub struct MemberAddResponse {
     pub all: MemberListResponse,
 }
 
-fn cluster_client(link: Link) -> ClusterClient<Link> {
-    ClusterClient::new(link)
-}
-
 impl Client {
     /// Lists the members, confirmed by a quorum. Source: etcd v3 `Cluster.MemberList`.
     ///
@@ -81,8 +77,7 @@ impl Client {
 
     async fn listed(&self, linearizable: bool) -> Result<MemberListResponse, ClientError> {
         let request = pb::MemberListRequest { linearizable };
-        let list = |link| async move { cluster_client(link).member_list(request).await };
-        let response: pb::MemberListResponse = self.transport.call(Retry::Always, list).await?;
+        let response = rpc!(self, Retry::Always, ClusterClient::member_list(request))?;
         Ok(MemberListResponse::from_wire(response.header, response.members))
     }
 
@@ -92,11 +87,7 @@ impl Client {
     /// [`ClientError::Refused`] if a URL is taken or invalid, or the cluster might lose its quorum.
     pub async fn member_add(&self, peer_urls: Vec<String>, learner: bool) -> Result<MemberAddResponse, ClientError> {
         let request = pb::MemberAddRequest { peer_ur_ls: peer_urls, is_learner: learner };
-        let add = |link| {
-            let request = request.clone();
-            async move { cluster_client(link).member_add(request).await }
-        };
-        let response: pb::MemberAddResponse = self.transport.call(Retry::IfUnsent, add).await?;
+        let response = rpc!(self, Retry::IfUnsent, ClusterClient::member_add(request))?;
         let member = response.member.ok_or(ClientError::Protocol("the added member is missing"))?;
         Ok(MemberAddResponse {
             member: MemberInfo::from_wire(member),
@@ -110,8 +101,7 @@ impl Client {
     /// [`ClientError::Refused`] if there is no such member, or the cluster might lose its quorum.
     pub async fn member_remove(&self, id: u64) -> Result<MemberListResponse, ClientError> {
         let request = pb::MemberRemoveRequest { id };
-        let remove = |link| async move { cluster_client(link).member_remove(request).await };
-        let response: pb::MemberRemoveResponse = self.transport.call(Retry::IfUnsent, remove).await?;
+        let response = rpc!(self, Retry::IfUnsent, ClusterClient::member_remove(request))?;
         Ok(MemberListResponse::from_wire(response.header, response.members))
     }
 
@@ -121,11 +111,7 @@ impl Client {
     /// [`ClientError::Refused`] with `NotFound` if there is no such member.
     pub async fn member_update(&self, id: u64, peer_urls: Vec<String>) -> Result<MemberListResponse, ClientError> {
         let request = pb::MemberUpdateRequest { id, peer_ur_ls: peer_urls };
-        let update = |link| {
-            let request = request.clone();
-            async move { cluster_client(link).member_update(request).await }
-        };
-        let response: pb::MemberUpdateResponse = self.transport.call(Retry::IfUnsent, update).await?;
+        let response = rpc!(self, Retry::IfUnsent, ClusterClient::member_update(request))?;
         Ok(MemberListResponse::from_wire(response.header, response.members))
     }
 
@@ -135,8 +121,7 @@ impl Client {
     /// [`ClientError::Refused`] if it has not caught up with the leader, or is a voting member already.
     pub async fn member_promote(&self, id: u64) -> Result<MemberListResponse, ClientError> {
         let request = pb::MemberPromoteRequest { id };
-        let promote = |link| async move { cluster_client(link).member_promote(request).await };
-        let response: pb::MemberPromoteResponse = self.transport.call(Retry::IfUnsent, promote).await?;
+        let response = rpc!(self, Retry::IfUnsent, ClusterClient::member_promote(request))?;
         Ok(MemberListResponse::from_wire(response.header, response.members))
     }
 }

@@ -10,12 +10,8 @@ use proto::federation::{ListLaggingRequest, ListPeersRequest, federation_client:
 
 use crate::{
     Client, ClientError,
-    transport::{Link, MESSAGE_BYTES_MAX, Retry},
+    transport::{Retry, rpc},
 };
-
-fn federation(link: Link) -> FederationClient<Link> {
-    FederationClient::new(link).max_decoding_message_size(MESSAGE_BYTES_MAX)
-}
 
 impl Client {
     /// Invites another cluster. Returns the secret line for [`Client::federation_join`].
@@ -23,11 +19,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`] for an invalid name or address.
     pub async fn federation_invite(&self, request: InviteRequest) -> Result<String, ClientError> {
-        let invite = |link| {
-            let request = request.clone();
-            async move { federation(link).invite(request).await }
-        };
-        Ok(self.transport.call(Retry::IfUnsent, invite).await?.line)
+        Ok(rpc!(self, Retry::IfUnsent, FederationClient::invite(request))?.line)
     }
 
     /// Lets this cluster use the invitation of another.
@@ -35,11 +27,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`] if the other cluster cannot be reached, or either side refuses the other.
     pub async fn federation_join(&self, request: JoinRequest) -> Result<JoinResponse, ClientError> {
-        let join = |link| {
-            let request = request.clone();
-            async move { federation(link).join(request).await }
-        };
-        self.transport.call(Retry::IfUnsent, join).await
+        rpc!(self, Retry::IfUnsent, FederationClient::join(request))
     }
 
     /// The peers, and the state of the link to each.
@@ -47,8 +35,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn federation_peers(&self) -> Result<ListPeersResponse, ClientError> {
-        let list = |link| async move { federation(link).list_peers(ListPeersRequest {}).await };
-        self.transport.call(Retry::Always, list).await
+        rpc!(self, Retry::Always, FederationClient::list_peers(ListPeersRequest {}))
     }
 
     /// The peers whose proxies may lack this cluster's newest roots or revocations.
@@ -56,8 +43,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`]. A peer that does not answer is no error: it is in the list.
     pub async fn federation_lagging(&self) -> Result<ListLaggingResponse, ClientError> {
-        let list = |link| async move { federation(link).list_lagging(ListLaggingRequest {}).await };
-        self.transport.call(Retry::Always, list).await
+        rpc!(self, Retry::Always, FederationClient::list_lagging(ListLaggingRequest {}))
     }
 
     /// Verifies that the ledger of a peer contains a certificate.
@@ -65,10 +51,6 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`] if the certificate is not valid, or the peer does not prove it.
     pub async fn federation_verify(&self, request: VerifyRequest) -> Result<VerifyResponse, ClientError> {
-        let verify = |link| {
-            let request = request.clone();
-            async move { federation(link).verify(request).await }
-        };
-        self.transport.call(Retry::Always, verify).await
+        rpc!(self, Retry::Always, FederationClient::verify(request))
     }
 }

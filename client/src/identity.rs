@@ -14,12 +14,8 @@ pub use proto::ca::{
 
 use crate::{
     Client, ClientError,
-    transport::{Link, MESSAGE_BYTES_MAX, Retry},
+    transport::{Retry, rpc},
 };
-
-fn authority(link: Link) -> CertificateAuthorityClient<Link> {
-    CertificateAuthorityClient::new(link).max_decoding_message_size(MESSAGE_BYTES_MAX)
-}
 
 impl Client {
     /// Lists unexpired certificates, newest first: one page.
@@ -27,11 +23,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Denied`] unless the caller is an administrator.
     pub async fn list_issued(&self, request: ListIssuedRequest) -> Result<ListIssuedResponse, ClientError> {
-        let list = |link| {
-            let request = request.clone();
-            async move { authority(link).list_issued(request).await }
-        };
-        self.transport.call(Retry::Always, list).await
+        rpc!(self, Retry::Always, CertificateAuthorityClient::list_issued(request))
     }
 
     /// Issues a certificate to a program that the administrator vouches for.
@@ -42,12 +34,8 @@ impl Client {
         &self,
         request: IssueCertificateRequest,
     ) -> Result<IssueCertificateResponse, ClientError> {
-        let issue = |link| {
-            let request = request.clone();
-            async move { authority(link).issue_certificate(request).await }
-        };
         // A repeated request gets the same certificate.
-        self.transport.call(Retry::Always, issue).await
+        rpc!(self, Retry::Always, CertificateAuthorityClient::issue_certificate(request))
     }
 
     /// Proves that the ledger contains a certificate, and that it still begins with an earlier tree.
@@ -55,11 +43,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`] if the ledger has no such certificate, or no longer the hashes for the proof.
     pub async fn prove(&self, request: ProveRequest) -> Result<ProveResponse, ClientError> {
-        let prove = |link| {
-            let request = request.clone();
-            async move { authority(link).prove(request).await }
-        };
-        self.transport.call(Retry::Always, prove).await
+        rpc!(self, Retry::Always, CertificateAuthorityClient::prove(request))
     }
 
     /// The trust domain's bundle: what verifies its certificates and tokens. Returns SPIFFE's format, a JSON Web Key Set.
@@ -67,8 +51,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn trust_bundle(&self) -> Result<String, ClientError> {
-        let get = |link| async move { WorkloadTokensClient::new(link).get_bundle(GetBundleRequest {}).await };
-        Ok(self.transport.call(Retry::Always, get).await?.bundle)
+        Ok(rpc!(self, Retry::Always, WorkloadTokensClient::get_bundle(GetBundleRequest {}))?.bundle)
     }
 
     /// Lists the join tokens that can be used: one page. `after`: `next` of the previous one.
@@ -76,11 +59,8 @@ impl Client {
     /// # Errors
     /// [`ClientError::Denied`] unless the caller is an administrator.
     pub async fn list_join_tokens(&self, after: &str) -> Result<ListJoinTokensResponse, ClientError> {
-        let list = |link| {
-            let after = after.to_owned();
-            async move { authority(link).list_join_tokens(ListJoinTokensRequest { after }).await }
-        };
-        self.transport.call(Retry::Always, list).await
+        let request = ListJoinTokensRequest { after: after.to_owned() };
+        rpc!(self, Retry::Always, CertificateAuthorityClient::list_join_tokens(request))
     }
 
     /// Deletes an unused join token. `id`: as it is listed.
@@ -88,10 +68,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`] if there is no such token, or if it was used.
     pub async fn delete_join_token(&self, id: &str) -> Result<DeleteJoinTokenResponse, ClientError> {
-        let delete = |link| {
-            let id = id.to_owned();
-            async move { authority(link).delete_join_token(DeleteJoinTokenRequest { id }).await }
-        };
-        self.transport.call(Retry::IfUnsent, delete).await
+        let request = DeleteJoinTokenRequest { id: id.to_owned() };
+        rpc!(self, Retry::IfUnsent, CertificateAuthorityClient::delete_join_token(request))
     }
 }

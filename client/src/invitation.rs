@@ -7,7 +7,10 @@ use std::{fmt, time::Duration};
 use proto::member::membership_client::MembershipClient;
 pub use proto::member::{JoinRequest, JoinResponse};
 
-use crate::{Client, ClientError, transport::Retry};
+use crate::{
+    Client, ClientError,
+    transport::{Retry, rpc},
+};
 
 /// The new member to invite.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,11 +56,7 @@ impl Client {
             learner,
             replaces: replaces.unwrap_or(0),
         };
-        let invite = |link| {
-            let request = request.clone();
-            async move { MembershipClient::new(link).invite(request).await }
-        };
-        let made = self.transport.call(Retry::IfUnsent, invite).await?;
+        let made = rpc!(self, Retry::IfUnsent, MembershipClient::invite(request))?;
         Ok(Invitation { token: made.token, expires_at: made.expires_at, authority: made.authority })
     }
 
@@ -68,10 +67,6 @@ impl Client {
     /// [`ClientError::Denied`] if the invitation is not accepted; [`ClientError::Refused`] if name or addresses are
     /// taken.
     pub async fn join_cluster(&self, request: JoinRequest) -> Result<JoinResponse, ClientError> {
-        let join = |link| {
-            let request = request.clone();
-            async move { MembershipClient::new(link).join(request).await }
-        };
-        self.transport.call(Retry::Always, join).await
+        rpc!(self, Retry::Always, MembershipClient::join(request))
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     Client, ClientError,
-    transport::{Link, MESSAGE_BYTES_MAX, Retry},
+    transport::{Retry, rpc},
 };
 use bytes::Bytes;
 use proto::{
@@ -372,10 +372,6 @@ fn count(value: i64) -> Result<u64, ClientError> {
     u64::try_from(value).map_err(|_| ClientError::Protocol("a negative count"))
 }
 
-pub(crate) fn kv_client(link: Link) -> KvClient<Link> {
-    KvClient::new(link).max_decoding_message_size(MESSAGE_BYTES_MAX)
-}
-
 impl Client {
     /// Reads a range. Source: etcd v3 `KV.Range`.
     ///
@@ -383,11 +379,7 @@ impl Client {
     /// [`ClientError::Compacted`] if `get.revision` is compacted, `Refused` if it is in the future.
     pub async fn get(&self, get: Get) -> Result<GetResponse, ClientError> {
         let request = get.into_wire();
-        let range = |link| {
-            let request = request.clone();
-            async move { kv_client(link).range(request).await }
-        };
-        GetResponse::from_wire(self.transport.call(Retry::Always, range).await?, None)
+        GetResponse::from_wire(rpc!(self, Retry::Always, KvClient::range(request))?, None)
     }
 
     /// Writes a key. Source: etcd v3 `KV.Put`.
@@ -396,11 +388,7 @@ impl Client {
     /// [`ClientError::Refused`] with `NotFound` if the lease does not exist.
     pub async fn put(&self, put: Put) -> Result<PutResponse, ClientError> {
         let request = put.into_wire();
-        let put = |link| {
-            let request = request.clone();
-            async move { kv_client(link).put(request).await }
-        };
-        PutResponse::from_wire(self.transport.call(Retry::IfUnsent, put).await?, None)
+        PutResponse::from_wire(rpc!(self, Retry::IfUnsent, KvClient::put(request))?, None)
     }
 
     /// Deletes a range. Source: etcd v3 `KV.DeleteRange`.
@@ -409,11 +397,7 @@ impl Client {
     /// See [`ClientError`]. An empty range is no error.
     pub async fn delete(&self, delete: Delete) -> Result<DeleteResponse, ClientError> {
         let request = delete.into_wire();
-        let delete = |link| {
-            let request = request.clone();
-            async move { kv_client(link).delete_range(request).await }
-        };
-        DeleteResponse::from_wire(self.transport.call(Retry::IfUnsent, delete).await?, None)
+        DeleteResponse::from_wire(rpc!(self, Retry::IfUnsent, KvClient::delete_range(request))?, None)
     }
 
     /// Compacts the history before `revision`. With `physical`, waits until it is removed from disk. Source: etcd v3
@@ -423,8 +407,7 @@ impl Client {
     /// [`ClientError::Compacted`] if it is compacted already, `Refused` if it is in the future.
     pub async fn compact(&self, revision: Revision, physical: bool) -> Result<CompactResponse, ClientError> {
         let request = pb::CompactionRequest { revision: revision.get(), physical };
-        let compact = |link| async move { kv_client(link).compact(request).await };
-        let response: pb::CompactionResponse = self.transport.call(Retry::IfUnsent, compact).await?;
+        let response = rpc!(self, Retry::IfUnsent, KvClient::compact(request))?;
         let (header, revision) = Header::with_revision(response.header, None)?;
         Ok(CompactResponse { header, revision })
     }

@@ -5,7 +5,7 @@
 
 use crate::{
     Client, ClientError, Header,
-    transport::{Link, MESSAGE_BYTES_MAX, RETRY, Retry},
+    transport::{Link, MESSAGE_BYTES_MAX, RETRY, Retry, rpc},
 };
 use bytes::Bytes;
 use proto::etcdserverpb::{self as pb, lease_client::LeaseClient};
@@ -97,8 +97,7 @@ impl Client {
     pub async fn lease_grant(&self, ttl: Duration, id: Option<LeaseId>) -> Result<GrantResponse, ClientError> {
         let ttl = i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX);
         let request = pb::LeaseGrantRequest { ttl, id: id.map_or(0, LeaseId::get) };
-        let grant = |link| async move { lease_client(link).lease_grant(request).await };
-        let response: pb::LeaseGrantResponse = self.transport.call(Retry::IfUnsent, grant).await?;
+        let response = rpc!(self, Retry::IfUnsent, LeaseClient::lease_grant(request))?;
         let (header, revision) = Header::with_revision(response.header, None)?;
         Ok(GrantResponse { header, revision, id: lease_id(response.id)?, ttl: seconds(response.ttl) })
     }
@@ -110,8 +109,7 @@ impl Client {
     /// [`ClientError::Refused`] with `NotFound` if there is no such lease.
     pub async fn lease_revoke(&self, id: LeaseId) -> Result<(Header, Revision), ClientError> {
         let request = pb::LeaseRevokeRequest { id: id.get() };
-        let revoke = |link| async move { lease_client(link).lease_revoke(request).await };
-        let response: pb::LeaseRevokeResponse = self.transport.call(Retry::IfUnsent, revoke).await?;
+        let response = rpc!(self, Retry::IfUnsent, LeaseClient::lease_revoke(request))?;
         Header::with_revision(response.header, None)
     }
 
@@ -146,8 +144,7 @@ impl Client {
     /// See [`ClientError`]. An unknown lease is no error.
     pub async fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Result<TimeToLiveResponse, ClientError> {
         let request = pb::LeaseTimeToLiveRequest { id: id.get(), keys };
-        let ask = |link| async move { lease_client(link).lease_time_to_live(request).await };
-        let response: pb::LeaseTimeToLiveResponse = self.transport.call(Retry::Always, ask).await?;
+        let response = rpc!(self, Retry::Always, LeaseClient::lease_time_to_live(request))?;
         let (header, revision) = Header::with_revision(response.header, None)?;
         Ok(TimeToLiveResponse {
             header,
@@ -164,8 +161,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn leases(&self) -> Result<LeasesResponse, ClientError> {
-        let list = |link| async move { lease_client(link).lease_leases(pb::LeaseLeasesRequest {}).await };
-        let response: pb::LeaseLeasesResponse = self.transport.call(Retry::Always, list).await?;
+        let response = rpc!(self, Retry::Always, LeaseClient::lease_leases(pb::LeaseLeasesRequest {}))?;
         let (header, revision) = Header::with_revision(response.header, None)?;
         let leases = response.leases.iter().map(|lease| lease_id(lease.id)).collect::<Result<_, _>>()?;
         Ok(LeasesResponse { header, revision, leases })

@@ -2,7 +2,7 @@
 
 use crate::{
     Client, ClientError, Header,
-    transport::{Link, Retry},
+    transport::{Retry, rpc},
 };
 use proto::etcdserverpb::{self as pb, alarm_request::AlarmAction, maintenance_client::MaintenanceClient};
 use types::Revision;
@@ -97,18 +97,13 @@ pub struct HashKvResponse {
     pub compact_revision: Option<Revision>,
 }
 
-fn maintenance_client(link: Link) -> MaintenanceClient<Link> {
-    MaintenanceClient::new(link)
-}
-
 impl Client {
     /// The status of the preferred endpoint. Source: etcd v3 `Maintenance.Status`.
     ///
     /// # Errors
     /// See [`ClientError`].
     pub async fn status(&self) -> Result<StatusResponse, ClientError> {
-        let status = |link| async move { maintenance_client(link).status(pb::StatusRequest {}).await };
-        let response: pb::StatusResponse = self.transport.call(Retry::Always, status).await?;
+        let response = rpc!(self, Retry::Always, MaintenanceClient::status(pb::StatusRequest {}))?;
         let (header, revision) = Header::with_revision(response.header, None)?;
         Ok(StatusResponse {
             header,
@@ -145,8 +140,7 @@ impl Client {
     }
 
     async fn alarm(&self, retry: Retry, request: pb::AlarmRequest) -> Result<AlarmsResponse, ClientError> {
-        let alarm = |link| async move { maintenance_client(link).alarm(request).await };
-        let response: pb::AlarmResponse = self.transport.call(retry, alarm).await?;
+        let response = rpc!(self, retry, MaintenanceClient::alarm(request))?;
         let (header, revision) = Header::from_wire(response.header);
         let alarm =
             |alarm: pb::AlarmMember| Alarm { member_id: alarm.member_id, kind: AlarmKind::from_wire(alarm.alarm) };
@@ -159,8 +153,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn defragment(&self) -> Result<(), ClientError> {
-        let defragment = |link| async move { maintenance_client(link).defragment(pb::DefragmentRequest {}).await };
-        self.transport.call(Retry::Always, defragment).await?;
+        rpc!(self, Retry::Always, MaintenanceClient::defragment(pb::DefragmentRequest {}))?;
         Ok(())
     }
 
@@ -170,8 +163,7 @@ impl Client {
     /// [`ClientError::Compacted`] if `revision` is compacted, `Refused` if it is in the future.
     pub async fn hash_kv(&self, revision: Option<Revision>) -> Result<HashKvResponse, ClientError> {
         let request = pb::HashKvRequest { revision: revision.map_or(0, Revision::get) };
-        let hash = |link| async move { maintenance_client(link).hash_kv(request).await };
-        let response: pb::HashKvResponse = self.transport.call(Retry::Always, hash).await?;
+        let response = rpc!(self, Retry::Always, MaintenanceClient::hash_kv(request))?;
         let (header, revision) = Header::with_revision(response.header, None)?;
         let compact_revision = Revision::new(response.compact_revision);
         Ok(HashKvResponse { header, revision, hash: response.hash, compact_revision })
@@ -183,8 +175,7 @@ impl Client {
     /// [`ClientError::Refused`] if the endpoint is not the leader, or `target` is no voting member.
     pub async fn move_leader(&self, target: u64) -> Result<(), ClientError> {
         let request = pb::MoveLeaderRequest { target_id: target };
-        let move_leader = |link| async move { maintenance_client(link).move_leader(request).await };
-        self.transport.call(Retry::IfUnsent, move_leader).await?;
+        rpc!(self, Retry::IfUnsent, MaintenanceClient::move_leader(request))?;
         Ok(())
     }
 }

@@ -4,7 +4,7 @@
 
 use crate::{
     Client, ClientError,
-    transport::{Link, MESSAGE_BYTES_MAX, Retry},
+    transport::{Retry, rpc},
 };
 pub use proto::mesh::{
     ApplyRequest, ApplyResponse, Change, DeleteRequest, DeleteResponse, Edge, GetRequest, GetResponse, LoggedRequest,
@@ -15,14 +15,6 @@ pub use proto::mesh::{
 use proto::mesh::{ObjectivesRequest, mesh_client::MeshClient, observe_client::ObserveClient};
 use tonic::Streaming;
 
-fn mesh_client(link: Link) -> MeshClient<Link> {
-    MeshClient::new(link).max_decoding_message_size(MESSAGE_BYTES_MAX)
-}
-
-fn observe_client(link: Link) -> ObserveClient<Link> {
-    ObserveClient::new(link).max_decoding_message_size(MESSAGE_BYTES_MAX)
-}
-
 impl Client {
     /// Validates all documents, and stores them in one transaction. A dry run only validates them.
     ///
@@ -30,11 +22,7 @@ impl Client {
     /// See [`ClientError`]. Invalid documents are no error: they are in `problems` of the response, and nothing is stored.
     pub async fn mesh_apply(&self, request: ApplyRequest) -> Result<ApplyResponse, ClientError> {
         let retry = if request.dry_run { Retry::Always } else { Retry::IfUnsent };
-        let apply = |link| {
-            let request = request.clone();
-            async move { mesh_client(link).apply(request).await }
-        };
-        self.transport.call(retry, apply).await
+        rpc!(self, retry, MeshClient::apply(request))
     }
 
     /// Reads resources at one revision.
@@ -42,11 +30,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`] if the kind is unknown.
     pub async fn mesh_get(&self, request: GetRequest) -> Result<GetResponse, ClientError> {
-        let get = |link| {
-            let request = request.clone();
-            async move { mesh_client(link).get(request).await }
-        };
-        self.transport.call(Retry::Always, get).await
+        rpc!(self, Retry::Always, MeshClient::get(request))
     }
 
     /// Deletes resources in one transaction.
@@ -55,11 +39,7 @@ impl Client {
     /// See [`ClientError`]. Missing resources, and those that others refer to, are in `problems` of the response, and nothing
     /// is deleted.
     pub async fn mesh_delete(&self, request: DeleteRequest) -> Result<DeleteResponse, ClientError> {
-        let delete = |link| {
-            let request = request.clone();
-            async move { mesh_client(link).delete(request).await }
-        };
-        self.transport.call(Retry::IfUnsent, delete).await
+        rpc!(self, Retry::IfUnsent, MeshClient::delete(request))
     }
 
     /// The proxies of the whole cluster: the configuration that each one runs, and its problems.
@@ -67,8 +47,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`]. A member that does not answer is no error: it is in `members` of the response.
     pub async fn mesh_proxies(&self) -> Result<ProxiesResponse, ClientError> {
-        let ask = |link| async move { observe_client(link).proxies(ObserveRequest::default()).await };
-        self.transport.call(Retry::Always, ask).await
+        rpc!(self, Retry::Always, ObserveClient::proxies(ObserveRequest::default()))
     }
 
     /// Who called whom, in the whole cluster. The default request asks for the last minute.
@@ -76,11 +55,7 @@ impl Client {
     /// # Errors
     /// As for [`Client::mesh_proxies`].
     pub async fn mesh_traffic(&self, request: ObserveRequest) -> Result<TrafficResponse, ClientError> {
-        let ask = |link| {
-            let request = request.clone();
-            async move { observe_client(link).traffic(request).await }
-        };
-        self.transport.call(Retry::Always, ask).await
+        rpc!(self, Retry::Always, ObserveClient::traffic(request))
     }
 
     /// All services with their traffic and health. The default request asks for the last minute.
@@ -88,11 +63,7 @@ impl Client {
     /// # Errors
     /// As for [`Client::mesh_proxies`].
     pub async fn mesh_services(&self, request: ObserveRequest) -> Result<ServicesResponse, ClientError> {
-        let ask = |link| {
-            let request = request.clone();
-            async move { observe_client(link).services(request).await }
-        };
-        self.transport.call(Retry::Always, ask).await
+        rpc!(self, Retry::Always, ObserveClient::services(request))
     }
 
     /// A token for the dashboard of the member that answers, and where it is.
@@ -100,8 +71,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn dashboard_sign_in(&self, request: SignInRequest) -> Result<SignInResponse, ClientError> {
-        let ask = |link| async move { observe_client(link).sign_in(request).await };
-        self.transport.call(Retry::Always, ask).await
+        rpc!(self, Retry::Always, ObserveClient::sign_in(request))
     }
 
     /// Requests of the whole cluster as they end, until the result is dropped.
@@ -109,11 +79,7 @@ impl Client {
     /// # Errors
     /// As for [`Client::mesh_proxies`]. The stream ends with the server's status when the connection is lost.
     pub async fn mesh_tap(&self, request: TapRequest) -> Result<Streaming<LoggedRequests>, ClientError> {
-        let tap = |link| {
-            let request = request.clone();
-            async move { observe_client(link).tap(request).await }
-        };
-        self.transport.call(Retry::Always, tap).await
+        rpc!(self, Retry::Always, ObserveClient::tap(request))
     }
 
     /// The state of all objectives.
@@ -121,7 +87,6 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn mesh_objectives(&self) -> Result<Vec<ObjectiveState>, ClientError> {
-        let ask = |link| async move { observe_client(link).objectives(ObjectivesRequest::default()).await };
-        Ok(self.transport.call(Retry::Always, ask).await?.objectives)
+        Ok(rpc!(self, Retry::Always, ObserveClient::objectives(ObjectivesRequest::default()))?.objectives)
     }
 }

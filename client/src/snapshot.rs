@@ -2,7 +2,7 @@
 
 use crate::{
     Client, ClientError,
-    transport::{MESSAGE_BYTES_MAX, Retry},
+    transport::{Retry, rpc},
 };
 use bytes::{Bytes, BytesMut};
 use proto::etcdserverpb::{self as pb, maintenance_client::MaintenanceClient};
@@ -26,11 +26,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn snapshot(&self) -> Result<Snapshot, ClientError> {
-        let open = |link| async move {
-            let mut client = MaintenanceClient::new(link).max_decoding_message_size(MESSAGE_BYTES_MAX);
-            client.snapshot(pb::SnapshotRequest {}).await
-        };
-        let chunks = self.transport.call(Retry::Always, open).await?;
+        let chunks = rpc!(self, Retry::Always, MaintenanceClient::snapshot(pb::SnapshotRequest {}))?;
         Ok(Snapshot { chunks, check: Check::default(), remaining: 0 })
     }
 }

@@ -55,6 +55,20 @@ pub(crate) enum Retry {
     IfUnsent,
 }
 
+/// Calls one method of a generated gRPC client through [`Transport::call`], and awaits the response.
+macro_rules! rpc {
+    ($client:expr, $retry:expr, $service:ident::$method:ident($request:expr)) => {{
+        let request = $request;
+        let attempt = |link| {
+            let mut service = $service::new(link).max_decoding_message_size($crate::transport::MESSAGE_BYTES_MAX);
+            let request = Clone::clone(&request);
+            async move { service.$method(request).await }
+        };
+        $client.transport.call($retry, attempt).await
+    }};
+}
+pub(crate) use rpc;
+
 /// The endpoints of one cluster. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Transport {

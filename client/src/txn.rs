@@ -2,11 +2,11 @@
 
 use crate::{
     Client, ClientError, Delete, DeleteResponse, Get, GetResponse, Header, Put, PutResponse,
-    kv::{kv_client, range_to_wire},
-    transport::Retry,
+    kv::range_to_wire,
+    transport::{Retry, rpc},
 };
 use bytes::Bytes;
-use proto::etcdserverpb as pb;
+use proto::etcdserverpb::{self as pb, kv_client::KvClient};
 use types::{KeyRange, LeaseId, Revision};
 
 /// A transaction: if all comparisons are true, it executes `then`, else `otherwise`. Source: etcd v3 `TxnRequest`.
@@ -272,10 +272,6 @@ impl Client {
     pub async fn txn(&self, txn: Txn) -> Result<TxnResponse, ClientError> {
         let retry = if txn.is_read_only() { Retry::Always } else { Retry::IfUnsent };
         let request = txn.into_wire();
-        let txn = |link| {
-            let request = request.clone();
-            async move { kv_client(link).txn(request).await }
-        };
-        TxnResponse::from_wire(self.transport.call(retry, txn).await?, None)
+        TxnResponse::from_wire(rpc!(self, retry, KvClient::txn(request))?, None)
     }
 }

@@ -7,7 +7,10 @@ use std::collections::BTreeMap;
 use proto::upgrade::{self as pb, upgrade_client::UpgradeClient};
 use tonic::Code;
 
-use crate::{Client, ClientError, transport::Retry};
+use crate::{
+    Client, ClientError,
+    transport::{Retry, rpc},
+};
 
 /// The versions that a member knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,8 +38,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn versions(&self) -> Result<Option<Versions>, ClientError> {
-        let ask = |link| async move { UpgradeClient::new(link).versions(pb::VersionsRequest {}).await };
-        match self.transport.call(Retry::Always, ask).await {
+        match rpc!(self, Retry::Always, UpgradeClient::versions(pb::VersionsRequest {})) {
             Ok(pb::VersionsResponse { version, cluster_version, members }) => {
                 let known = members.into_iter().filter(|member| !member.release.is_empty());
                 let members = known.map(|member| (member.id, member.release)).collect();
@@ -52,8 +54,8 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`] if a member runs a release that does not support this.
     pub async fn probe(&self) -> Result<Probed, ClientError> {
-        let probe = |link| async move { UpgradeClient::new(link).probe(pb::ProbeRequest {}).await };
-        let pb::ProbeResponse { index, cluster_version } = self.transport.call(Retry::Always, probe).await?;
+        let pb::ProbeResponse { index, cluster_version } =
+            rpc!(self, Retry::Always, UpgradeClient::probe(pb::ProbeRequest {}))?;
         Ok(Probed { index, cluster_version })
     }
 }
