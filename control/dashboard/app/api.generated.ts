@@ -1,0 +1,296 @@
+// Generated from control/observe/src/api/types.rs. Do not edit. To regenerate:
+// UPDATE_API_TYPES=1 cargo test -p meshstore-observe the_dashboards_types
+
+/**
+ * What was counted in a time, between two parties or of one.
+ */
+export type Numbers = { requestsPerSecond: number,
+/**
+ * Percent of requests without a response, with a status from 500, or with a gRPC status other than OK.
+ */
+errorPercent: number,
+/**
+ * Percent of requests with a status from 400 to 499.
+ */
+clientErrorPercent: number,
+/**
+ * Milliseconds; null without requests.
+ */
+p50Ms: number | null, p99Ms: number | null,
+/**
+ * TCP connections that carry no HTTP.
+ */
+connectionsPerSecond: number, requestBytesPerSecond: number, responseBytesPerSecond: number, };
+
+/**
+ * In order: the worse comes later. "idle": no requests in the time. "down": no endpoint answers.
+ */
+export type Health = "idle" | "healthy" | "degraded" | "failing" | "down";
+
+export type MemberProblem = { name: string,
+/**
+ * Why the answer of this member is missing or out of date.
+ */
+problem: string, };
+
+/**
+ * `GET /v1/mesh/graph?until=UNIX&seconds=60&expand=NAMESPACE,…&service=NAMESPACE/NAME`
+ *
+ * `until`: the end of the time, by default now. `expand`: namespaces to show in full, although the graph is large. `service`:
+ * only this service with its callers and callees.
+ */
+export type Graph = { until: number,
+/**
+ * The length of the time that was counted.
+ */
+seconds: number,
+/**
+ * Of the whole mesh; each request counts once.
+ */
+total: Numbers, nodes: Array<GraphNode>, edges: Array<GraphEdge>,
+/**
+ * Proxies that are behind, refuse configuration, or are gone.
+ */
+proxiesWithProblems: number, proxies: number, problems: Array<MemberProblem>, };
+
+/**
+ * "namespace": a whole namespace with all its services. "version": one version of a service. "outside": a host outside the
+ * mesh. "client": a caller without a proxy.
+ */
+export type NodeKind = "client" | "gateway" | "service" | "version" | "namespace" | "outside";
+
+export type GraphNode = {
+/**
+ * Unique in the graph and the same at each refresh.
+ */
+id: string, kind: NodeKind,
+/**
+ * For people: "reviews", "v2", "api.example.com".
+ */
+name: string, namespace: string,
+/**
+ * The ID of the service node that a version belongs to.
+ */
+parent?: string,
+/**
+ * For a namespace: how many services it stands for.
+ */
+services?: number, health: Health,
+/**
+ * Why the health is not "healthy", in a sentence.
+ */
+reason?: string,
+/**
+ * Of the requests that it received.
+ */
+numbers: Numbers, };
+
+export type GraphEdge = { from: string, to: string,
+/**
+ * null: no connection was made.
+ */
+mutualTls: boolean | null, health: Health, numbers: Numbers, };
+
+/**
+ * `GET /v1/mesh/services?seconds=60`
+ */
+export type Services = { services: Array<ServiceSummary>, };
+
+export type ServiceSummary = { namespace: string, name: string, health: Health, reason?: string, endpoints: number, numbers: Numbers, };
+
+/**
+ * `GET /v1/mesh/services/NAMESPACE/NAME?until=UNIX&seconds=900`
+ */
+export type Service = { host: string, ports: Array<Port>, series: Series, callers: Array<Neighbour>, callees: Array<Neighbour>, splits: Array<Split>, resources: Array<AppliedResource>, instances: Array<Instance>, objectives: Array<Objective>, namespace: string, name: string, health: Health, reason?: string, endpoints: number, numbers: Numbers, };
+
+export type Port = { name: string, number: number, protocol: string, };
+
+/**
+ * Equal steps; index 0 begins at `start`.
+ */
+export type Series = { start: number, stepSeconds: number,
+/**
+ * Requests in each step.
+ */
+succeeded: Array<number>, clientErrors: Array<number>, serverErrors: Array<number>, unanswered: Array<number>,
+/**
+ * Milliseconds.
+ */
+p50Ms: Array<number | null>, p99Ms: Array<number | null>, };
+
+export type Neighbour = { namespace: string, name: string,
+/**
+ * Whether it has a page of its own.
+ */
+isService: boolean, mutualTls: boolean | null, health: Health, numbers: Numbers, };
+
+/**
+ * One route that forwards requests to this service: what was asked for, beside what is seen.
+ */
+export type Split = {
+/**
+ * The `VirtualService`, or the route of the Gateway API.
+ */
+kind: string, namespace: string, resource: string,
+/**
+ * For example "all requests", or "header end-user is jason".
+ */
+match: string, destinations: Array<SplitDestination>, };
+
+export type SplitDestination = { name: string, askedPercent: number, seenPercent: number | null, };
+
+/**
+ * A resource that changes what happens to requests of this service.
+ */
+export type AppliedResource = { kind: string, namespace: string, name: string,
+/**
+ * What it does here, in a sentence.
+ */
+effect: string,
+/**
+ * The resource as YAML.
+ */
+yaml: string, };
+
+export type Instance = { workload: string, version: string,
+/**
+ * `IP:PORT`.
+ */
+address: string, state: InstanceState,
+/**
+ * Why callers avoid it.
+ */
+reason?: string, numbers: Numbers, };
+
+export type InstanceState = "serving" | "avoided" | "gone";
+
+export type Objective = { namespace: string, name: string,
+/**
+ * Its host name.
+ */
+service: string,
+/**
+ * For example "99.9 % of requests succeed in 30 days".
+ */
+goal: string, targetPercent: number, seenPercent: number | null,
+/**
+ * Percent of the error budget; below 0 when it is overspent.
+ */
+budgetLeftPercent: number, burnRates: Array<BurnRate>, state: "ok" | "slow burn" | "fast burn" | "no traffic",
+/**
+ * What a bound rollout did; absent without one.
+ */
+rollout?: string, };
+
+export type BurnRate = { windowSeconds: number, rate: number, };
+
+/**
+ * `GET /v1/mesh/status`
+ */
+export type MeshStatus = { revision: number, trustDomain: string, members: Array<Member>, peers: Array<Peer>, proxies: Array<Proxy>, backends: Array<Backend>, objectives: Array<Objective>, };
+
+export type Member = { name: string, address: string, problem: string, };
+
+export type Proxy = { namespace: string, name: string, kind: string, spiffeId: string, member: string,
+/**
+ * "synced", "updating", "refused", "stopping" or "gone".
+ */
+state: string, problems: Array<string>,
+/**
+ * The revision of its configuration.
+ */
+revision: number,
+/**
+ * When its certificate expires; null if it reports none, as an Envoy.
+ */
+certificateEnds: number | null, };
+
+/**
+ * A back end for telemetry, at one member.
+ */
+export type Backend = { name: string, member: string, state: "working" | "failing" | "paused", error?: string,
+/**
+ * Bytes that wait.
+ */
+queued: number,
+/**
+ * The most bytes that may wait.
+ */
+queueMax: number, sent: number, dropped: number, };
+
+/**
+ * `GET /v1/mesh/search?q=TEXT`: finds services, workloads, SPIFFE IDs and resources.
+ */
+export type SearchResults = { results: Array<Found>, };
+
+export type Found = { kind: FoundKind, name: string, namespace: string, detail: string,
+/**
+ * A path of the dashboard, for example "#/service/default/reviews".
+ */
+link: string, };
+
+export type FoundKind = "service" | "workload" | "resource";
+
+/**
+ * `GET /v1/mesh/tap?service=NAMESPACE/NAME&failed=true`: the data of each server-sent event.
+ */
+export type TappedRequest = { time: number, source: string, destination: string, mutualTls: boolean, method: string, authority: string, path: string,
+/**
+ * 0 without a response.
+ */
+responseCode: number, grpcStatus?: number, responseFlags: string,
+/**
+ * Why a proxy refused it, for example the policy.
+ */
+details?: string, durationMs: number, route: string, upstream?: string, requestId: string, traceId?: string, };
+
+/**
+ * `GET /v1/session`, or 401. `DELETE` signs out. `POST` with `{ "token": string }` signs in and sets the cookie. The token is
+ * in the link that `meshstore dashboard` prints: `/dashboard/#token=…`.
+ */
+export type Session = { member: string, release: string, };
+
+/**
+ * A peer, as the command line and the dashboard show it.
+ */
+export type Peer = {
+/**
+ * What this cluster calls it.
+ */
+name: string,
+/**
+ * Its trust domain.
+ */
+trustDomain: string,
+/**
+ * `connected`, `unreachable`, or `connecting` if it has never answered.
+ */
+state: "connected" | "connecting" | "unreachable",
+/**
+ * The age of what this cluster knows of it; null if it has never answered.
+ */
+lagSeconds: number | null,
+/**
+ * The addresses of its east-west gateways.
+ */
+gateways: Array<string>,
+/**
+ * How many of them have passed the last probe.
+ */
+reachableGateways: number,
+/**
+ * The hosts that it exports to this cluster.
+ */
+imports: Array<string>,
+/**
+ * The services that it may call.
+ */
+exports: Array<string>,
+/**
+ * The entries of its ledger at the last check.
+ */
+ledgerSize: number,
+/**
+ * Everything that needs attention.
+ */
+problems: Array<string>, };
