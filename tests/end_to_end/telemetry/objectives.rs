@@ -63,7 +63,7 @@ async fn a_rollout_that_burns_the_budget_is_set_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_history_is_deleted_with_its_objective() {
-    let mesh = Mesh::start(&[]).await;
+    let (mesh, _) = two_services().await;
     let store = client::Client::connect(&client::Config::new([mesh.client_address().to_string()])).unwrap();
     let keys = || async { store.get(client::Get::prefix("/mesh/objectives/")).await.unwrap().count };
     mesh.apply_text("objective.yaml", &OBJECTIVE.replace("  rollback: {virtualService: ratings}\n", "")).await;
