@@ -23,9 +23,14 @@
 //!
 //! `envoy` runs an Envoy in place of all that, with the same identity and registration.
 
+mod admin;
 mod ads;
+mod app_network;
+mod body;
 mod capture;
+mod downstream;
 mod envoy;
+mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod handover;
@@ -33,26 +38,33 @@ mod health;
 mod http;
 mod http1;
 mod identity;
+mod io;
 mod listener;
+mod node;
 mod probe;
 mod readiness;
 mod register;
+mod reports;
 mod resolve;
 mod run;
 mod servers;
 mod settings;
+mod snapshot;
 mod state_dir;
 mod tcp;
 mod telemetry;
 mod upstream;
+mod websocket;
 mod worker;
 mod workload_api;
 
-pub use capture::{Capture, SocketRequest};
+pub use error::ProxyError;
 pub use handover::{Handover, NamedFiles};
-pub use health::HealthCheck;
 pub use identity::{IdentityError, host_credentials};
 pub use listener::listen;
-pub use run::{ProxyError, run};
-pub use servers::{ServerAddress, ServersUnreachable};
-pub use settings::{AccessLogTarget, Config, InboundPort, JoinToken, Limits, Program, Role, TcpOutbound};
+pub use run::run;
+pub use servers::ServersUnreachable;
+pub use settings::{
+    AccessLogTarget, Capture, Config, HealthCheck, InboundPort, JoinToken, Limits, Program, Role, ServerAddress,
+    SocketRequest, TcpOutbound,
+};

@@ -20,7 +20,7 @@ use tonic::{Code, Status};
 use xds::{CheckMethod, HttpCheck};
 
 use crate::{
-    capture::AppNetwork,
+    app_network::AppNetwork,
     health::authority,
     probe::{self, Failure, Streak},
     servers::{Link, Links},

@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status, Streaming};
 
 use crate::{
-    capture::AppNetwork,
+    app_network::AppNetwork,
     readiness::Readiness,
     servers::{Link, Links},
     settings::{Config, Role},

@@ -3,8 +3,6 @@
 use std::{
     io,
     net::SocketAddr,
-    path::PathBuf,
-    process::ExitStatus,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -16,19 +14,24 @@ use tonic::Status;
 use xds::Workload;
 
 use crate::{
-    ads::{self, AwaitedHosts, Client, Snapshot, SnapshotBuilder},
-    capture::{self, AppNetwork, Captured},
+    admin::{Admin, AdminState},
+    ads::{self, Client},
+    app_network::AppNetwork,
+    body::MirrorBudget,
+    capture::{self, Captured},
     envoy,
+    error::{ProxyError, cannot},
     health::HealthChecker,
-    http::MirrorBudget,
     identity::{Identity, IdentityError},
-    listener::OpenConnections,
+    listener::Listeners,
     register::Registration,
+    reports::Reporter,
     resolve::{Names, RequestedHosts, Resolver},
     servers::{Servers, keep_connected},
     settings::Config,
+    snapshot::{AwaitedHosts, Snapshot, SnapshotBuilder},
     state_dir::StateDir,
-    telemetry::{Admin, AdminState, OwnWorkload, Reporter, SharedFlag, Telemetry},
+    telemetry::{OwnWorkload, SharedFlag, Telemetry},
     upstream::ClusterBuilder,
     worker::{Shared, Workers},
     workload_api::Programs,
@@ -38,48 +41,6 @@ use crate::{
 const SWEEP: Duration = Duration::from_secs(1);
 /// A proxy that nobody calls stops after this time, in which its last report leaves.
 const LAST_REPORT: Duration = Duration::from_millis(100);
-
-/// Why a proxy cannot run.
-#[derive(Debug, thiserror::Error)]
-pub enum ProxyError {
-    /// A directory, a file or a thread is not available.
-    #[error("cannot {action}: {source}")]
-    Io {
-        /// What the proxy tried to do.
-        action: &'static str,
-        /// The system's error.
-        source: io::Error,
-    },
-    /// The port of the admin server cannot be opened.
-    #[error("cannot listen on the admin address {address}: {}", tls::listen_error(.source))]
-    Admin {
-        /// The address.
-        address: SocketAddr,
-        /// The system's error.
-        source: io::Error,
-    },
-    /// The socket of the Workload API cannot be opened.
-    #[error("cannot open the socket {} of the workload API: {source}", .path.display())]
-    WorkloadApi {
-        /// Its path.
-        path: PathBuf,
-        /// The system's error.
-        source: io::Error,
-    },
-    /// The proxy has no identity.
-    #[error(transparent)]
-    Identity(#[from] IdentityError),
-    /// The server does not register the workload, and another attempt cannot succeed.
-    #[error("the server refused to register the workload: {}", .0.message())]
-    Registration(Box<Status>),
-    /// The Envoy that runs in place of our data plane has ended.
-    #[error("Envoy has ended: {0}")]
-    EnvoyEnded(ExitStatus),
-}
-
-pub(crate) fn cannot(action: &'static str) -> impl FnOnce(io::Error) -> ProxyError {
-    move |source| ProxyError::Io { action, source }
-}
 
 /// Runs a proxy until `stop` or until it is replaced, then drains connections for the time that [`Limits`](crate::Limits) allow.
 ///
@@ -103,19 +64,27 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyErr
         telemetry: telemetry.clone(),
         requested_hosts: RequestedHosts::new(resolver.clone(), clusters.clone(), config.limits.requested_hosts_max),
         credentials: credentials.clone(),
-        connections: OpenConnections::new(config.limits.client_connections()),
+
         limits: config.limits.clone(),
         mirrors: MirrorBudget::new(&config.limits),
         own_id,
-        captured: Captured::new(&config),
     });
     let workers = Arc::new(Workers::start(config.limits.worker_count()).map_err(cannot("start a worker thread"))?);
     let ready = Arc::new(SharedFlag::default());
     let names = Names::new(resolver.clone(), shared.telemetry.clone(), config.limits.dns_endpoints_max);
     let app = AppNetwork::new(config.capture.as_ref());
     let builder = SnapshotBuilder::new(clusters.with_app(app), names, config.limits.warming);
-    let mut client =
-        Client::new(config.clone(), builder, workers.clone(), shared.clone(), identity.trust(), ready.clone());
+    let captured = Captured::new(&config);
+    let listeners = Listeners::new(shared.clone(), captured.clone(), &config);
+    let mut client = Client::new(
+        config.clone(),
+        builder,
+        listeners,
+        workers.clone(),
+        shared.clone(),
+        identity.trust(),
+        ready.clone(),
+    );
 
     // `leave` ends the registration, which brings traffic here. `end` ends what leaving and the last connections need.
     let (tasks, leave, end) = (TaskTracker::new(), stop.child_token(), CancellationToken::new());
@@ -125,7 +94,9 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyErr
         let state = AdminState { shared: shared.clone(), resources: client.resources.clone(), ready: ready.clone() };
         tasks.spawn(admin.run(state, end.clone()));
     }
-    tasks.spawn(capture::serve_dns(shared.clone(), config.namespace.clone(), resolver, end.clone()));
+    if let Some(captured) = captured {
+        tasks.spawn(capture::serve_dns(shared.clone(), captured, config.namespace.clone(), resolver, end.clone()));
+    }
     if credentials.svid().is_some() {
         client.restore(&dir);
     }

@@ -11,12 +11,10 @@ use tokio::{runtime, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    ads::{AwaitedHosts, Snapshot},
-    capture::Captured,
-    http::MirrorBudget,
-    listener::OpenConnections,
-    resolve::RequestedHosts,
+    body::MirrorBudget,
+    resolve::{HostFailure, RequestedHosts},
     settings::Limits,
+    snapshot::{AwaitedHosts, Snapshot, host_of_authority},
     telemetry::Telemetry,
 };
 
@@ -26,16 +24,41 @@ pub(crate) struct Shared {
     pub(crate) awaited_hosts: AwaitedHosts,
     pub(crate) telemetry: Arc<Telemetry>,
     pub(crate) credentials: Credentials,
-    /// Client connections of all listeners.
-    pub(crate) connections: Arc<OpenConnections>,
     pub(crate) limits: Limits,
     pub(crate) mirrors: MirrorBudget,
     /// Hosts outside of the mesh.
     pub(crate) requested_hosts: RequestedHosts,
     /// This proxy's SPIFFE ID.
     pub(crate) own_id: String,
-    /// The program's network, if it has one of its own.
-    pub(crate) captured: Option<Arc<Captured>>,
+}
+
+impl Shared {
+    /// A snapshot that has all that the mesh knows about the host of `authority`, which is in lower case and may have a port.
+    /// The first call of a host waits for the server.
+    ///
+    /// # Errors
+    /// The host may be of the mesh, and no server has answered in time.
+    pub(crate) async fn load_host(&self, authority: &str) -> Result<Arc<Snapshot>, HostFailure> {
+        let snapshot = self.snapshot.load_full();
+        if !snapshot.lacks(authority) {
+            return Ok(snapshot);
+        }
+        // Boxed, so that the future of every request does not grow by it.
+        let loaded = Box::pin(timeout(self.limits.host_load_timeout, self.await_host(authority))).await;
+        loaded.map_err(|_| HostFailure::NotLoaded(host_of_authority(authority).to_owned()))
+    }
+
+    async fn await_host(&self, authority: &str) -> Arc<Snapshot> {
+        loop {
+            let replaced = self.awaited_hosts.snapshot_replaced.notified();
+            let snapshot = self.snapshot.load_full();
+            if !snapshot.lacks(authority) {
+                return snapshot;
+            }
+            self.awaited_hosts.add(host_of_authority(authority), self.limits.loaded_hosts_max);
+            replaced.await;
+        }
+    }
 }
 
 /// A thread and its runtime.

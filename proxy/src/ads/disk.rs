@@ -8,8 +8,8 @@ use prost::Message;
 use proto::envoy::service::discovery::v3::{DeltaDiscoveryResponse, Resource as WireResource};
 use tokio_util::sync::CancellationToken;
 
-use super::{NamedResource, ResourceType, Resources};
-use crate::state_dir::StateDir;
+use super::{NamedResource, Resources};
+use crate::{snapshot::ResourceType, state_dir::StateDir};
 
 const FILE: &str = "configuration.pb";
 /// Changes within this time are written together.

@@ -10,12 +10,8 @@
 //! - Without the server, the last accepted configuration serves, also after a restart.
 
 mod disk;
-mod node;
-mod on_demand;
 mod resources;
 mod session;
-mod snapshot;
-mod types;
 
 use std::{collections::BTreeSet, net::SocketAddr, pin::pin, sync::Arc, time::Instant};
 
@@ -29,17 +25,14 @@ use crate::{
     listener::Listeners,
     servers::Links,
     settings::Config,
+    snapshot::{Refused, ResourceType, SnapshotBuilder},
     state_dir::StateDir,
     telemetry::{Part, SharedFlag},
     worker::{Shared, Workers},
 };
 
 pub(crate) use disk::keep_on_disk;
-pub(crate) use node::node;
-pub(crate) use on_demand::AwaitedHosts;
 pub(crate) use resources::{NamedResource, Resources};
-pub(crate) use snapshot::{Refused, Snapshot, SnapshotBuilder};
-pub(crate) use types::{RESOURCE_TYPES, ResourceType};
 
 /// The xDS client. Nothing else changes the serving configuration.
 pub(crate) struct Client {
@@ -62,23 +55,22 @@ impl Client {
     pub(crate) fn new(
         config: Config,
         builder: SnapshotBuilder,
+        listeners: Listeners,
         workers: Arc<Workers>,
         shared: Arc<Shared>,
         trust: Trust,
         ready: Arc<SharedFlag>,
     ) -> Self {
-        let (listeners, resources) = (Listeners::new(shared.clone(), &config), Resources::default());
-        let open = watch::Sender::default();
         Self {
             config,
             builder,
-            resources,
+            resources: Resources::default(),
             listeners,
             workers,
             shared,
             trust,
             ready,
-            open,
+            open: watch::Sender::default(),
             apply_again: None,
             was_unserved: false,
         }

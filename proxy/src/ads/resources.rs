@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use xds::MESH_ROOTS;
 
-use super::{RESOURCE_TYPES, ResourceType};
+use crate::snapshot::{RESOURCE_TYPES, ResourceType};
 
 /// Accepted resources by type URL and name. Clones share them. Requests never take the lock.
 #[derive(Clone)]

@@ -21,8 +21,12 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use super::{Client, NamedResource, RESOURCE_TYPES, ResourceType, node::node, on_demand::host_of_table};
-use crate::servers::Link;
+use super::{Client, NamedResource};
+use crate::{
+    node::node,
+    servers::Link,
+    snapshot::{RESOURCE_TYPES, ResourceType, host_of_table},
+};
 
 /// Requests that wait to be sent. If the server does not read this many, the stream ends.
 const REQUESTS_QUEUE: usize = 64;

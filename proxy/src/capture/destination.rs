@@ -1,44 +1,19 @@
 //! Where a captured connection was going, and how it gets there.
 
-use std::{fmt, net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use http::{Request, header::HOST};
 use tokio::time::{sleep, timeout};
 use xds::{Action, ConnectionInfo, RequestView, Route, Routes};
 
-use crate::{ads::Snapshot, resolve::HostFailure, tcp, upstream::Cluster, worker::Shared};
+use crate::{
+    downstream::Destination, resolve::HostFailure, snapshot::Snapshot, tcp, upstream::Cluster, worker::Shared,
+};
 
 /// Istio's names of the routes for hosts that the mesh does not know.
 const UNKNOWN_HOSTS: [&str; 2] = ["allow_any", "block_all"];
 /// How often a host without endpoints is looked at.
 const ENDPOINT_INTERVAL: Duration = Duration::from_millis(20);
-
-/// Where a captured connection was going.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Destination {
-    /// A port of a host that the mesh knows.
-    Host(Arc<str>, u16),
-    /// Any other address.
-    Address(SocketAddr),
-}
-
-impl Destination {
-    fn port(&self) -> u16 {
-        match self {
-            Self::Host(_, port) => *port,
-            Self::Address(address) => address.port(),
-        }
-    }
-}
-
-impl fmt::Display for Destination {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Host(host, port) => write!(f, "{host}:{port}"),
-            Self::Address(address) => address.fmt(f),
-        }
-    }
-}
 
 /// The host's port as the mesh declares it.
 fn declared<'a>(snapshot: &'a Snapshot, destination: &Destination) -> Option<&'a Arc<Cluster>> {

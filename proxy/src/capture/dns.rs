@@ -51,8 +51,13 @@ struct DnsServer {
 }
 
 /// Answers the questions of a program that has a network of its own, until `stop`. `resolver`: that of the host.
-pub(crate) async fn serve_dns(shared: Arc<Shared>, namespace: Namespace, resolver: Resolver, stop: CancellationToken) {
-    let Some(network) = shared.captured.clone() else { return };
+pub(crate) async fn serve_dns(
+    shared: Arc<Shared>,
+    network: Arc<Captured>,
+    namespace: Namespace,
+    resolver: Resolver,
+    stop: CancellationToken,
+) {
     let server = DnsServer { shared, network, namespace, servers: resolver.servers() };
     if let Some(Err(error)) = stop.run_until_cancelled(server.run()).await {
         tracing::error!(%error, "the program's DNS server has ended");

@@ -9,45 +9,29 @@
 //! - A connection to an address that is not of the mesh goes there, unless the mesh forbids it.
 
 mod addresses;
-mod app;
 mod destination;
 mod dns;
 
 use std::{
     io,
-    net::{SocketAddr, TcpListener as StdListener, UdpSocket as StdUdpSocket},
-    os::fd::OwnedFd,
+    net::{SocketAddr, TcpListener as StdListener},
     sync::Arc,
 };
 
 use socket2::SockRef;
-use tokio::{
-    net::TcpStream,
-    sync::{mpsc, oneshot},
-};
+use tokio::net::TcpStream;
 
 use self::addresses::Addresses;
+use crate::{
+    downstream::Destination,
+    settings::{Capture, Config},
+    worker::Shared,
+};
+
 pub(crate) use self::{
-    app::AppNetwork,
-    destination::{Destination, await_endpoint, is_declared_tcp, original_cluster, tcp_cluster},
+    destination::{await_endpoint, is_declared_tcp, original_cluster, tcp_cluster},
     dns::serve_dns,
 };
-use crate::{settings::Config, worker::Shared};
-
-/// Asks for a TCP socket that was made in the program's network.
-pub type SocketRequest = oneshot::Sender<OwnedFd>;
-
-/// The sockets by which a proxy serves a captured program. They do not block.
-#[derive(Debug)]
-pub struct Capture {
-    /// Listeners to which the kernel redirects the program's outgoing connections. Their port is
-    /// [`Config::http_outbound`](crate::Config::http_outbound).
-    pub connections: Vec<StdListener>,
-    /// The sockets of the program's DNS server.
-    pub dns: (StdUdpSocket, StdListener),
-    /// Gives sockets for connections to a program that has a network of its own.
-    pub sockets: Option<mpsc::Sender<SocketRequest>>,
-}
 
 /// What the proxy knows of a captured program.
 pub(crate) struct Captured {

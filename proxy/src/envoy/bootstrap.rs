@@ -11,7 +11,7 @@ use proto::{
 use serde_json::{Value, json};
 use types::SpiffeId;
 
-use crate::{identity, servers::ServerAddress};
+use crate::{identity, settings::ServerAddress};
 
 /// The secret with the certificate, as the mesh's configuration names it.
 const CERTIFICATE: &str = "default";

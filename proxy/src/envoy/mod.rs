@@ -22,11 +22,12 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::bootstrap::Bootstrap;
 use crate::{
-    ads,
+    error::{ProxyError, cannot},
     health::HealthChecker,
     identity::Identity,
+    node::node,
     register::Registration,
-    run::{ProxyError, cannot, leave_mesh, lost_identity, refusal},
+    run::{leave_mesh, lost_identity, refusal},
     servers::{Servers, keep_connected},
     settings::{Config, InboundPort, server_id},
     state_dir::StateDir,
@@ -57,7 +58,7 @@ pub(crate) async fn run(config: Config, program: &Path, stop: CancellationToken)
     }
     let Some(link) = stop.run_until_cancelled(links.next()).await else { return Ok(()) };
 
-    let node = ads::node(&config, config.address_towards(link.address));
+    let node = node(&config, config.address_towards(link.address));
     let path = dir.path().canonicalize().map_err(cannot("open the state directory"))?;
     let server_id = server_id(&credentials.trust_domain());
     let bootstrap =

@@ -18,9 +18,9 @@ use tls::{Credentials, TrustBundle};
 use xds::{Action, RequestView, RouteTable};
 
 use crate::{
-    ads::{RESOURCE_TYPES, ResourceType, Snapshot, SnapshotBuilder},
     resolve::{Names, Resolver},
     settings::Limits,
+    snapshot::{RESOURCE_TYPES, ResourceType, Snapshot, SnapshotBuilder},
     telemetry::{OwnWorkload, Telemetry},
     upstream::{ClusterBuilder, Preference},
 };

@@ -7,12 +7,11 @@ use tokio::time::Instant;
 use xds::{AskedCluster, Failed, Reply};
 
 use super::{
-    body::RequestBody,
     exchange::Exchange,
     layers::{self, Handle},
     reply::Failure,
 };
-use crate::worker::Shared;
+use crate::{body::RequestBody, worker::Shared};
 
 /// Sends a question and reads the whole reply. A question changes nothing, so it is sent again if its connection fails.
 pub(crate) async fn ask(

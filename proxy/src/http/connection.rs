@@ -8,48 +8,12 @@ use std::{
     time::Duration,
 };
 
-use http::HeaderValue;
-use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
-use xds::{Codec, ConnectionInfo, HttpConfig};
+use xds::{Codec, HttpConfig};
 
-use super::{body::BodyError, http2};
-use crate::{
-    capture::Destination,
-    http1::{self, Wire},
-    telemetry::{PeerLabelsId, TagsId, Telemetry},
-    worker::Shared,
-};
-
-/// The client at the other end of a connection.
-#[derive(Clone, Debug)]
-pub(crate) struct Downstream {
-    pub(crate) info: ConnectionInfo,
-    /// The `x-forwarded-client-cert` header that tells endpoints the client's identity.
-    pub(crate) client_cert: Option<HeaderValue>,
-    pub(crate) labels: PeerLabelsId,
-    /// The workload that the client's sidecar announced last, and its labels.
-    pub(crate) announced: Arc<Mutex<Option<(HeaderValue, PeerLabelsId)>>>,
-    /// Where the client wanted to connect, if the proxy took over the connection.
-    pub(crate) destination: Option<Destination>,
-}
-
-impl Downstream {
-    /// The labels of the client that sent a request with this announcement.
-    pub(crate) fn labels_of(&self, metadata: Option<HeaderValue>, telemetry: &Telemetry) -> PeerLabelsId {
-        let Some(metadata) = metadata else { return self.labels };
-        let mut last = self.announced.lock();
-        if let Some((known, labels)) = &*last
-            && *known == metadata
-        {
-            return *labels;
-        }
-        let labels = telemetry.announced(self.labels, &metadata).unwrap_or(self.labels);
-        *last = Some((metadata, labels));
-        labels
-    }
-}
+use super::{http1_server, http2};
+use crate::{body::BodyError, downstream::Downstream, http1::Wire, telemetry::TagsId, worker::Shared};
 
 /// A connection, as its requests share it.
 pub(crate) struct HttpConnection {
@@ -86,7 +50,7 @@ impl HttpConnection {
         };
         let result = match http2 {
             Ok(true) => http2::serve(Arc::new(self), wire).await.map(|()| None),
-            Ok(false) => http1::serve(Arc::new(self), wire).await.map_err(BodyError::from),
+            Ok(false) => http1_server::serve(Arc::new(self), wire).await.map_err(BodyError::from),
             Err(error) => Err(error.into()),
         };
         result.inspect_err(|error| tracing::debug!(%peer, %error, "client connection ended")).ok()?

@@ -9,12 +9,9 @@ use std::{
 use http::{Request, Response, StatusCode, request::Parts};
 use xds::{Flags, RetryPolicy};
 
-use super::{
-    body::{Meter, RequestBody, ResponseBody},
-    replay::Replay,
-    reply::Failure,
-};
+use super::{reply::Failure, response_body::ResponseBody};
 use crate::{
+    body::{Meter, Replay, RequestBody},
     telemetry::{PeerLabelsId, SentSpans},
     upstream::{ClientAddresses, Cluster, Permit},
 };

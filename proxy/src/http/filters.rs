@@ -10,13 +10,14 @@ use xds::{
 
 use super::{
     ask::ask,
-    body::{RequestBody, ResponseBody},
     connection::HttpConnection,
     grpc_web,
     headers::{client_at_edge, client_behind_proxies},
     reply::Failure,
     report::Report,
+    response_body::ResponseBody,
 };
+use crate::body::RequestBody;
 
 /// Shows the request to each filter until one of them answers it. Returns the route, which filters may have changed.
 ///

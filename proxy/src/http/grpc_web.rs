@@ -12,11 +12,8 @@ use http::{
 use http_body::Frame;
 use xds::{WebEncoding, is_grpc};
 
-use super::{
-    body::{BodyError, RequestBody, ResponseBody},
-    grpc_messages::GrpcMessages,
-    reply::grpc_status,
-};
+use super::{reply::grpc_status, response_body::ResponseBody};
+use crate::body::{GrpcMessages, RequestBody};
 
 /// The first byte of the message that holds the trailers.
 const TRAILERS_FLAG: u8 = 0x80;
@@ -42,35 +39,6 @@ pub(super) fn translate_response(response: &mut Response<ResponseBody>, encoding
         // The client would read an error page as messages.
         headers.entry("grpc-status").or_insert(HeaderValue::from(grpc_status(status)));
         *response.body_mut() = ResponseBody::full(Bytes::new());
-    }
-}
-
-/// Decodes a request body in Base64. It may consist of several texts, each with its padding.
-#[derive(Debug, Default)]
-pub(super) struct Base64Decoder {
-    /// The begin of a group of four characters.
-    rest: Vec<u8>,
-}
-
-impl Base64Decoder {
-    /// Decodes the next frame of a body. `None` is its end.
-    pub(super) fn decode(&mut self, frame: Option<Frame<Bytes>>) -> Result<Option<Frame<Bytes>>, BodyError> {
-        let Some(text) = frame.as_ref().and_then(Frame::data_ref) else {
-            return if self.is_drained() { Ok(frame) } else { Err(BodyError::Base64) };
-        };
-        self.rest.extend_from_slice(text);
-        let (groups, rest) = self.rest.as_chunks::<4>();
-        let mut decoded = Vec::new();
-        for text in groups.split_inclusive(|group| group[3] == b'=') {
-            STANDARD.decode_vec(text.as_flattened(), &mut decoded).map_err(|_| BodyError::Base64)?;
-        }
-        self.rest = rest.to_vec();
-        Ok(Some(Frame::data(decoded.into())))
-    }
-
-    /// Whether the body may end here.
-    pub(super) fn is_drained(&self) -> bool {
-        self.rest.is_empty()
     }
 }
 
@@ -121,24 +89,6 @@ mod tests {
 
     fn frames(bytes: &[u8], size: usize) -> impl Iterator<Item = Frame<Bytes>> {
         bytes.chunks(size).map(|part| Frame::data(Bytes::copy_from_slice(part)))
-    }
-
-    fn decoded(text: &str, size: usize) -> Option<Vec<u8>> {
-        let (mut decoder, mut all) = (Base64Decoder::default(), Vec::new());
-        for frame in frames(text.as_bytes(), size) {
-            all.extend(decoder.decode(Some(frame)).ok()??.into_data().unwrap());
-        }
-        decoder.decode(None).is_ok().then_some(all)
-    }
-
-    #[test]
-    fn a_request_is_decoded_however_it_is_divided() {
-        for size in 1..=12 {
-            assert_eq!(decoded("YQ==YmM=ZGVm", size).as_deref(), Some(&b"abcdef"[..]), "{size}");
-            for malformed in ["YWJ", "YW*j", "=YWJ"] {
-                assert_eq!(decoded(malformed, size), None, "{malformed} {size}");
-            }
-        }
     }
 
     #[test]

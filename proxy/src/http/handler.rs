@@ -10,22 +10,28 @@ use xds::{
 };
 
 use super::{
-    body::{ClientBody, Meter, RequestBody, ResponseBody, Upload},
     connection::HttpConnection,
     exchange::{AttemptStats, Exchange, Outcome},
     filters, grpc_web,
     headers::{
-        client_at_edge, client_behind_proxies, join_cookies, mark_upgrade, set_forwarded, strip_hop_by_hop,
-        strip_internal, upgrade,
+        client_at_edge, client_behind_proxies, join_cookies, set_forwarded, strip_hop_by_hop, strip_internal, upgrade,
     },
     http2,
     layers::{self, Handle},
     mirror,
     reply::{Failure, direct_reply, plain},
     report::Report,
+    response_body::ResponseBody,
     rewrite::{Rewrite, rewrite_response},
 };
-use crate::{ads::Snapshot, capture, telemetry::peer_metadata, upstream::Cluster};
+use crate::{
+    body::{ClientBody, Meter, RequestBody, Upload},
+    capture,
+    snapshot::Snapshot,
+    telemetry::peer_metadata,
+    upstream::Cluster,
+    websocket::mark_upgrade,
+};
 
 const UPSTREAM_TIME: &str = "x-envoy-upstream-service-time";
 

@@ -8,7 +8,7 @@ use http::{
 };
 use xds::{HttpConfig, X_FORWARDED_PROTO};
 
-use super::connection::Downstream;
+use crate::downstream::Downstream;
 
 pub(crate) static X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 pub(crate) static X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
@@ -51,12 +51,6 @@ pub(crate) fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
     let tokens = headers.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
     let asks = tokens.flat_map(|value| value.split(',')).any(|token| token.trim().eq_ignore_ascii_case("upgrade"));
     asks.then(|| value.clone())
-}
-
-/// Sets the headers of a message that switches protocols.
-pub(crate) fn mark_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
-    headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
-    headers.insert(UPGRADE, protocol);
 }
 
 /// Joins the parts into which HTTP/2 may divide the `cookie` header (RFC 9113, section 8.2.3).

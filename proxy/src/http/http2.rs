@@ -19,14 +19,12 @@ use tokio::{
     time::{Sleep, sleep, timeout},
 };
 
-use super::{
+use super::{connection::HttpConnection, frame_errors::FrameErrors, handler::handle, tunnel::handle_connect};
+use crate::{
     body::{BodyError, ClientBody, RequestBody},
-    connection::HttpConnection,
-    frame_errors::FrameErrors,
-    handler::handle,
-    tunnel::handle_connect,
+    http1::Wire,
+    settings::Limits,
 };
-use crate::{http1::Wire, settings::Limits};
 
 /// How often an idle connection is pinged.
 const KEEP_ALIVE: Duration = Duration::from_mins(1);

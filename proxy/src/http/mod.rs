@@ -9,27 +9,22 @@
 //! - Every request is reported once, whatever its outcome.
 
 mod ask;
-mod body;
 mod connection;
 mod exchange;
 mod filters;
 mod frame_errors;
-mod grpc_messages;
 mod grpc_web;
 mod handler;
 mod headers;
+mod http1_server;
 mod http2;
 mod layers;
 mod mirror;
-mod replay;
 mod reply;
 mod report;
+mod response_body;
 mod rewrite;
 mod tunnel;
 
 pub(crate) use ask::ask;
-pub(crate) use body::{BodyError, ClientBody, RequestBody, ResponseBody};
-pub(crate) use connection::{Activity, Downstream, HttpConnection};
-pub(crate) use handler::{handle, refuse};
-pub(crate) use mirror::MirrorBudget;
-pub(crate) use tunnel::{ExtendedConnect, Tunnel};
+pub(crate) use connection::{Activity, HttpConnection};

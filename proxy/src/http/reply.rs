@@ -4,8 +4,8 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use xds::{Answer, Flags};
 
-use super::body::{BodyFault, ResponseBody};
-use crate::{resolve::HostFailure, upstream::ConnectFailure};
+use super::response_body::ResponseBody;
+use crate::{body::BodyFault, resolve::HostFailure, upstream::ConnectFailure};
 
 /// In a response from a sidecar: its workload did not get the request, because its port is closed.
 pub(crate) const WORKLOAD_CLOSED: HeaderName = HeaderName::from_static("x-meshstore-workload-closed");

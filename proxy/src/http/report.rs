@@ -6,14 +6,13 @@ use http::{Extensions, HeaderMap, Method, Request, StatusCode, Uri, Version, hea
 use xds::{Audited, DryRun, Flags, HttpRecord, Record, is_grpc};
 
 use super::{
-    body::Meter,
     connection::{Active, HttpConnection},
     exchange::AttemptStats,
-    grpc_messages::GrpcMessages,
     headers::{X_REQUEST_ID, client_at_edge, client_behind_proxies},
 };
-use crate::telemetry::{
-    Measured, PeerLabelsId, RequestKey, RequestProtocol, SentSpans, TagsId, Telemetry, Trace, trace_of,
+use crate::{
+    body::{GrpcMessages, Meter},
+    telemetry::{Measured, PeerLabelsId, RequestKey, RequestProtocol, SentSpans, TagsId, Telemetry, Trace, trace_of},
 };
 
 /// Collects the data of a request and records it when dropped, so that a request whose client disconnects is recorded

@@ -3,11 +3,8 @@
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header::HOST};
 use xds::{Forward, Malformed, Route, Target};
 
-use super::{
-    body::{RequestBody, ResponseBody},
-    reply::Failure,
-    report::Report,
-};
+use super::{reply::Failure, report::Report, response_body::ResponseBody};
+use crate::body::RequestBody;
 
 static ORIGINAL_PATH: HeaderName = HeaderName::from_static("x-envoy-original-path");
 static ORIGINAL_HOST: HeaderName = HeaderName::from_static("x-envoy-original-host");

@@ -9,19 +9,19 @@ use std::{
 use tokio::time::{Instant, Sleep, sleep_until};
 
 /// A time limit that moves with each step of a connection. Moving it to a later time does not touch the timer.
-pub(super) struct Alarm {
+pub(crate) struct Alarm {
     timer: Pin<Box<Sleep>>,
     deadline: Instant,
 }
 
 impl Alarm {
-    pub(super) fn after(limit: Duration) -> Self {
+    pub(crate) fn after(limit: Duration) -> Self {
         let deadline = Instant::now() + limit;
         Self { timer: Box::pin(sleep_until(deadline)), deadline }
     }
 
     /// The limit now ends after `limit`.
-    pub(super) fn set(&mut self, limit: Duration) {
+    pub(crate) fn set(&mut self, limit: Duration) {
         self.deadline = Instant::now() + limit;
         if self.deadline < self.timer.deadline() || self.timer.is_elapsed() {
             self.timer.as_mut().reset(self.deadline);
@@ -29,7 +29,7 @@ impl Alarm {
     }
 
     /// Waits until the limit has ended.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         loop {
             ready!(self.timer.as_mut().poll(cx));
             if self.deadline <= self.timer.deadline() {

@@ -18,7 +18,7 @@ const LAST: &[u8] = b"\r\n0\r\n\r\n";
 
 /// The rest of a body.
 #[derive(Debug)]
-pub(super) enum Decoder {
+pub(crate) enum Decoder {
     Exact(u64),
     UntilClose,
     ChunkLine,
@@ -30,7 +30,7 @@ pub(super) enum Decoder {
 
 /// What the buffered bytes contain next.
 #[derive(Debug, PartialEq)]
-pub(super) enum Decoded {
+pub(crate) enum Decoded {
     Data(Bytes),
     Trailers(HeaderMap),
     End,
@@ -50,12 +50,12 @@ impl From<BodyLength> for Decoder {
 
 impl Decoder {
     /// Whether the body was read completely.
-    pub(super) fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         matches!(self, Self::Exact(0))
     }
 
     /// The bytes that are left, if that is known.
-    pub(super) fn left(&self) -> Option<u64> {
+    pub(crate) fn left(&self) -> Option<u64> {
         match self {
             Self::Exact(left) => Some(*left),
             _ => None,
@@ -63,7 +63,7 @@ impl Decoder {
     }
 
     /// Takes the next part of the body out of `input`.
-    pub(super) fn decode(&mut self, input: &mut BytesMut) -> Result<Decoded, Malformed> {
+    pub(crate) fn decode(&mut self, input: &mut BytesMut) -> Result<Decoded, Malformed> {
         loop {
             match self {
                 Self::Exact(0) => return Ok(Decoded::End),

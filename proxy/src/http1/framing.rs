@@ -1,5 +1,7 @@
 //! The length of a message's body, by RFC 9112, section 6.
 
+use std::io;
+
 use http::{
     HeaderMap, Method, StatusCode, Version,
     header::{CONTENT_LENGTH, TRANSFER_ENCODING},
@@ -60,7 +62,7 @@ pub(crate) enum BodyLength {
 }
 
 impl BodyLength {
-    pub(super) fn of_request(version: Version, headers: &HeaderMap) -> Result<Self, Malformed> {
+    pub(crate) fn of_request(version: Version, headers: &HeaderMap) -> Result<Self, Malformed> {
         if headers.contains_key(TRANSFER_ENCODING) {
             chunked_only(headers)?;
             if headers.contains_key(CONTENT_LENGTH) {
@@ -77,7 +79,7 @@ impl BodyLength {
     }
 
     /// The length of a response to a request with `method`.
-    pub(super) fn of_response(method: &Method, status: StatusCode, headers: &HeaderMap) -> Result<Self, Malformed> {
+    pub(crate) fn of_response(method: &Method, status: StatusCode, headers: &HeaderMap) -> Result<Self, Malformed> {
         let empty = status.is_informational() || matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
         if empty || method == Method::HEAD {
             return Ok(Self::Exact(0));
@@ -116,6 +118,12 @@ fn number(digits: &[u8]) -> Result<u64, Malformed> {
         return Err(Malformed::ContentLength);
     }
     std::str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok()).ok_or(Malformed::ContentLength)
+}
+
+impl From<Malformed> for io::Error {
+    fn from(error: Malformed) -> Self {
+        Self::new(io::ErrorKind::InvalidData, error)
+    }
 }
 
 #[cfg(test)]

@@ -17,43 +17,43 @@ const HEADERS_MAX: usize = 512;
 
 /// Limits of a head.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct HeadLimits {
-    pub(super) bytes: usize,
-    pub(super) headers: usize,
-    pub(super) target_bytes: usize,
+pub(crate) struct HeadLimits {
+    pub(crate) bytes: usize,
+    pub(crate) headers: usize,
+    pub(crate) target_bytes: usize,
 }
 
 /// The head of a request.
 #[derive(Debug)]
-pub(super) struct RequestHead {
-    pub(super) parts: request::Parts,
-    pub(super) length: BodyLength,
+pub(crate) struct RequestHead {
+    pub(crate) parts: request::Parts,
+    pub(crate) length: BodyLength,
     /// Whether the client wants to use the connection again.
-    pub(super) keep_alive: bool,
+    pub(crate) keep_alive: bool,
     /// Whether the client waits for `100 Continue` before it sends the body.
-    pub(super) waits: bool,
+    pub(crate) waits: bool,
 }
 
 /// A head that was refused.
 #[derive(Debug)]
-pub(super) struct Refused {
-    pub(super) why: Malformed,
+pub(crate) struct Refused {
+    pub(crate) why: Malformed,
     /// What had arrived of it.
-    pub(super) head: Bytes,
+    pub(crate) head: Bytes,
 }
 
 /// The head of a response.
 #[derive(Debug)]
-pub(super) struct ResponseHead {
-    pub(super) parts: response::Parts,
-    pub(super) length: BodyLength,
+pub(crate) struct ResponseHead {
+    pub(crate) parts: response::Parts,
+    pub(crate) length: BodyLength,
     /// Whether the endpoint lets us use the connection again.
-    pub(super) keep_alive: bool,
+    pub(crate) keep_alive: bool,
 }
 
 /// The length of the head at the start of `input`; `None` while its end has not arrived. `searched` remembers how far
 /// earlier calls have looked. With `strict`, each line must end with CR LF.
-pub(super) fn head_length(input: &[u8], searched: &mut usize, strict: bool) -> Result<Option<usize>, Malformed> {
+pub(crate) fn head_length(input: &[u8], searched: &mut usize, strict: bool) -> Result<Option<usize>, Malformed> {
     while let Some(offset) = memchr::memchr(b'\n', &input[*searched..]) {
         *searched += offset + 1;
         let line = &input[..*searched];
@@ -69,7 +69,7 @@ pub(super) fn head_length(input: &[u8], searched: &mut usize, strict: bool) -> R
 }
 
 /// Takes a request's head out of `input`, once it is complete.
-pub(super) fn take_request(
+pub(crate) fn take_request(
     input: &mut BytesMut,
     searched: &mut usize,
     limits: HeadLimits,
@@ -160,7 +160,7 @@ fn uri(method: &Method, target: Bytes) -> Result<Uri, Malformed> {
 }
 
 /// Takes a response's head out of `input`, once it is complete.
-pub(super) fn take_response(
+pub(crate) fn take_response(
     input: &mut BytesMut,
     searched: &mut usize,
     method: &Method,
@@ -199,7 +199,7 @@ fn read_response(head: &Bytes, method: &Method, limits: HeadLimits) -> Result<Re
 }
 
 /// Reads trailers. Those that would change how a message is read or who sent it are dropped.
-pub(super) fn read_trailers(block: &Bytes) -> Result<HeaderMap, Malformed> {
+pub(crate) fn read_trailers(block: &Bytes) -> Result<HeaderMap, Malformed> {
     let mut slots = [httparse::EMPTY_HEADER; 64];
     let Status::Complete((_, read)) = httparse::parse_headers(block, &mut slots).map_err(fault)? else {
         return Err(Malformed::Syntax);
@@ -262,7 +262,7 @@ fn keeps_alive(version: Version, headers: &HeaderMap) -> bool {
 }
 
 /// What can be read of a malformed request, for the access log: its method and target.
-pub(super) fn first_line(input: &[u8]) -> (String, String) {
+pub(crate) fn first_line(input: &[u8]) -> (String, String) {
     const SHOWN_MAX: usize = 1 << 10;
     let line = input.split(|byte| matches!(byte, b'\r' | b'\n')).next().unwrap_or_default();
     let mut words = line.split(|byte| *byte == b' ').map(|word| {

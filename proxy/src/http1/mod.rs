@@ -1,7 +1,7 @@
 //! HTTP/1.1 on the wire (RFC 9112), towards clients and endpoints.
 //!
-//! Owns: reading and writing message heads, the framing of bodies, and both kinds of connections.
-//! In:   byte streams, responses for clients, requests for endpoints.
+//! Owns: reading and writing message heads, and the framing of bodies.
+//! In:   byte streams, responses for clients from `http`, requests for endpoints from `upstream`.
 //! Out:  requests of clients, responses of endpoints.
 //!
 //! - A message has one length that every reader agrees on, or it is refused.
@@ -9,17 +9,17 @@
 //! - A connection is used again only if both messages of the last exchange were complete.
 
 mod alarm;
-mod client;
 mod decoder;
 mod framing;
 mod head;
 mod outgoing;
-mod server;
 mod wire;
 
-pub(crate) use client::{Client, ExchangeFailure};
-pub(crate) use framing::Malformed;
+pub(crate) use alarm::Alarm;
+pub(crate) use decoder::{Decoded, Decoder};
+pub(crate) use framing::{BodyLength, Malformed};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use head::read_any;
-pub(crate) use server::{ClientStream, serve};
+pub(crate) use head::{HeadLimits, Refused, RequestHead, ResponseHead, first_line, take_request, take_response};
+pub(crate) use outgoing::{Answering, Outgoing};
 pub(crate) use wire::Wire;

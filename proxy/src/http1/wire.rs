@@ -17,7 +17,7 @@ use tokio::{
 };
 use tokio_util::io::poll_read_buf;
 
-use crate::upstream::Io;
+use crate::io::Io;
 
 /// Bytes that one read asks for: at first, and after reads that filled the buffer.
 const READ_MIN: usize = 8 << 10;
@@ -28,8 +28,8 @@ const LINGER_IDLE: Duration = Duration::from_secs(3);
 
 /// A byte stream, and the bytes that were read from it and not used yet.
 pub(crate) struct Wire {
-    pub(super) io: Io,
-    pub(super) input: BytesMut,
+    pub(crate) io: Io,
+    pub(crate) input: BytesMut,
     read_bytes: usize,
 }
 
@@ -39,7 +39,7 @@ impl Wire {
     }
 
     /// Reads more bytes into the buffer. 0 is the end of the stream.
-    pub(super) fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+    pub(crate) fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         if self.input.capacity() - self.input.len() < self.read_bytes / 2 {
             self.input.reserve(self.read_bytes);
         }
@@ -50,7 +50,7 @@ impl Wire {
     }
 
     /// Gives back the memory that a long message needed, before the connection is idle.
-    pub(super) fn shrink(&mut self) {
+    pub(crate) fn shrink(&mut self) {
         if self.input.is_empty() && self.read_bytes > READ_MIN {
             (self.input, self.read_bytes) = (BytesMut::new(), READ_MIN);
         }
@@ -65,7 +65,7 @@ impl Wire {
     }
 
     /// Whether the peer has neither closed the connection nor sent anything unexpected, and its certificate is not revoked.
-    pub(super) fn is_quiet(&mut self) -> bool {
+    pub(crate) fn is_quiet(&mut self) -> bool {
         let is_revoked = matches!(&self.io, Io::Tls(tls) if tls.is_revoked());
         if is_revoked || !self.input.is_empty() {
             return false;
@@ -117,7 +117,7 @@ impl Wire {
     }
 
     /// Makes the kernel reset the connection when it closes, so that the peer sees an error.
-    pub(super) fn reset_on_close(&self) -> io::Result<()> {
+    pub(crate) fn reset_on_close(&self) -> io::Result<()> {
         self.socket().0.set_linger(Some(Duration::ZERO))
     }
 

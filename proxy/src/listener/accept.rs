@@ -16,19 +16,14 @@ use xds::{
 };
 
 use super::{
-    Generation,
+    Generation, OpenConnections,
     captured::{self, Carries},
     detect::detect,
     open_connections::Place,
     proxy_protocol,
     serve::Admitted,
 };
-use crate::{
-    capture::Captured,
-    http::{self, Downstream},
-    upstream::Io,
-    worker::Shared,
-};
+use crate::{capture::Captured, downstream::Downstream, http, io::Io, worker::Shared};
 
 /// Wait after an accept that failed, for example for want of file descriptors.
 const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
@@ -37,6 +32,7 @@ const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
 pub(crate) struct Accept {
     pub(crate) shared: Arc<Shared>,
     pub(crate) worker: usize,
+    pub(crate) table: Arc<OpenConnections>,
     pub(crate) current: Arc<ArcSwap<Generation>>,
     pub(crate) connections: TaskTracker,
     /// Cancelled when the listener accepts no more connections.
@@ -68,7 +64,7 @@ impl Accept {
         let this = Arc::new(self);
         while let Some(accepted) = this.closed.run_until_cancelled(accept(&listener)).await {
             let Some((stream, address)) = accepted else { continue };
-            let Some((place, lost)) = this.shared.connections.enter(address.ip()) else {
+            let Some((place, lost)) = this.table.enter(address.ip()) else {
                 tracing::debug!(peer = %address, "connection refused: all others serve requests");
                 continue;
             };

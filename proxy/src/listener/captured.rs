@@ -10,11 +10,7 @@ use tokio::{net::TcpStream, time::timeout};
 use xds::{ConnectionInfo, Routes, TransportProtocol};
 
 use super::detect::{read_start, transport_protocol};
-use crate::{
-    capture::{self, Destination},
-    tcp::Attempt,
-    worker::Shared,
-};
+use crate::{capture, downstream::Destination, tcp::Attempt, worker::Shared};
 
 /// What a captured connection carries.
 pub(super) enum Carries {

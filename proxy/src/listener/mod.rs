@@ -36,6 +36,7 @@ use xds::{DownstreamTls, ListenerConfig};
 
 use self::tls_acceptor::tls_acceptor;
 use crate::{
+    capture::Captured,
     handover::Handover,
     settings::Config,
     telemetry::Part,
@@ -86,6 +87,10 @@ struct FailedListener {
 /// All listeners.
 pub(crate) struct Listeners {
     shared: Arc<Shared>,
+    /// Client connections of all listeners.
+    connections: Arc<OpenConnections>,
+    /// Only if the workload is captured.
+    captured: Option<Arc<Captured>>,
     handover: Handover,
     /// The listener of the workload's outgoing connections.
     outbound: Option<SocketAddr>,
@@ -95,10 +100,17 @@ pub(crate) struct Listeners {
 }
 
 impl Listeners {
-    pub(crate) fn new(shared: Arc<Shared>, config: &Config) -> Self {
-        let (handover, outbound, has_program) =
-            (config.handover.clone(), config.outbound_listener(), config.program.is_some());
-        Self { shared, handover, outbound, has_program, open: HashMap::new(), failed: HashMap::new() }
+    pub(crate) fn new(shared: Arc<Shared>, captured: Option<Arc<Captured>>, config: &Config) -> Self {
+        Self {
+            shared,
+            connections: OpenConnections::new(config.limits.client_connections()),
+            captured,
+            handover: config.handover.clone(),
+            outbound: config.outbound_listener(),
+            has_program: config.program.is_some(),
+            open: HashMap::new(),
+            failed: HashMap::new(),
+        }
     }
 
     /// Opens, updates and closes sockets until they match the configured listeners. If a port could not be opened,
@@ -160,7 +172,7 @@ impl Listeners {
     fn open(&self, workers: &Workers, config: &Arc<ListenerConfig>) -> io::Result<OpenListener> {
         let is_outbound = self.outbound == Some(config.address);
         let is_lasting = is_outbound && self.has_program;
-        let captured = self.shared.captured.as_ref().filter(|_| is_outbound);
+        let captured = self.captured.as_ref().filter(|_| is_outbound);
         let sockets = match captured {
             Some(captured) => captured.listeners()?,
             None => {
@@ -183,6 +195,7 @@ impl Listeners {
             let accept = accept::Accept {
                 shared: self.shared.clone(),
                 worker: index,
+                table: self.connections.clone(),
                 current: listener.current.clone(),
                 connections: if is_lasting { TaskTracker::new() } else { worker.connections.clone() },
                 closed: listener.stop.clone(),

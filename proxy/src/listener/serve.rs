@@ -12,10 +12,11 @@ use xds::{ClientStart, FilterChain, HttpConfig, TcpConfig, TerminalFilter};
 
 use super::{accept::Accept, open_connections::Place};
 use crate::{
-    http::{Downstream, HttpConnection},
+    downstream::Downstream,
+    http::HttpConnection,
     http1::Wire,
+    io::Io,
     tcp::{self, Attempt},
-    upstream::Io,
 };
 
 /// How long an idle connection of a closed listener waits for a last request.

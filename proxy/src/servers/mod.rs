@@ -9,7 +9,6 @@
 //! - The member whose connection failed last is tried last.
 //! - A host name is resolved again for each attempt.
 
-mod address;
 mod link;
 
 use std::{
@@ -27,10 +26,12 @@ use tls::{Connector, Credentials, Expect};
 use tokio::time::{sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
 
-pub use address::ServerAddress;
-pub(crate) use link::{Link, Links, keep_connected};
+use crate::{
+    settings::{ServerAddress, server_id},
+    state_dir::StateDir,
+};
 
-use crate::{settings::server_id, state_dir::StateDir};
+pub(crate) use link::{Link, Links, keep_connected};
 
 /// The addresses of all members, one in each line.
 const FILE: &str = "servers";

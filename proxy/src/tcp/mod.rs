@@ -14,11 +14,12 @@ use xds::{ConnectionInfo, Flags, TcpConfig, TcpTimeouts};
 
 use self::{metered::Metered, report::Report};
 use crate::{
-    http::Downstream,
+    downstream::Downstream,
     http1::Wire,
+    io::Io,
     resolve::HostFailure,
     telemetry::PeerLabelsId,
-    upstream::{Busy, Cluster, ConnectFailure, Io, Permit, Resource},
+    upstream::{Busy, Cluster, ConnectFailure, Permit, Resource},
     worker::Shared,
 };
 

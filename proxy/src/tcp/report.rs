@@ -10,7 +10,7 @@ use xds::{Flags, Record, TcpConfig};
 
 use super::metered::Meter;
 use crate::{
-    http::Downstream,
+    downstream::Downstream,
     telemetry::{PeerLabelsId, TagsId, TcpKey},
     worker::Shared,
 };

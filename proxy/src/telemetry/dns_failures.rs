@@ -8,7 +8,7 @@ use super::Telemetry;
 
 /// The names that do not resolve now, by the number of their lookup task.
 #[derive(Debug, Default)]
-pub(super) struct DnsFailures(Mutex<Numbered>);
+pub(crate) struct DnsFailures(Mutex<Numbered>);
 
 #[derive(Debug, Default)]
 struct Numbered {
@@ -18,14 +18,14 @@ struct Numbered {
 
 /// A name that does not resolve, as the admin server shows it.
 #[derive(Clone, Debug)]
-pub(super) struct Unresolved {
-    pub(super) cluster: Arc<str>,
-    pub(super) name: Arc<str>,
-    pub(super) reason: String,
+pub(crate) struct Unresolved {
+    pub(crate) cluster: Arc<str>,
+    pub(crate) name: Arc<str>,
+    pub(crate) reason: String,
 }
 
 impl DnsFailures {
-    pub(super) fn list(&self) -> Vec<Unresolved> {
+    pub(crate) fn list(&self) -> Vec<Unresolved> {
         self.0.lock().current.values().cloned().collect()
     }
 

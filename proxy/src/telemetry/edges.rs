@@ -30,7 +30,7 @@ struct Totals {
 
 impl Telemetry {
     /// The edges with traffic since the last call.
-    pub(super) fn traffic_since_last(&self) -> Vec<ReportedEdge> {
+    pub(crate) fn traffic_since_last(&self) -> Vec<ReportedEdge> {
         let totals = self.edge_totals();
         let mut last = self.last_reported.lock();
         let changed = totals.iter().filter(|(ends, now)| last.0.get(ends) != Some(now));
@@ -41,6 +41,12 @@ impl Telemetry {
         let edges = edges.collect();
         last.0 = totals;
         edges
+    }
+
+    /// The names of the proxy's own workload.
+    pub(crate) fn own_party(&self) -> Party {
+        let own = &self.own;
+        party(&PeerLabels { workload: own.workload.clone(), principal: own.principal.clone(), ..PeerLabels::default() })
     }
 
     fn edge_totals(&self) -> HashMap<Ends, Totals> {

@@ -1,6 +1,6 @@
-//! Metrics, access logs, traces, admin server, and reports to the server.
+//! Metrics, access logs and traces.
 //!
-//! Owns: counters, their labels, log lines, spans, and the admin server.
+//! Owns: counters, their labels, log lines, and spans.
 //! In:   one record for each request and connection, from the worker that served it.
 //! Out:  Istio's metrics in Prometheus' text format and log lines; to the server a report a second, spans, and the requests
 //!       that are logged or watched there.
@@ -11,7 +11,6 @@
 //! - A request that is neither logged nor watched nor traced is only counted.
 
 mod access_log;
-mod admin;
 mod dns_failures;
 mod edges;
 mod label_table;
@@ -20,12 +19,10 @@ mod outbox;
 mod peer_labels;
 pub(crate) mod peer_metadata;
 mod problems;
-mod reports;
 mod requests;
 mod tags;
 mod taps;
 mod trace;
-mod web_pages;
 
 use std::{
     io,
@@ -48,12 +45,10 @@ use self::{
 };
 use crate::settings::{AccessLogTarget, Limits};
 
-pub(crate) use admin::{Admin, AdminState};
 pub(crate) use dns_failures::DnsFailure;
-pub(crate) use metrics::{Gauges, Measured, RequestKey, RequestProtocol, TcpKey};
+pub(crate) use metrics::{Gauges, Measured, RequestKey, RequestProtocol, TcpKey, TextFormat};
 pub(crate) use peer_labels::{OwnWorkload, PeerLabelsId};
 pub(crate) use problems::{Part, Problems};
-pub(crate) use reports::Reporter;
 pub(crate) use tags::TagsId;
 pub(crate) use trace::{SentSpans, Trace, trace_of};
 
@@ -71,7 +66,8 @@ pub(crate) struct Telemetry {
     logged: Outbox<LoggedRequest>,
     /// For the member.
     spans: Outbox<(Arc<SpanTarget>, Span)>,
-    dns_failures: DnsFailures,
+
+    pub(crate) dns_failures: DnsFailures,
     last_reported: Mutex<LastReported>,
     pub(crate) problems: Problems,
     pub(crate) gauges: Gauges,

@@ -12,7 +12,7 @@ use xds::{Direction, HttpRecord, PeerLabels, Record};
 
 use super::{Telemetry, edges::party};
 use crate::{
-    ads::node,
+    node::node,
     servers::{Link, Links},
     settings::Config,
 };
@@ -22,7 +22,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 impl Telemetry {
     /// Sends requests to the member that the proxy is connected to, and learns from it which ones are watched.
-    pub(super) async fn send_requests(self: &Arc<Self>, config: &Config, mut links: Links) {
+    pub(crate) async fn send_requests(self: &Arc<Self>, config: &Config, mut links: Links) {
         loop {
             let link = links.next().await;
             let node = node(config, config.address_towards(link.address)).id;

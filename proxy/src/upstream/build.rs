@@ -24,7 +24,7 @@ use super::{
     web_tls::{self, ClientCertificates},
 };
 use crate::{
-    capture::AppNetwork,
+    app_network::AppNetwork,
     settings::Limits,
     telemetry::{PeerLabelsId, Telemetry},
 };

@@ -1,20 +1,10 @@
 //! Opens connections to endpoints, in plain text or with mutual TLS.
 
-use std::{
-    io,
-    pin::{Pin, pin},
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::{io, pin::pin, time::Duration};
 
 use socket2::{SockRef, TcpKeepalive};
 use tls::Revocable;
-use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::TcpStream,
-    time::timeout,
-};
-use tokio_rustls::{TlsStream, rustls::pki_types::CertificateDer};
+use tokio::{net::TcpStream, time::timeout};
 use types::SpiffeId;
 use xds::{Keepalive, Transport};
 
@@ -24,6 +14,7 @@ use super::{
     pool::HttpVersion,
     proxy_protocol,
 };
+use crate::io::Io;
 
 /// After this time without a connection, other requests prefer other endpoints.
 const SLOW_CONNECT: Duration = Duration::from_secs(1);
@@ -49,12 +40,6 @@ pub(crate) enum ConnectFailure {
     Http(hyper::Error),
     #[error("the HTTP proxy opened no tunnel: {0}")]
     Tunnel(String),
-}
-
-/// A byte stream to a client or an endpoint.
-pub(crate) enum Io {
-    Plain(TcpStream),
-    Tls(Box<Revocable<TlsStream<TcpStream>>>),
 }
 
 /// A new connection, and the identity that the endpoint proved.
@@ -149,76 +134,6 @@ fn keep_alive(tcp: &TcpStream, keepalive: &Keepalive) -> io::Result<()> {
         wanted = wanted.with_retries(probes);
     }
     SockRef::from(tcp).set_tcp_keepalive(&wanted)
-}
-
-impl Io {
-    /// Decides whether a client without TLS sees an error when the connection closes, or a regular end.
-    pub(crate) fn reset_on_close(&self, resets: bool) {
-        if let Self::Plain(tcp) = self {
-            // If it fails, the client sees a regular end.
-            let _kept = SockRef::from(tcp).set_linger(resets.then_some(Duration::ZERO));
-        }
-    }
-
-    /// The certificates that the peer has shown.
-    pub(crate) fn peer_certificates(&self) -> &[CertificateDer<'static>] {
-        match self {
-            Self::Plain(_) => &[],
-            Self::Tls(tls) => tls.get_ref().get_ref().1.peer_certificates().unwrap_or_default(),
-        }
-    }
-
-    /// Whether ALPN chose HTTP/2.
-    pub(crate) fn negotiated_h2(&self) -> bool {
-        match self {
-            Self::Plain(_) => false,
-            Self::Tls(tls) => tls.get_ref().get_ref().1.alpn_protocol() == Some(b"h2"),
-        }
-    }
-}
-
-macro_rules! either {
-    ($self:expr, $io:ident => $call:expr) => {
-        match $self.get_mut() {
-            Io::Plain($io) => $call,
-            Io::Tls($io) => $call,
-        }
-    };
-}
-
-impl AsyncRead for Io {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        either!(self, io => Pin::new(io).poll_read(cx, buffer))
-    }
-}
-
-impl AsyncWrite for Io {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        either!(self, io => Pin::new(io).poll_write(cx, bytes))
-    }
-
-    fn poll_write_vectored(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        parts: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        either!(self, io => Pin::new(io).poll_write_vectored(cx, parts))
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        match self {
-            Self::Plain(io) => io.is_write_vectored(),
-            Self::Tls(io) => io.is_write_vectored(),
-        }
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        either!(self, io => Pin::new(io).poll_flush(cx))
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        either!(self, io => Pin::new(io).poll_shutdown(cx))
-    }
 }
 
 #[cfg(test)]

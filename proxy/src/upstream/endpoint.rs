@@ -16,7 +16,7 @@ use xds::{Keepalive, PeerLabels, Protocol, ProxyProtocol, Service, Transport, Wo
 
 use super::{outlier::Health, pool::Pool};
 use crate::{
-    capture::AppNetwork,
+    app_network::AppNetwork,
     telemetry::{PeerLabelsId, Telemetry},
 };
 

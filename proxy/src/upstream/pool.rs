@@ -22,12 +22,9 @@ use xds::{TcpTimeouts, Thresholds, Transport};
 use super::{
     Breakers, ClientAddresses, Cluster, ConnectFailure, Endpoint, Permit, Resource,
     endpoint::{Busy, ConnectionSettings},
+    http1_client::Client,
 };
-use crate::{
-    http::RequestBody,
-    http1::{Client, Wire},
-    telemetry::PeerLabelsId,
-};
+use crate::{body::RequestBody, http1::Wire, telemetry::PeerLabelsId};
 
 /// A proxy of the mesh is pinged this often while it processes requests over HTTP/2.
 const PING_INTERVAL: Duration = Duration::from_secs(5);

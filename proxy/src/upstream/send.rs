@@ -3,24 +3,29 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use http::{Method, Request, Response, StatusCode, Uri, Version, header::HOST, response, uri::Scheme};
-use hyper::{body::Incoming, upgrade::Upgraded};
+use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use xds::Protocol;
 
 use super::{
     ClientAddresses, Cluster, ConnectFailure, Endpoint, Lease, Permit,
+    http1_client::ExchangeFailure,
     outlier::RequestResult,
     pool::{Checkout, CheckoutFailure, HttpVersion},
 };
 use crate::{
-    http::{BodyError, ExtendedConnect, RequestBody, ResponseBody},
-    http1::{ExchangeFailure, Malformed},
+    body::{BodyError, RequestBody},
+    http1::Malformed,
+    io::ByteStream,
     telemetry::PeerLabelsId,
+    websocket::ExtendedConnect,
 };
 
 /// A response, and the endpoint that sends it.
 pub(crate) struct Sent {
-    pub(crate) response: Response<ResponseBody>,
+    pub(crate) response: Response<UpstreamBody>,
+    /// The connection that delivers the body.
+    pub(crate) lease: Lease,
     pub(crate) labels: PeerLabelsId,
     pub(crate) address: SocketAddr,
 }
@@ -73,8 +78,10 @@ pub(crate) async fn send(
         match held.exchange(request).await {
             Ok((parts, body)) => {
                 cluster.note_response(endpoint, &parts);
-                let body = received(parts.status, body, Lease::new(held, worker, busy, permit));
-                return Ok(Sent { response: Response::from_parts(parts, body), labels, address });
+                let mut lease = Lease::new(held, worker, busy, permit);
+                let switched = (parts.status == StatusCode::SWITCHING_PROTOCOLS).then(|| lease.take_wire()).flatten();
+                let body = switched.map_or(body, |wire| UpstreamBody::Tunnel(Box::new(wire)));
+                return Ok(Sent { response: Response::from_parts(parts, body), lease, labels, address });
             }
             Err(SendFailure::Unsent(unsent)) if reused => request = unsent,
             Err(failure) => return Err(failure),
@@ -93,8 +100,8 @@ async fn connect(
 ) -> Result<Sent, SendFailure> {
     match endpoint.tunnel(worker, cluster, permit, client).await {
         Ok((wire, lease, labels)) => {
-            let response = Response::new(ResponseBody::tunnel(wire, lease));
-            Ok(Sent { response, labels, address: endpoint.address })
+            let response = Response::new(UpstreamBody::Tunnel(Box::new(wire)));
+            Ok(Sent { response, lease, labels, address: endpoint.address })
         }
         Err(CheckoutFailure::Overflow) => Err(SendFailure::Overflow(request)),
         Err(CheckoutFailure::Connect(failure)) => Err(SendFailure::Connect(request, failure)),
@@ -102,24 +109,12 @@ async fn connect(
 }
 
 /// What follows the head of a response.
-enum Rest {
+pub(crate) enum UpstreamBody {
     /// The connection itself delivers it.
     H1,
     H2(Incoming),
-    H2Tunnel(Upgraded),
-}
-
-/// The response's body, which comes over the connection of `lease`.
-fn received(status: StatusCode, body: Rest, mut lease: Lease) -> ResponseBody {
-    match body {
-        Rest::H2(body) => ResponseBody::h2(body, lease),
-        Rest::H2Tunnel(stream) => ResponseBody::tunnel(TokioIo::new(stream), lease),
-        Rest::H1 if status == StatusCode::SWITCHING_PROTOCOLS => match lease.take_wire() {
-            Some(endpoint) => ResponseBody::tunnel(endpoint, lease),
-            None => ResponseBody::full(bytes::Bytes::new()),
-        },
-        Rest::H1 => ResponseBody::h1(lease),
-    }
+    /// The connection or stream has switched to another protocol.
+    Tunnel(Box<dyn ByteStream>),
 }
 
 impl Checkout {
@@ -145,10 +140,13 @@ impl Checkout {
     }
 
     /// Sends a request.
-    async fn exchange(&mut self, mut request: Request<RequestBody>) -> Result<(response::Parts, Rest), SendFailure> {
+    async fn exchange(
+        &mut self,
+        mut request: Request<RequestBody>,
+    ) -> Result<(response::Parts, UpstreamBody), SendFailure> {
         match self {
             Self::H1(connection) => match connection.client.exchange(request).await {
-                Ok(head) => Ok((head, Rest::H1)),
+                Ok(head) => Ok((head, UpstreamBody::H1)),
                 Err(ExchangeFailure::Unsent(request)) => Err(SendFailure::Unsent(request)),
                 Err(ExchangeFailure::Malformed(why)) => Err(SendFailure::Malformed(why)),
                 Err(ExchangeFailure::Body(error)) => Err(SendFailure::Reset(error)),
@@ -172,14 +170,14 @@ impl Checkout {
 async fn h2_response(
     mut response: Response<Incoming>,
     upgrade: Option<ExtendedConnect>,
-) -> Result<(response::Parts, Rest), SendFailure> {
+) -> Result<(response::Parts, UpstreamBody), SendFailure> {
     let Some(upgrade) = upgrade.filter(|_| response.status() == StatusCode::OK) else {
-        return Ok(response.map(Rest::H2).into_parts());
+        return Ok(response.map(UpstreamBody::H2).into_parts());
     };
     let stream = hyper::upgrade::on(&mut response).await.map_err(reset)?;
     let (mut head, _) = response.into_parts();
     upgrade.accepted(&mut head);
-    Ok((head, Rest::H2Tunnel(stream)))
+    Ok((head, UpstreamBody::Tunnel(Box::new(TokioIo::new(stream)))))
 }
 
 fn reset(error: hyper::Error) -> SendFailure {

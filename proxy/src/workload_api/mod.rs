@@ -33,7 +33,7 @@ use self::{
     service::WorkloadApi, socket::Socket, tokens::Tokens,
 };
 use crate::{
-    run::{ProxyError, cannot},
+    error::{ProxyError, cannot},
     servers::{Links, Servers},
     settings::Config,
     state_dir::StateDir,

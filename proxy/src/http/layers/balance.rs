@@ -7,11 +7,13 @@ use super::Handle;
 use crate::{
     http::{
         exchange::{Exchange, Outcome},
-        headers::{mark_upgrade, strip_hop_by_hop},
+        headers::strip_hop_by_hop,
         reply::{Failure, WORKLOAD_CLOSED},
+        response_body::ResponseBody,
     },
     telemetry::peer_metadata,
     upstream::{CLOSED, Preference, Resource, SendFailure, Sent, send},
+    websocket::mark_upgrade,
 };
 
 const ATTEMPT_COUNT: &str = "x-envoy-attempt-count";
@@ -72,6 +74,7 @@ impl Handle for Balance {
 
 fn respond(exchange: &Exchange, sent: Sent) -> Outcome {
     let (mut parts, body) = sent.response.into_parts();
+    let body = ResponseBody::upstream(body, sent.lease);
     let protocol = parts.headers.get(UPGRADE).cloned();
     strip_hop_by_hop(&mut parts.headers);
     // Each hop has its own version of HTTP.

@@ -30,7 +30,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 impl Telemetry {
     /// Sends spans as they come.
-    pub(in crate::telemetry) async fn send_spans(&self, mut links: Links) {
+    pub(crate) async fn send_spans(&self, mut links: Links) {
         loop {
             let mut by_target = HashMap::<Arc<SpanTarget>, Vec<Span>>::new();
             for (target, span) in self.spans.next().await {

@@ -1,4 +1,4 @@
-//! A client's connection.
+//! A client's HTTP/1.1 connection.
 //!
 //! - One request at a time: the next one is read after the response was written.
 //! - The task that forwards a request reads its body from the connection. Nothing reads ahead of it.
@@ -9,26 +9,27 @@ use std::{
     io,
     pin::{Pin, pin},
     sync::Arc,
-    task::{Context, Poll, Waker, ready},
+    task::{Context, Poll},
 };
 
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, Version};
-use http_body::{Body, Frame, SizeHint};
-use parking_lot::Mutex;
+use http_body::{Body, Frame};
 use tokio_util::sync::WaitForCancellationFuture;
 
 use super::{
-    alarm::Alarm,
-    decoder::{Decoded, Decoder},
-    framing::{BodyLength, Malformed},
-    head::{HeadLimits, Refused, RequestHead, first_line, take_request},
-    outgoing::{Answering, Outgoing},
-    wire::Wire,
+    connection::HttpConnection,
+    handler::{handle, refuse},
+    response_body::ResponseBody,
+    tunnel::Tunnel,
 };
-use crate::http::{BodyError, ClientBody, HttpConnection, ResponseBody, Tunnel, handle, refuse};
-
-const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
+use crate::{
+    body::SharedWire,
+    http1::{
+        Alarm, Answering, BodyLength, HeadLimits, Malformed, Outgoing, Refused, RequestHead, Wire, first_line,
+        take_request,
+    },
+};
 
 /// Serves requests until the connection closes. Returns it if it drains between two requests.
 pub(crate) async fn serve(connection: Arc<HttpConnection>, wire: Wire) -> io::Result<Option<Wire>> {
@@ -36,13 +37,7 @@ pub(crate) async fn serve(connection: Arc<HttpConnection>, wire: Wire) -> io::Re
     let linger = limits.linger;
     let mut drained = pin!(drain.cancelled());
     let mut server = Server {
-        shared: Arc::new(Shared(Mutex::new(State {
-            wire: Some(wire),
-            decoder: Decoder::Exact(0),
-            request: 0,
-            interim: b"",
-            watcher: None,
-        }))),
+        shared: SharedWire::new(wire),
         limits: HeadLimits {
             bytes: limits.head_bytes_max,
             headers: limits.headers_max,
@@ -101,7 +96,7 @@ enum Next {
 
 struct Server {
     connection: Arc<HttpConnection>,
-    shared: Arc<Shared>,
+    shared: Arc<SharedWire>,
     limits: HeadLimits,
     /// Bytes that were searched for the end of the next head.
     searched: usize,
@@ -270,147 +265,5 @@ impl Server {
         };
         self.ended = true;
         self.outgoing.end(trailers.as_ref())
-    }
-}
-
-/// The part of a connection that its task shares with the body of the current request.
-struct Shared(Mutex<State>);
-
-struct State {
-    /// `None` after the connection has ended.
-    wire: Option<Wire>,
-    /// The rest of the current request's body.
-    decoder: Decoder,
-    /// The number of the current request, by which the body of an earlier one knows that it has ended.
-    request: u64,
-    /// What is left to write of `100 Continue`, for which the client waits.
-    interim: &'static [u8],
-    /// Wakes the connection's task when the request was read completely.
-    watcher: Option<Waker>,
-}
-
-impl State {
-    fn wire(&mut self) -> io::Result<&mut Wire> {
-        self.wire.as_mut().ok_or_else(|| io::ErrorKind::NotConnected.into())
-    }
-
-    /// Tells a waiting client to send the body. Without `begin`, only finishes what was begun.
-    fn poll_interim(&mut self, cx: &mut Context<'_>, begin: bool) -> Poll<io::Result<()>> {
-        while !self.interim.is_empty() && (begin || self.interim.len() < CONTINUE.len()) {
-            let interim = self.interim;
-            let written = ready!(tokio::io::AsyncWrite::poll_write(Pin::new(&mut self.wire()?.io), cx, interim))?;
-            self.interim = &interim[written..];
-            if self.interim.is_empty() {
-                // What TLS may have kept back leaves with the next write, at the latest.
-                let _flushed = tokio::io::AsyncWrite::poll_flush(Pin::new(&mut self.wire()?.io), cx)?;
-            }
-        }
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl Shared {
-    fn begin(self: &Arc<Self>, length: BodyLength, waits: bool) -> ClientBody {
-        let mut state = self.0.lock();
-        state.decoder = length.into();
-        state.interim = if waits { CONTINUE } else { b"" };
-        if length == BodyLength::Exact(0) {
-            return ClientBody::Empty;
-        }
-        ClientBody::H1(ClientStream { shared: self.clone(), request: state.request })
-    }
-
-    /// Waits until the client has closed the connection. While the request or the next one still arrives, only a failed
-    /// read or write tells.
-    fn poll_gone(&self, cx: &mut Context<'_>) -> Poll<()> {
-        let mut state = self.0.lock();
-        if !state.decoder.is_done() {
-            if !state.watcher.as_ref().is_some_and(|watcher| watcher.will_wake(cx.waker())) {
-                state.watcher = Some(cx.waker().clone());
-            }
-            return Poll::Pending;
-        }
-        match state.wire() {
-            Ok(wire) if !wire.input.is_empty() => Poll::Pending,
-            Ok(wire) => match ready!(wire.poll_fill(cx)) {
-                Ok(1..) => Poll::Pending,
-                Ok(0) | Err(_) => Poll::Ready(()),
-            },
-            Err(_) => Poll::Ready(()),
-        }
-    }
-
-    /// Discards what has arrived of the request's body. Returns whether that was all.
-    fn finish_request(&self) -> bool {
-        let mut state = self.0.lock();
-        let State { wire: Some(wire), decoder, .. } = &mut *state else { return false };
-        while let Ok(Decoded::Data(_) | Decoded::Trailers(_)) = decoder.decode(&mut wire.input) {}
-        decoder.is_done()
-    }
-
-    /// The same, after the response. The request's body cannot be read any more.
-    fn end_request(&self) -> bool {
-        self.0.lock().request += 1;
-        let finished = self.finish_request();
-        if let Some(wire) = &mut self.0.lock().wire {
-            wire.shrink();
-        }
-        finished
-    }
-}
-
-/// The body of a client's request.
-pub(crate) struct ClientStream {
-    shared: Arc<Shared>,
-    request: u64,
-}
-
-impl Body for ClientStream {
-    type Data = Bytes;
-    type Error = BodyError;
-
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let mut state = self.shared.0.lock();
-        if state.request != self.request {
-            return Poll::Ready(Some(Err(BodyError::Superseded)));
-        }
-        ready!(state.poll_interim(cx, true))?;
-        let State { wire: Some(wire), decoder, watcher, .. } = &mut *state else {
-            return Poll::Ready(Some(Err(BodyError::Superseded)));
-        };
-        let frame = loop {
-            match decoder.decode(&mut wire.input)? {
-                Decoded::Data(data) => break Some(Ok(Frame::data(data))),
-                Decoded::Trailers(trailers) => break Some(Ok(Frame::trailers(trailers))),
-                Decoded::End => break None,
-                Decoded::Incomplete => {
-                    if ready!(wire.poll_fill(cx))? == 0 {
-                        return Poll::Ready(Some(Err(io::Error::from(io::ErrorKind::UnexpectedEof).into())));
-                    }
-                }
-            }
-        };
-        if decoder.is_done()
-            && let Some(watcher) = watcher.take()
-            && !watcher.will_wake(cx.waker())
-        {
-            watcher.wake();
-        }
-        Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        let state = self.shared.0.lock();
-        state.request == self.request && state.decoder.is_done()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.shared.0.lock().decoder.left().map_or_else(SizeHint::default, SizeHint::with_exact)
-    }
-}
-
-impl From<Malformed> for io::Error {
-    fn from(error: Malformed) -> Self {
-        Self::new(io::ErrorKind::InvalidData, error)
     }
 }

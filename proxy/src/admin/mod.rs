@@ -1,8 +1,10 @@
 //! The admin server: readiness, metrics, configuration and certificates, for operators and Prometheus.
 //!
 //! - It changes nothing, and shows neither keys nor tokens.
-//! - Web pages get no answer: see [`web_pages`](super::web_pages).
+//! - Web pages get no answer: see [`web_pages`].
 //! - Idle connections do not keep others waiting.
+
+mod web_pages;
 
 use std::{
     io,
@@ -23,8 +25,14 @@ use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{SharedFlag, metrics::TextFormat, web_pages::is_from_web_page};
-use crate::{ads::Resources, handover::Handover, listener::OpenConnections, worker::Shared};
+use self::web_pages::is_from_web_page;
+use crate::{
+    ads::Resources,
+    handover::Handover,
+    listener::OpenConnections,
+    telemetry::{SharedFlag, TextFormat},
+    worker::Shared,
+};
 
 const CONNECTIONS_MAX: usize = 64;
 /// Time for a request's head to arrive, also for the next one on a connection.

@@ -5,7 +5,7 @@ const PREFIX_BYTES: usize = 5;
 
 /// The place in a stream of messages.
 #[derive(Debug, Default)]
-pub(super) struct GrpcMessages {
+pub(crate) struct GrpcMessages {
     /// Bytes of the current message that are still to come.
     left: usize,
     /// The part of the next message's prefix that has arrived.
@@ -16,16 +16,16 @@ pub(super) struct GrpcMessages {
 
 impl GrpcMessages {
     /// The messages that have begun.
-    pub(super) fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.count
     }
 
     /// Whether all messages that have begun are complete.
-    pub(super) fn is_between_messages(&self) -> bool {
+    pub(crate) fn is_between_messages(&self) -> bool {
         self.left == 0 && self.arrived == 0
     }
 
-    pub(super) fn read(&mut self, mut bytes: &[u8]) {
+    pub(crate) fn read(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let skipped = self.left.min(bytes.len());
             self.left -= skipped;

@@ -7,7 +7,7 @@ use tokio::{
     sync::{mpsc, oneshot},
 };
 
-use super::{Capture, SocketRequest};
+use crate::settings::{Capture, SocketRequest};
 
 /// The network where the workload listens on 127.0.0.1: that of this process, or one of its own.
 #[derive(Clone, Debug, Default)]

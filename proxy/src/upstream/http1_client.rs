@@ -1,4 +1,4 @@
-//! A connection to an endpoint.
+//! An HTTP/1.1 connection to an endpoint.
 //!
 //! - The request's body is sent while the response is awaited and read, by whoever polls the response.
 //! - An endpoint may answer and close before it has read the request. Its answer is still read.
@@ -17,16 +17,10 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, Method, Request, StatusCode, response};
 use http_body::{Body, Frame};
 
-use super::{
-    decoder::{Decoded, Decoder},
-    framing::{BodyLength, Malformed},
-    head::{HeadLimits, ResponseHead, take_response},
-    outgoing::Outgoing,
-    wire::Wire,
-};
 use crate::{
-    http::{BodyError, RequestBody},
-    upstream::Io,
+    body::{BodyError, RequestBody},
+    http1::{BodyLength, Decoded, Decoder, HeadLimits, Malformed, Outgoing, ResponseHead, Wire, take_response},
+    io::Io,
 };
 
 /// Interim responses that an endpoint may send for one request.

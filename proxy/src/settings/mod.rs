@@ -1,19 +1,26 @@
 //! The settings of a proxy. `Default` is the only place that holds default values.
 
+mod health_check;
+mod server_address;
+
 use std::{
     collections::BTreeMap,
     fmt, fs, io,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener as StdListener, UdpSocket as StdUdpSocket},
+    os::fd::OwnedFd,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 
 use tls::Credentials;
+use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use types::{Namespace, ServiceAccount, SpiffeId, TrustDomain};
 
-use crate::{capture::Capture, handover::Handover, health::HealthCheck, servers::ServerAddress};
+use crate::handover::Handover;
+
+pub use self::{health_check::HealthCheck, server_address::ServerAddress};
 
 /// The kind of proxy. It decides which configuration the server sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,6 +113,21 @@ pub struct Program {
     pub should_end: CancellationToken,
     /// The program has ended. The caller tells it.
     pub ended: CancellationToken,
+}
+
+/// Asks for a TCP socket that was made in the program's network.
+pub type SocketRequest = oneshot::Sender<OwnedFd>;
+
+/// The sockets by which a proxy serves a captured program. They do not block.
+#[derive(Debug)]
+pub struct Capture {
+    /// Listeners to which the kernel redirects the program's outgoing connections. Their port is
+    /// [`Config::http_outbound`].
+    pub connections: Vec<StdListener>,
+    /// The sockets of the program's DNS server.
+    pub dns: (StdUdpSocket, StdListener),
+    /// Gives sockets for connections to a program that has a network of its own.
+    pub sockets: Option<mpsc::Sender<SocketRequest>>,
 }
 
 /// The settings of one proxy.

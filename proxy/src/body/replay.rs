@@ -14,7 +14,7 @@ use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
 
-use super::body::{BodyError, Upload};
+use super::{BodyError, Upload};
 
 /// The body as one attempt reads it.
 pub(crate) struct Replay {

@@ -5,6 +5,9 @@
 //!   does a listener for its route tables and secrets. A cluster that a serving route table or listener names stays
 //!   until they are replaced, even if it was removed.
 
+mod on_demand;
+mod types;
+
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     sync::Arc,
@@ -18,13 +21,15 @@ use xds::{
     endpoints, unpack,
 };
 
-use super::{
-    ResourceType,
-    on_demand::{LoadedHosts, SubscribedHosts, host_of_table},
-};
+use self::on_demand::{LoadedHosts, SubscribedHosts};
 use crate::{
     resolve::Names,
     upstream::{Cluster, ClusterBuilder},
+};
+
+pub(crate) use self::{
+    on_demand::{AwaitedHosts, host_of_authority, host_of_table},
+    types::{RESOURCE_TYPES, ResourceType},
 };
 
 /// What connections and requests use.
@@ -34,7 +39,7 @@ pub(crate) struct Snapshot {
     pub(crate) routes: HashMap<Arc<str>, Arc<RouteTable>>,
     pub(crate) secrets: HashMap<Arc<str>, SecretContent>,
     /// `None` if the proxy has all hosts that it can call.
-    pub(super) loaded: Option<LoadedHosts>,
+    loaded: Option<LoadedHosts>,
 }
 
 /// Accepted resources of one type by name, and when each was accepted.
@@ -57,12 +62,12 @@ pub(crate) struct SnapshotBuilder {
     names: Names,
     /// How long one resource waits for another.
     warming: Duration,
-    pub(super) clusters: Accepted<ClusterConfig>,
-    pub(super) endpoints: BTreeMap<Arc<str>, Arc<Vec<EndpointConfig>>>,
-    pub(super) routes: Accepted<RouteTable>,
-    pub(super) listeners: Accepted<ListenerConfig>,
-    pub(super) secrets: HashMap<Arc<str>, SecretContent>,
-    pub(super) hosts: SubscribedHosts,
+    clusters: Accepted<ClusterConfig>,
+    endpoints: BTreeMap<Arc<str>, Arc<Vec<EndpointConfig>>>,
+    routes: Accepted<RouteTable>,
+    listeners: Accepted<ListenerConfig>,
+    secrets: HashMap<Arc<str>, SecretContent>,
+    pub(crate) hosts: SubscribedHosts,
     /// The last snapshot and its listeners.
     current: Arc<Snapshot>,
     current_listeners: BTreeMap<Arc<str>, Arc<ListenerConfig>>,
@@ -111,7 +116,7 @@ impl SnapshotBuilder {
         (resource_type.remove)(self, name);
     }
 
-    pub(super) fn accept_cluster(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), Refused> {
+    fn accept_cluster(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), Refused> {
         let config = ClusterConfig::compile(unpack(any)?)?;
         same_name(name, &config.name)?;
         self.given_up.remove(&config.name);
@@ -124,21 +129,21 @@ impl SnapshotBuilder {
         self.clusters.values().filter_map(|(config, _)| config.unserved_port())
     }
 
-    pub(super) fn accept_endpoints(&mut self, name: &str, any: &Any, _now: Instant) -> Result<(), Refused> {
+    fn accept_endpoints(&mut self, name: &str, any: &Any, _now: Instant) -> Result<(), Refused> {
         let wire: ClusterLoadAssignment = unpack(any)?;
         same_name(name, &wire.cluster_name)?;
         self.endpoints.insert(name.into(), Arc::new(endpoints(wire)?));
         Ok(())
     }
 
-    pub(super) fn accept_listener(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), Refused> {
+    fn accept_listener(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), Refused> {
         let config = ListenerConfig::compile(unpack(any)?)?;
         same_name(name, &config.name)?;
         self.listeners.insert(config.name.clone(), (Arc::new(config), now));
         Ok(())
     }
 
-    pub(super) fn accept_routes(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), Refused> {
+    fn accept_routes(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), Refused> {
         let earlier = self.routes.get(name).map(|(table, _)| &**table);
         let mut table = RouteTable::compile(unpack(any)?, earlier)?;
         same_name(name, &table.name)?;
@@ -151,7 +156,7 @@ impl SnapshotBuilder {
         if refused.is_empty() { Ok(()) } else { Err(Refused::Parts(refused)) }
     }
 
-    pub(super) fn accept_secret(&mut self, name: &str, any: &Any, _now: Instant) -> Result<(), Refused> {
+    fn accept_secret(&mut self, name: &str, any: &Any, _now: Instant) -> Result<(), Refused> {
         let secret = Secret::compile(unpack(any)?)?;
         same_name(name, &secret.name)?;
         self.secrets.insert(secret.name, secret.content);
@@ -159,7 +164,7 @@ impl SnapshotBuilder {
     }
 
     /// The load assignments that accepted clusters refer to.
-    pub(super) fn endpoint_names(&self) -> HashSet<Arc<str>> {
+    fn endpoint_names(&self) -> HashSet<Arc<str>> {
         let name = |config: &ClusterConfig| match &config.discovery {
             Discovery::Eds(name) => Some(name.clone()),
             Discovery::Static(_) | Discovery::Dns(_) | Discovery::Requested(_) => None,
@@ -168,17 +173,17 @@ impl SnapshotBuilder {
     }
 
     /// The route tables that accepted listeners refer to, and those of the hosts that the workload calls.
-    pub(super) fn route_names(&self) -> HashSet<Arc<str>> {
+    fn route_names(&self) -> HashSet<Arc<str>> {
         self.listeners.values().flat_map(|(config, _)| config.route_names()).chain(self.hosts.tables()).collect()
     }
 
     /// Ends the subscriptions to hosts whose routes have not arrived.
-    pub(super) fn forget_unanswered_hosts(&mut self) {
+    pub(crate) fn forget_unanswered_hosts(&mut self) {
         self.hosts.retain(|table| self.routes.contains_key(table));
     }
 
     /// The roots of the mesh, and the secrets that accepted listeners and clusters refer to.
-    pub(super) fn secret_names(&self) -> HashSet<Arc<str>> {
+    fn secret_names(&self) -> HashSet<Arc<str>> {
         let referred = self.listeners.values().flat_map(|(config, _)| config.secret_names());
         let of_clusters = self.clusters.values().flat_map(|(config, _)| config.secret_names().cloned());
         referred.chain(of_clusters).chain([MESH_ROOTS.into()]).collect()

@@ -1,7 +1,7 @@
 //! Loads the hosts of a large mesh when the workload calls them.
 //!
 //! Owns: the hosts that requests wait for, the subscribed ones, and when each was used.
-//! In:   [`Shared::load_host`] from requests, captured connections and DNS questions.
+//! In:   `Shared::load_host` from requests, captured connections and DNS questions.
 //! Out:  subscriptions to route tables `http_proxy/HOST`. The server adds the clusters that they name.
 //!
 //! - The server decides: if its table `http_proxy` lists no domains of the mesh, it is complete.
@@ -18,11 +18,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tokio::{sync::Notify, time::timeout};
+use tokio::sync::Notify;
 use xds::{RouteTable, Routes, without_port};
 
 use super::Snapshot;
-use crate::{resolve::HostFailure, worker::Shared};
 
 /// The route table of the workload's outgoing requests.
 const BASE_TABLE: &str = "http_proxy";
@@ -30,46 +29,18 @@ const BASE_TABLE: &str = "http_proxy";
 const UNKNOWN_NAMES_MAX: usize = 32;
 
 /// The host whose routes a table has, if it is loaded on demand.
-pub(super) fn host_of_table(table: &str) -> Option<&str> {
+pub(crate) fn host_of_table(table: &str) -> Option<&str> {
     table.strip_prefix(BASE_TABLE)?.strip_prefix('/')
 }
 
-fn host_of_authority(authority: &str) -> &str {
+/// The host without its port and without a final dot.
+pub(crate) fn host_of_authority(authority: &str) -> &str {
     let host = without_port(authority);
     host.strip_suffix('.').unwrap_or(host)
 }
 
-impl Shared {
-    /// A snapshot that has all that the mesh knows about the host of `authority`, which is in lower case and may have a port.
-    /// The first call of a host waits for the server.
-    ///
-    /// # Errors
-    /// The host may be of the mesh, and no server has answered in time.
-    pub(crate) async fn load_host(&self, authority: &str) -> Result<Arc<Snapshot>, HostFailure> {
-        let snapshot = self.snapshot.load_full();
-        if !snapshot.lacks(authority) {
-            return Ok(snapshot);
-        }
-        // Boxed, so that the future of every request does not grow by it.
-        let loaded = Box::pin(timeout(self.limits.host_load_timeout, self.await_host(authority))).await;
-        loaded.map_err(|_| HostFailure::NotLoaded(host_of_authority(authority).to_owned()))
-    }
-
-    async fn await_host(&self, authority: &str) -> Arc<Snapshot> {
-        loop {
-            let replaced = self.awaited_hosts.snapshot_replaced.notified();
-            let snapshot = self.snapshot.load_full();
-            if !snapshot.lacks(authority) {
-                return snapshot;
-            }
-            self.awaited_hosts.add(host_of_authority(authority), self.limits.loaded_hosts_max);
-            replaced.await;
-        }
-    }
-}
-
 impl Snapshot {
-    /// The table that routes requests for `authority`. `None` if it is missing: see [`Shared::load_host`].
+    /// The table that routes requests for `authority`. `None` if it is missing: see `Shared::load_host`.
     pub(crate) fn route_table<'a>(&'a self, routes: &'a Routes, authority: &str) -> Option<&'a Arc<RouteTable>> {
         let table = match routes {
             Routes::Named(name) => self.routes.get(name)?,
@@ -96,13 +67,13 @@ impl Snapshot {
 #[derive(Debug, Default)]
 pub(crate) struct AwaitedHosts {
     hosts: Mutex<HashSet<Arc<str>>>,
-    pub(super) added: Notify,
-    pub(super) snapshot_replaced: Notify,
+    pub(crate) added: Notify,
+    pub(crate) snapshot_replaced: Notify,
 }
 
 impl AwaitedHosts {
     /// If there are too many, the caller tries again with the next snapshot.
-    fn add(&self, host: &str, hosts_max: usize) {
+    pub(crate) fn add(&self, host: &str, hosts_max: usize) {
         let mut hosts = self.hosts.lock();
         if hosts.len() < hosts_max {
             hosts.insert(host.into());
@@ -111,7 +82,7 @@ impl AwaitedHosts {
         self.added.notify_one();
     }
 
-    pub(super) fn take(&self) -> HashSet<Arc<str>> {
+    pub(crate) fn take(&self) -> HashSet<Arc<str>> {
         std::mem::take(&mut self.hosts.lock())
     }
 }
@@ -140,14 +111,14 @@ impl LoadedHosts {
 
 /// The hosts that the proxy subscribes to.
 #[derive(Debug, Default)]
-pub(super) struct SubscribedHosts {
+pub(crate) struct SubscribedHosts {
     hosts: HashMap<Arc<str>, LastUse>,
     now: u64,
 }
 
 impl SubscribedHosts {
     /// Returns whether the host is new.
-    pub(super) fn add(&mut self, host: &str) -> bool {
+    pub(crate) fn add(&mut self, host: &str) -> bool {
         let is_new = !self.hosts.contains_key(host);
         if is_new {
             self.hosts.insert(host.into(), Arc::new(AtomicU64::new(self.now + 1)));
@@ -155,7 +126,7 @@ impl SubscribedHosts {
         is_new
     }
 
-    pub(super) fn contains(&self, host: &str) -> bool {
+    pub(crate) fn contains(&self, host: &str) -> bool {
         self.hosts.contains_key(host)
     }
 
@@ -165,7 +136,7 @@ impl SubscribedHosts {
     }
 
     /// Drops the least recently used hosts of too many. `snapshot` tells which names the mesh does not know.
-    pub(super) fn limit(&mut self, hosts_max: usize, snapshot: &Snapshot) {
+    pub(crate) fn limit(&mut self, hosts_max: usize, snapshot: &Snapshot) {
         let table = |host: &str| snapshot.loaded.as_ref()?.hosts.get(host);
         self.truncate(UNKNOWN_NAMES_MAX, |host| table(host).is_some_and(|(table, _)| table.is_empty()));
         self.truncate(hosts_max, |_| true);
@@ -184,7 +155,7 @@ impl SubscribedHosts {
     }
 
     /// The names of their route tables.
-    pub(super) fn tables(&self) -> impl Iterator<Item = Arc<str>> {
+    pub(crate) fn tables(&self) -> impl Iterator<Item = Arc<str>> {
         self.hosts.keys().map(|host| table_of(host).into())
     }
 

@@ -10,14 +10,12 @@ use std::{
 };
 
 use futures_util::{Stream, stream};
-use proto::mesh::{AvoidedEndpoint, Party, ProxyReport, observe_client::ObserveClient};
+use proto::mesh::{AvoidedEndpoint, ProxyReport, observe_client::ObserveClient};
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
-use xds::PeerLabels;
 
-use super::{Telemetry, edges::party};
 use crate::{
-    ads::node,
+    node::node,
     servers::{Link, Links},
     settings::Config,
     worker::Shared,
@@ -132,7 +130,7 @@ impl Shared {
         let not_after = not_after.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
         let state = ProxyReport {
             node: own.node.clone(),
-            workload: Some(own_party(&self.telemetry)),
+            workload: Some(self.telemetry.own_party()),
             certificate_not_after: not_after.map_or(0, |time| i64::try_from(time.as_secs()).unwrap_or(i64::MAX)),
             problems: self.telemetry.problems.all(),
             stopping,
@@ -165,9 +163,4 @@ impl Shared {
         });
         named.collect()
     }
-}
-
-fn own_party(telemetry: &Telemetry) -> Party {
-    let own = &telemetry.own;
-    party(&PeerLabels { workload: own.workload.clone(), principal: own.principal.clone(), ..PeerLabels::default() })
 }

@@ -1,0 +1,125 @@
+//! Copies of a request's body for mirrors, within a budget that all requests share.
+
+use std::{
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
+
+use bytes::Bytes;
+use http_body::{Body, Frame, SizeHint};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+
+use super::BodyError;
+use crate::settings::Limits;
+
+/// The least that a waiting frame counts for. A small frame keeps its whole read buffer alive.
+const FRAME_BYTES_MIN: usize = 1 << 10;
+
+/// What the copies of all requests may hold together.
+pub(crate) struct MirrorBudget {
+    pub(crate) copies: Arc<Semaphore>,
+    pub(crate) bytes: Arc<Semaphore>,
+}
+
+impl MirrorBudget {
+    pub(crate) fn new(limits: &Limits) -> Self {
+        let of = |permits: usize| Arc::new(Semaphore::new(permits.min(Semaphore::MAX_PERMITS)));
+        Self { copies: of(limits.mirrored_requests_max), bytes: of(limits.mirrored_bytes_max) }
+    }
+}
+
+enum Part {
+    Frame(Frame<Bytes>, OwnedSemaphorePermit),
+    End,
+}
+
+/// Passes the frames of a body on to one copy. Dropping it before [`Tee::finish`] breaks the copy off.
+pub(crate) struct Tee {
+    /// Bounded by the permits of `bytes`.
+    parts: mpsc::UnboundedSender<Part>,
+    bytes: Arc<Semaphore>,
+}
+
+/// The body of a copy.
+pub(crate) struct CopiedBody {
+    parts: mpsc::UnboundedReceiver<Part>,
+    /// `None` while the length is unknown.
+    bytes_left: Option<u64>,
+    ended: bool,
+}
+
+/// Both ends of a copy. Its waiting frames take permits of `bytes`.
+pub(crate) fn tee(bytes: Arc<Semaphore>, length: Option<u64>) -> (Tee, CopiedBody) {
+    let (sender, receiver) = mpsc::unbounded_channel();
+    (Tee { parts: sender, bytes }, CopiedBody { parts: receiver, bytes_left: length, ended: false })
+}
+
+impl Tee {
+    /// Returns false if the copy has ended, or if there is no room for the frame.
+    pub(crate) fn pass(&self, frame: &Frame<Bytes>) -> bool {
+        let (copy, bytes) = match (frame.data_ref(), frame.trailers_ref()) {
+            (Some(data), _) => (Frame::data(data.clone()), data.len()),
+            (None, trailers) => (Frame::trailers(trailers.cloned().unwrap_or_default()), 0),
+        };
+        let bytes = u32::try_from(bytes.max(FRAME_BYTES_MIN)).unwrap_or(u32::MAX);
+        let room = self.bytes.clone().try_acquire_many_owned(bytes);
+        room.is_ok_and(|room| self.parts.send(Part::Frame(copy, room)).is_ok())
+    }
+
+    /// Says that the body is complete.
+    pub(crate) fn finish(self) {
+        // The copy may have failed already.
+        let _ = self.parts.send(Part::End);
+    }
+}
+
+impl Body for CopiedBody {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        Poll::Ready(match ready!(self.parts.poll_recv(cx)) {
+            Some(Part::Frame(frame, _room)) => {
+                let bytes = frame.data_ref().map_or(0, |data| data.len() as u64);
+                self.bytes_left = self.bytes_left.map(|left| left.saturating_sub(bytes));
+                Some(Ok(frame))
+            }
+            None if !self.ended => Some(Err(BodyError::CopyBrokenOff)),
+            Some(Part::End) | None => {
+                self.ended = true;
+                None
+            }
+        })
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.ended
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.bytes_left.map_or_else(SizeHint::default, SizeHint::with_exact)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::BodyExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_copy_is_whole_or_broken_off_and_gives_its_room_back() {
+        let room = Arc::new(Semaphore::new(2 * FRAME_BYTES_MIN));
+        for (frames, expected) in [(2, Some(Bytes::from("abab"))), (3, None)] {
+            let (tee, body) = tee(room.clone(), None);
+            if (0..frames).all(|_| tee.pass(&Frame::data("ab".into()))) {
+                tee.finish();
+            } else {
+                drop(tee);
+            }
+            assert_eq!(body.collect().await.ok().map(http_body_util::Collected::to_bytes), expected);
+            assert_eq!(room.available_permits(), 2 * FRAME_BYTES_MIN);
+        }
+    }
+}

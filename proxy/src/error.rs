@@ -1,0 +1,49 @@
+//! Why a proxy cannot run.
+
+use std::{io, net::SocketAddr, path::PathBuf, process::ExitStatus};
+
+use tonic::Status;
+
+use crate::identity::IdentityError;
+
+/// Why a proxy cannot run.
+#[derive(Debug, thiserror::Error)]
+pub enum ProxyError {
+    /// A directory, a file or a thread is not available.
+    #[error("cannot {action}: {source}")]
+    Io {
+        /// What the proxy tried to do.
+        action: &'static str,
+        /// The system's error.
+        source: io::Error,
+    },
+    /// The port of the admin server cannot be opened.
+    #[error("cannot listen on the admin address {address}: {}", tls::listen_error(.source))]
+    Admin {
+        /// The address.
+        address: SocketAddr,
+        /// The system's error.
+        source: io::Error,
+    },
+    /// The socket of the Workload API cannot be opened.
+    #[error("cannot open the socket {} of the workload API: {source}", .path.display())]
+    WorkloadApi {
+        /// Its path.
+        path: PathBuf,
+        /// The system's error.
+        source: io::Error,
+    },
+    /// The proxy has no identity.
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    /// The server does not register the workload, and another attempt cannot succeed.
+    #[error("the server refused to register the workload: {}", .0.message())]
+    Registration(Box<Status>),
+    /// The Envoy that runs in place of our data plane has ended.
+    #[error("Envoy has ended: {0}")]
+    EnvoyEnded(ExitStatus),
+}
+
+pub(crate) fn cannot(action: &'static str) -> impl FnOnce(io::Error) -> ProxyError {
+    move |source| ProxyError::Io { action, source }
+}

@@ -1,0 +1,213 @@
+//! A response's body, which streams from the endpoint to the client and reports the request at its end.
+
+use std::{
+    pin::Pin,
+    task::{Context, Poll, ready},
+};
+
+use bytes::Bytes;
+use http_body::{Body, Frame, SizeHint};
+use hyper::body::Incoming;
+use tokio::time::{Instant, Sleep, sleep_until};
+
+use super::{grpc_web::ResponseEncoder, report::Report, tunnel::Tunnel};
+use crate::{
+    body::BodyError,
+    io::ByteStream,
+    upstream::{Lease, UpstreamBody},
+};
+
+/// A response's body on its way to the client.
+pub(crate) struct ResponseBody {
+    inner: Inner,
+    lease: Option<Lease>,
+    deadline: Option<Pin<Box<Sleep>>>,
+    report: Option<Report>,
+    /// Only for a client of gRPC-Web.
+    encoder: Option<Box<ResponseEncoder>>,
+}
+
+enum Inner {
+    Empty,
+    Full(Bytes),
+    H2(Incoming),
+    /// The connection of `lease` delivers it.
+    H1,
+    /// The endpoint has switched to another protocol.
+    Tunnel(Box<dyn ByteStream>),
+}
+
+impl ResponseBody {
+    /// A body from the proxy itself.
+    pub(crate) fn full(bytes: Bytes) -> Self {
+        let inner = if bytes.is_empty() { Inner::Empty } else { Inner::Full(bytes) };
+        Self { inner, lease: None, deadline: None, report: None, encoder: None }
+    }
+
+    /// An endpoint's body. After its end, the connection of `lease` can serve other requests.
+    pub(crate) fn upstream(body: UpstreamBody, lease: Lease) -> Self {
+        let inner = match body {
+            UpstreamBody::H1 => Inner::H1,
+            UpstreamBody::H2(body) => Inner::H2(body),
+            UpstreamBody::Tunnel(endpoint) => Inner::Tunnel(endpoint),
+        };
+        let mut body = Self { inner, lease: Some(lease), deadline: None, report: None, encoder: None };
+        body.release_at_end();
+        body
+    }
+
+    /// The connections to join after the head was sent, if the response switches protocols.
+    pub(crate) fn take_tunnel(&mut self) -> Option<Tunnel> {
+        match std::mem::replace(&mut self.inner, Inner::Empty) {
+            Inner::Tunnel(endpoint) => Some(Tunnel { endpoint, lease: self.lease.take(), report: self.report.take() }),
+            other => {
+                self.inner = other;
+                None
+            }
+        }
+    }
+
+    /// Whether an endpoint still sends it.
+    pub(crate) fn is_streaming(&self) -> bool {
+        matches!(self.inner, Inner::H1 | Inner::H2(_))
+    }
+
+    /// Reports the request, of whose response only the last part is still to be written. A response to HEAD has none.
+    pub(crate) fn finish(&mut self) {
+        if matches!(self.inner, Inner::Tunnel(_)) {
+            return;
+        }
+        self.inner = Inner::Empty;
+        if let Some(mut report) = self.report.take() {
+            report.complete();
+        }
+    }
+
+    /// Sends more of the request while the client reads no more of the response.
+    pub(crate) fn poll_progress(&mut self, cx: &mut Context<'_>) -> Result<(), BodyError> {
+        match (&self.inner, &mut self.lease) {
+            (Inner::H1, Some(lease)) => lease.h1().map_or(Ok(()), |connection| connection.poll_progress(cx)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Ends the body with an error at `deadline`.
+    pub(crate) fn until(&mut self, deadline: Instant) {
+        if self.is_streaming() {
+            self.deadline = Some(Box::pin(sleep_until(deadline)));
+        }
+    }
+
+    /// Translates the body to gRPC-Web while it is sent.
+    pub(super) fn encode(&mut self, encoder: ResponseEncoder) {
+        self.encoder = Some(Box::new(encoder));
+    }
+
+    /// Reports the request when the body has ended.
+    pub(crate) fn report(mut self, report: Report) -> Self {
+        self.report = Some(report);
+        self
+    }
+
+    fn release_at_end(&mut self) {
+        let ended = match &self.inner {
+            Inner::H2(body) => body.is_end_stream(),
+            Inner::H1 => self.lease.as_mut().and_then(Lease::h1).is_none_or(|connection| connection.is_end()),
+            Inner::Empty | Inner::Full(_) | Inner::Tunnel(_) => false,
+        };
+        if ended {
+            self.inner = Inner::Empty;
+            self.deadline = None;
+            if let Some(mut lease) = self.lease.take() {
+                lease.finish();
+            }
+        }
+    }
+
+    fn poll_upstream(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        match &mut self.inner {
+            Inner::H2(body) => Pin::new(body).poll_frame(cx).map_err(BodyError::from),
+            Inner::H1 => match self.lease.as_mut().and_then(Lease::h1) {
+                Some(connection) => connection.poll_frame(cx),
+                None => Poll::Ready(None),
+            },
+            Inner::Full(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
+            Inner::Empty | Inner::Tunnel(_) => Poll::Ready(None),
+        }
+    }
+
+    fn note(&mut self, frame: &Frame<Bytes>) {
+        let Some(report) = &mut self.report else { return };
+        if let Some(data) = frame.data_ref() {
+            report.sent(data);
+        }
+        if let Some(trailers) = frame.trailers_ref() {
+            report.trailers(trailers);
+        }
+    }
+}
+
+impl Body for ResponseBody {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let this = self.get_mut();
+        if let Some(deadline) = &mut this.deadline
+            && deadline.as_mut().poll(cx).is_ready()
+        {
+            (this.inner, this.lease, this.deadline) = (Inner::Empty, None, None);
+            if let Some(report) = &mut this.report {
+                report.timed_out();
+            }
+            return Poll::Ready(Some(Err(BodyError::Timeout)));
+        }
+        let frame = match ready!(this.poll_upstream(cx)) {
+            Some(Err(error)) => {
+                (this.inner, this.lease) = (Inner::Empty, None);
+                if let Some(report) = &mut this.report {
+                    report.terminated();
+                }
+                return Poll::Ready(Some(Err(error)));
+            }
+            frame => frame.transpose()?,
+        };
+        if matches!(this.inner, Inner::Full(_)) {
+            this.inner = Inner::Empty;
+        }
+        if let Some(frame) = &frame {
+            this.note(frame);
+        } else {
+            if let Some(mut lease) = this.lease.take() {
+                lease.finish();
+            }
+            this.inner = Inner::Empty;
+        }
+        this.release_at_end();
+        if matches!(this.inner, Inner::Empty)
+            && let Some(report) = &mut this.report
+        {
+            report.complete();
+        }
+        match &mut this.encoder {
+            Some(encoder) => Poll::Ready(frame.map(|frame| Ok(encoder.encode(frame)))),
+            None => Poll::Ready(frame.map(Ok)),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        matches!(self.inner, Inner::Empty)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match &self.inner {
+            Inner::Empty | Inner::Tunnel(_) => SizeHint::with_exact(0),
+            _ if self.encoder.is_some() => SizeHint::default(),
+            Inner::Full(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            Inner::H2(body) => body.size_hint(),
+            Inner::H1 => {
+                self.lease.as_ref().and_then(Lease::bytes_left).map_or_else(SizeHint::default, SizeHint::with_exact)
+            }
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! The two forms of a WebSocket's handshake: `Upgrade` in HTTP/1.1, and extended `CONNECT` in HTTP/2 (RFC 8441).
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use http::{
+    HeaderMap, HeaderValue, Method, Request, StatusCode,
+    header::{CONNECTION, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, UPGRADE},
+    response,
+};
+use hyper::ext::Protocol;
+use sha1::{Digest, Sha1};
+
+const WEBSOCKET: &str = "websocket";
+/// A server appends it to the client's key. Source: RFC 6455, section 1.3.
+const ACCEPT_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+
+/// Sets the headers of a message that switches protocols.
+pub(crate) fn mark_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
+    headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+    headers.insert(UPGRADE, protocol);
+}
+
+/// A WebSocket's request that goes to an endpoint over HTTP/2.
+pub(crate) struct ExtendedConnect {
+    key: Option<HeaderValue>,
+}
+
+impl ExtendedConnect {
+    /// Gives the request the form of HTTP/2; `None` if it asks for no upgrade.
+    pub(crate) fn begin<B>(request: &mut Request<B>) -> Option<Self> {
+        request.headers_mut().remove(UPGRADE)?;
+        request.headers_mut().remove(CONNECTION);
+        *request.method_mut() = Method::CONNECT;
+        request.extensions_mut().insert(Protocol::from_static(WEBSOCKET));
+        Some(Self { key: request.headers().get(SEC_WEBSOCKET_KEY).cloned() })
+    }
+
+    /// Gives a request that was not sent its earlier form.
+    pub(crate) fn undo<B>(request: &mut Request<B>) {
+        if request.extensions_mut().remove::<Protocol>().is_some() {
+            *request.method_mut() = Method::GET;
+            mark_upgrade(request.headers_mut(), HeaderValue::from_static(WEBSOCKET));
+        }
+    }
+
+    /// Gives the endpoint's consent the form of HTTP/1.1.
+    pub(crate) fn accepted(self, head: &mut response::Parts) {
+        head.status = StatusCode::SWITCHING_PROTOCOLS;
+        mark_upgrade(&mut head.headers, HeaderValue::from_static(WEBSOCKET));
+        if let Some(key) = self.key {
+            let digest = Sha1::new().chain_update(key).chain_update(ACCEPT_SUFFIX).finalize();
+            head.headers.insert(SEC_WEBSOCKET_ACCEPT, base64(&digest));
+        }
+    }
+}
+
+/// A value for `sec-websocket-key`.
+pub(crate) fn new_key() -> HeaderValue {
+    base64(&rand::random::<[u8; 16]>())
+}
+
+fn base64(bytes: &[u8]) -> HeaderValue {
+    HeaderValue::try_from(BASE64_STANDARD.encode(bytes)).expect("Base64 is ASCII")
+}
