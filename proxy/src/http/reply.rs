@@ -1,5 +1,7 @@
 //! Responses from the proxy itself, with Envoy's texts.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use xds::{Answer, Flags};
@@ -18,7 +20,7 @@ pub(crate) enum Failure {
     NoCluster(StatusCode),
     NoHealthy,
     Overflow,
-    Connect(ConnectFailure),
+    Connect(Arc<ConnectFailure>),
     /// The connection closed before the request was sent.
     Unsent,
     RefusedStream,
@@ -81,7 +83,9 @@ impl Failure {
             Self::NoCluster(status) => (*status, Bytes::new()),
             Self::NoHealthy => unavailable("no healthy upstream".to_owned()),
             Self::Overflow => unavailable(format!("{RESET}overflow")),
-            Self::Connect(ConnectFailure::Timeout) => unavailable(format!("{RESET}connection timeout")),
+            Self::Connect(failure) if matches!(**failure, ConnectFailure::Timeout) => {
+                unavailable(format!("{RESET}connection timeout"))
+            }
             Self::Connect(_) => unavailable(format!("{RESET}remote connection failure")),
             Self::Unsent | Self::Reset => unavailable(format!("{RESET}connection termination")),
             Self::RefusedStream => unavailable(format!("{RESET}remote refused stream reset")),
@@ -108,7 +112,7 @@ impl Failure {
             None => plain(status, text),
         };
         match self {
-            Self::Connect(ConnectFailure::ClosedHere(_)) => {
+            Self::Connect(failure) if matches!(**failure, ConnectFailure::ClosedHere(_)) => {
                 response.headers_mut().insert(WORKLOAD_CLOSED, HeaderValue::from_static("1"));
             }
             Self::Filter(answer) => replace(response.headers_mut(), &answer.headers, grpc.is_some()),

@@ -3,8 +3,10 @@
 //! - Only the pool's worker and the periodic sweep of idle connections lock the pool, so requests do not wait for the
 //!   lock.
 //! - A connection returns to the pool only after its request was sent and its response was read completely.
+//! - Requests that wait for an HTTP/2 connection share one attempt to open it, and its failure.
 
 use std::{
+    io,
     net::SocketAddr,
     sync::{
         Arc, Weak,
@@ -16,7 +18,7 @@ use std::{
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard};
 use xds::{TcpTimeouts, Thresholds, Transport};
 
 use super::{
@@ -32,13 +34,20 @@ const PING_INTERVAL: Duration = Duration::from_secs(5);
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Idle and shared connections.
+#[derive(Default)]
 pub(crate) struct Pool {
     state: Mutex<State>,
     open: AtomicU32,
     /// Notified when a connection returns or closes, or a stream ends.
     freed: Arc<Notify>,
-    /// Allows one new HTTP/2 connection at a time. Requests that wait meanwhile share it.
-    opening_h2: Semaphore,
+    /// Held by the one attempt to open an HTTP/2 connection, with the last failure. Requests that wait for it share its result.
+    opening_h2: Arc<AsyncMutex<Option<FailedAttempt>>>,
+}
+
+/// An attempt to connect that has failed.
+struct FailedAttempt {
+    ended: Instant,
+    failure: Arc<ConnectFailure>,
 }
 
 #[derive(Default)]
@@ -122,13 +131,7 @@ pub(crate) enum HttpVersion {
 pub(crate) enum CheckoutFailure {
     /// A circuit breaker is open.
     Overflow,
-    Connect(ConnectFailure),
-}
-
-impl Default for Pool {
-    fn default() -> Self {
-        Self { state: Mutex::default(), open: AtomicU32::new(0), freed: Arc::default(), opening_h2: Semaphore::new(1) }
-    }
+    Connect(Arc<ConnectFailure>),
 }
 
 impl Pool {
@@ -187,13 +190,19 @@ impl Endpoint {
             return Ok(open);
         }
         let _pending = breakers.acquire(Resource::Pending, thresholds.pending).ok_or(CheckoutFailure::Overflow)?;
-        let _turn = match version {
+        let arrived = Instant::now();
+        let turn = match version {
             HttpVersion::H1 => None,
-            HttpVersion::H2 | HttpVersion::Negotiated => pool.opening_h2.acquire().await.ok(),
+            HttpVersion::H2 | HttpVersion::Negotiated => Some(pool.opening_h2.clone().lock_owned().await),
         };
         loop {
             if let Some(open) = pool.reuse(version, settings) {
                 return Ok(open);
+            }
+            if let Some(Some(failed)) = turn.as_deref()
+                && failed.ended > arrived
+            {
+                return Err(CheckoutFailure::Connect(failed.failure.clone()));
             }
             // Each worker may always open one connection, so that other workers' idle connections cannot block it.
             let first = pool.open.load(Relaxed) == 0;
@@ -203,7 +212,12 @@ impl Endpoint {
                 None => None,
             };
             if let Some(permit) = permit {
-                return self.open(worker, version, permit, client).await.map_err(CheckoutFailure::Connect);
+                let opening = self.clone().open(worker, version, permit, client);
+                let opened = match turn {
+                    None => opening.await.map_err(Arc::new),
+                    Some(turn) => open_shared(opening, turn).await,
+                };
+                return opened.map_err(CheckoutFailure::Connect);
             }
             pool.freed.notified().await;
         }
@@ -220,7 +234,8 @@ impl Endpoint {
         let permit = cluster.breakers.acquire(Resource::Connections, cluster.config.thresholds.connections);
         let open = Open::new(self, worker, permit.ok_or(CheckoutFailure::Overflow)?);
         let busy = self.busy();
-        let connected = cluster.open_stream(self, client).await.map_err(CheckoutFailure::Connect)?;
+        let connected =
+            cluster.open_stream(self, client).await.map_err(|failure| CheckoutFailure::Connect(failure.into()))?;
         let labels = self.labels(connected.peer.map(|peer| peer.to_string()));
         let lease = Lease {
             held: None,
@@ -233,13 +248,13 @@ impl Endpoint {
     }
 
     async fn open(
-        self: &Arc<Self>,
+        self: Arc<Self>,
         worker: usize,
         version: HttpVersion,
         permit: Permit,
         client: Option<ClientAddresses>,
     ) -> Result<Checkout, ConnectFailure> {
-        let open = Open::new(self, worker, permit);
+        let open = Open::new(&self, worker, permit);
         let settings = &self.connector.settings;
         let connected = self.connect(Some(version), client).await?;
         let address = self.address;
@@ -273,6 +288,22 @@ impl Endpoint {
             open,
         })))
     }
+}
+
+/// Runs an attempt that other requests wait for. It is a task of the worker, so that it goes on if its own request is cancelled:
+/// otherwise each waiter would start over with a whole connect timeout. Envoy's pools do the same.
+async fn open_shared(
+    opening: impl Future<Output = Result<Checkout, ConnectFailure>> + Send + 'static,
+    mut turn: OwnedMutexGuard<Option<FailedAttempt>>,
+) -> Result<Checkout, Arc<ConnectFailure>> {
+    let attempt = tokio::spawn(async move {
+        let opened = opening.await.map_err(Arc::new);
+        if let Err(failure) = &opened {
+            *turn = Some(FailedAttempt { ended: Instant::now(), failure: failure.clone() });
+        }
+        opened
+    });
+    attempt.await.unwrap_or_else(|panic| Err(Arc::new(io::Error::other(panic).into())))
 }
 
 /// Slow clients must not make the proxy hold more than the windows, nor stop the other streams of the connection.

@@ -34,7 +34,7 @@ pub(crate) struct Sent {
 pub(crate) enum SendFailure {
     /// A circuit breaker is open.
     Overflow(Request<RequestBody>),
-    Connect(Request<RequestBody>, ConnectFailure),
+    Connect(Request<RequestBody>, Arc<ConnectFailure>),
     /// The connection closed before the request was written.
     Unsent(Request<RequestBody>),
     /// The endpoint refused the stream, which means that it did not process the request.

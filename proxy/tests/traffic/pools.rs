@@ -1,6 +1,9 @@
 //! The limits of connections to endpoints.
 
-use std::sync::{Arc, atomic::Ordering::SeqCst};
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering::SeqCst},
+};
 
 use futures_util::future::join_all;
 use http::Response;
@@ -8,6 +11,7 @@ use proto::envoy::{
     config::{
         cluster::v3::{CircuitBreakers, Cluster, circuit_breakers::Thresholds},
         core::v3::{Http2ProtocolOptions, HttpProtocolOptions as CommonOptions, Metadata},
+        route::v3::RouteAction,
     },
     extensions::{
         filters::network::tcp_proxy::v3::TcpProxy,
@@ -21,7 +25,7 @@ use proto::envoy::{
 };
 use tokio::{
     io::AsyncReadExt,
-    net::TcpStream,
+    net::{TcpListener, TcpStream},
     sync::Semaphore,
     time::{Duration, sleep, timeout},
 };
@@ -29,7 +33,10 @@ use tokio::{
 use crate::{
     app::{App, free_port, full, get, local},
     mesh::eventually,
-    resources::{any, assignment, cluster, http_cluster, millis, number, tcp_listener},
+    resources::{
+        any, assignment, cluster, forward, h2_cluster, http_cluster, mesh_assignment, mesh_cluster, millis, number,
+        on_prefix, table, tcp_listener,
+    },
     routing::Fixture,
 };
 
@@ -95,4 +102,56 @@ async fn a_cluster_ends_tcp_connections_that_are_idle_or_old() {
         assert!(timeout(Duration::from_secs(20), silent.read_u8()).await.expect("closed in time").is_err());
         fixture.proxy.stop().await;
     }
+}
+
+/// A proxy whose only endpoint takes HTTP/2 over TLS and never answers a handshake, and the number of its attempts to connect.
+async fn with_silent_endpoint(connect_timeout_ms: i64) -> (Fixture, Arc<AtomicUsize>) {
+    let listener = TcpListener::bind(local(0)).await.unwrap();
+    let endpoints = mesh_assignment("c", &[listener.local_addr().unwrap()]);
+    let attempts = Arc::<AtomicUsize>::default();
+    let counted = attempts.clone();
+    tokio::spawn(async move {
+        let mut open = Vec::new();
+        while let Ok(accepted) = listener.accept().await {
+            open.push(accepted);
+            counted.store(open.len(), SeqCst);
+        }
+    });
+    let base = Cluster { connect_timeout: millis(connect_timeout_ms), ..h2_cluster("c") };
+    let cluster = mesh_cluster("c", &["spiffe://cluster.local/ns/default/sa/c"], base, &["h2"]);
+    (Fixture::of_cluster(&cluster, &endpoints).await, attempts)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn http2_requests_share_a_connection_attempt_and_its_failure() {
+    const REQUESTS: usize = 20;
+    let (fixture, attempts) = with_silent_endpoint(1_000).await;
+    for reply in join_all((0..REQUESTS).map(|_| get(local(fixture.port), "/", &[]))).await {
+        assert!(reply.unwrap().body.ends_with("connection timeout"));
+    }
+    // On a busy machine, some requests arrive after the first attempt has failed.
+    let shared = attempts.load(SeqCst);
+    assert!(shared <= 3 * WORKERS, "{shared} attempts for {REQUESTS} requests");
+    assert_eq!(get(local(fixture.port), "/", &[]).await.unwrap().status, 503);
+    assert!(attempts.load(SeqCst) > shared, "a later request makes a new attempt");
+    fixture.proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_http2_connection_attempt_outlives_the_request_that_began_it() {
+    let (fixture, attempts) = with_silent_endpoint(60_000).await;
+    let impatient = RouteAction { timeout: millis(50), ..forward("c") };
+    let routes = vec![on_prefix("/impatient", impatient)];
+    fixture.mesh.state.put("routes", &table("routes", routes));
+    let status = async || {
+        timeout(Duration::from_secs(1), get(local(fixture.port), "/impatient", &[]))
+            .await
+            .map(|reply| reply.unwrap().status)
+    };
+    eventually("requests time out", async || status().await == Ok(504)).await;
+    for _ in 0..5 * WORKERS {
+        assert_eq!(get(local(fixture.port), "/impatient", &[]).await.unwrap().status, 504);
+    }
+    assert!(attempts.load(SeqCst) <= WORKERS, "{attempts:?} attempts");
+    fixture.proxy.stop().await;
 }
