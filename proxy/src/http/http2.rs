@@ -19,7 +19,7 @@ use tokio::{
     time::{Sleep, sleep, timeout},
 };
 
-use super::{connection::HttpConnection, frame_errors::FrameErrors, handler::handle, tunnel::handle_connect};
+use super::{connection::HttpConnection, handler::handle, tunnel::handle_connect};
 use crate::{
     body::{BodyError, ClientBody, RequestBody},
     http1::Wire,
@@ -52,7 +52,7 @@ pub(super) async fn serve(connection: Arc<HttpConnection>, wire: Wire) -> Result
             Ok::<_, Infallible>(handle(connection, request.map(ClientBody::H2)).await)
         }
     });
-    let io = TokioIo::new(Stream { wire, errors: FrameErrors::default(), end: None });
+    let io = TokioIo::new(Stream { wire, end: None });
     let mut served = pin!(builder.serve_connection(io, service));
     tokio::select! {
         result = served.as_mut() => return Ok(result?),
@@ -95,46 +95,28 @@ fn builder(edge: bool, limits: &Limits) -> http2::Builder<TokioExecutor> {
 /// lose the last frame, which says why it ends.
 struct Stream {
     wire: Wire,
-    errors: FrameErrors,
+
     /// When it stops discarding.
     end: Option<Pin<Box<Sleep>>>,
 }
 
 impl AsyncRead for Stream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let (this, before) = (self.get_mut(), buffer.filled().len());
-        ready!(Pin::new(&mut this.wire).poll_read(cx, buffer))?;
-        this.errors.read(&buffer.filled()[before..]);
-        Poll::Ready(Ok(()))
+        Pin::new(&mut self.get_mut().wire).poll_read(cx, buffer)
     }
 }
 
 impl AsyncWrite for Stream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let this = self.get_mut();
-        let corrected = this.errors.corrected(bytes);
-        let written = ready!(Pin::new(&mut this.wire).poll_write(cx, corrected.as_deref().unwrap_or(bytes)))?;
-        this.errors.wrote(&bytes[..written]);
-        Poll::Ready(Ok(written))
+        Pin::new(&mut self.get_mut().wire).poll_write(cx, bytes)
     }
 
     fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let mut filled = parts.iter().filter(|part| !part.is_empty());
-        if let (Some(only), None) = (filled.next(), filled.next()) {
-            return self.poll_write(cx, only);
-        }
-        let written = ready!(Pin::new(&mut self.wire).poll_write_vectored(cx, parts))?;
-        let mut left = written;
-        for part in parts {
-            let bytes = part.len().min(left);
-            self.errors.wrote(&part[..bytes]);
-            left -= bytes;
-        }
-        Poll::Ready(Ok(written))
+        Pin::new(&mut self.get_mut().wire).poll_write_vectored(cx, parts)
     }
 
     fn is_write_vectored(&self) -> bool {

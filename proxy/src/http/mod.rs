@@ -12,7 +12,6 @@ mod ask;
 mod connection;
 mod exchange;
 mod filters;
-mod frame_errors;
 mod grpc_web;
 mod handler;
 mod headers;
