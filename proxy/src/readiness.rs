@@ -62,8 +62,8 @@ impl Readiness {
             let link = links.next().await;
             let on_link = async {
                 match self.receive(&link, publish).await.map_err(|status| status.code()) {
-                    // A member of release 0.2 has no groups. Labels that are refused here make the registration fail, too.
-                    Err(Code::Unimplemented | Code::InvalidArgument) => {
+                    // Labels that are refused here make the registration fail, too.
+                    Err(Code::InvalidArgument) => {
                         publish.send_replace(None);
                         std::future::pending::<()>().await;
                     }

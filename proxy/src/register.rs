@@ -179,12 +179,10 @@ impl Registration {
         }
         send(Request::Leave(Leave {})).await?;
         let revision = loop {
-            match next(&mut responses).await {
-                Ok(response) if response.ttl_seconds == 0 => break response.left_revision,
-                Ok(_keep_alive) => {}
-                // A member of release 0.2 does not know the message. The entry expires.
-                Err(status) if status.code() == Code::InvalidArgument => break 0,
-                Err(status) => return Err(status),
+            // Responses to keep-alives may still be on their way.
+            let response = next(&mut responses).await?;
+            if response.ttl_seconds == 0 {
+                break response.left_revision;
             }
         };
         tracing::info!("workload left the mesh");

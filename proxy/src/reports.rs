@@ -12,7 +12,6 @@ use std::{
 use futures_util::{Stream, stream};
 use proto::mesh::{AvoidedEndpoint, ProxyReport, observe_client::ObserveClient};
 use tokio_util::sync::CancellationToken;
-use tonic::Code;
 
 use crate::{
     node::node,
@@ -66,13 +65,8 @@ impl Reporter {
         };
         loop {
             let reports = reports(self.shared.clone(), own.clone(), self.stopping.clone());
-            match ObserveClient::new(link.channel.clone()).report(reports).await {
-                Err(status) if status.code() == Code::Unimplemented => {
-                    tracing::debug!("the server is of an older release and takes no reports");
-                    std::future::pending::<()>().await;
-                }
-                Err(status) => tracing::debug!(error = tls::call_error(&status), "reports to the server ended"),
-                Ok(_) => {}
+            if let Err(status) = ObserveClient::new(link.channel.clone()).report(reports).await {
+                tracing::debug!(error = tls::call_error(&status), "reports to the server ended");
             }
             tokio::time::sleep(INTERVAL).await;
         }

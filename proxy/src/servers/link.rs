@@ -13,7 +13,7 @@ use std::{
 use proto::mesh::{ServersRequest, workloads_client::WorkloadsClient};
 use tokio::{sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
-use tonic::{Code, Status, transport::Channel};
+use tonic::{Status, transport::Channel};
 
 use super::{Connection, Servers};
 
@@ -117,8 +117,6 @@ async fn follow(servers: &Servers, connection: &Connection) -> Status {
     let opened = WorkloadsClient::new(connection.channel.clone()).servers(ServersRequest {}).await;
     let mut responses = match opened {
         Ok(response) => response.into_inner(),
-        // A member of release 0.2 does not know the others. The end of another stream tells that it is gone.
-        Err(status) if status.code() == Code::Unimplemented => std::future::pending().await,
         Err(status) => return status,
     };
     loop {

@@ -7,7 +7,7 @@ use std::{
 
 use futures_util::{Stream, stream};
 use proto::mesh::{LoggedRequest, LoggedRequests, Party, TapOrder, observe_client::ObserveClient};
-use tonic::{Code, Request, Status, metadata::MetadataValue};
+use tonic::{Request, Status, metadata::MetadataValue};
 use xds::{Direction, HttpRecord, PeerLabels, Record};
 
 use super::{Telemetry, edges::party};
@@ -35,15 +35,8 @@ impl Telemetry {
 
     async fn send_to(self: &Arc<Self>, link: &Link, node: &str) {
         loop {
-            match self.exchange(link, node).await {
-                Err(status) if status.code() == Code::Unimplemented => {
-                    tracing::debug!("the server is of an older release and takes no single requests");
-                    std::future::pending::<()>().await;
-                }
-                Err(status) => {
-                    tracing::debug!(error = tls::call_error(&status), "sending requests to the server ended");
-                }
-                Ok(()) => {}
+            if let Err(status) = self.exchange(link, node).await {
+                tracing::debug!(error = tls::call_error(&status), "sending requests to the server ended");
             }
             tokio::time::sleep(PAUSE).await;
         }

@@ -10,8 +10,7 @@ use std::{io, sync::Arc};
 use prost::Message;
 use proto::mesh::{RegistrationEntriesRequest, RegistrationEntriesResponse, workloads_client::WorkloadsClient};
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
-use tonic::{Code, Status};
+use tonic::Status;
 use types::SpiffeId;
 
 use crate::{
@@ -51,41 +50,24 @@ impl Entries {
         self.known.subscribe()
     }
 
-    /// Follows the list until `stop`.
-    pub(super) async fn follow(self, mut links: Links, stop: &CancellationToken) {
-        let follow = async {
-            loop {
-                let link = links.next().await;
-                let end = self.receive(&link).await;
-                if end.code() == Code::Unimplemented {
-                    // A member of release 0.1 has no entries.
-                    self.known.send_replace(Some(Arc::default()));
-                    link.lost.cancelled().await;
-                }
-                link.lost.cancel();
+    /// Follows the list for ever.
+    pub(super) async fn follow(self, mut links: Links) {
+        loop {
+            let link = links.next().await;
+            if let Some(Err(status)) = link.lost.run_until_cancelled(self.receive(&link)).await {
+                tracing::debug!(error = tls::call_error(&status), "the stream of registration entries ended");
             }
-        };
-        stop.run_until_cancelled(follow).await;
+            link.lost.cancel();
+        }
     }
 
-    /// Returns why the stream has ended.
-    async fn receive(&self, link: &Link) -> Status {
+    async fn receive(&self, link: &Link) -> Result<(), Status> {
         let mut client = WorkloadsClient::new(link.channel.clone());
-        let mut lists = match client.registration_entries(RegistrationEntriesRequest {}).await {
-            Ok(response) => response.into_inner(),
-            Err(status) => return status,
-        };
-        loop {
-            let list = tokio::select! {
-                list = lists.message() => list,
-                () = link.lost.cancelled() => return Status::unavailable("the connection is lost"),
-            };
-            match list {
-                Ok(Some(list)) => self.replace(list).await,
-                Ok(None) => return Status::unavailable("the server closed the stream"),
-                Err(status) => return status,
-            }
+        let mut lists = client.registration_entries(RegistrationEntriesRequest {}).await?.into_inner();
+        while let Some(list) = lists.message().await? {
+            self.replace(list).await;
         }
+        Ok(())
     }
 
     async fn replace(&self, list: RegistrationEntriesResponse) {

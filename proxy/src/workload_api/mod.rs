@@ -82,7 +82,7 @@ impl Programs {
     /// Follows the server until `stop`.
     pub(crate) async fn follow(self, links: Links, stop: CancellationToken) {
         let Self { entries, tokens, own } = self;
-        tokio::join!(entries.follow(links.clone(), &stop), tokens.follow(links, &own, &stop));
+        tokio::join!(stop.run_until_cancelled(entries.follow(links.clone())), tokens.follow(links, &own, &stop));
     }
 }
 

@@ -480,7 +480,8 @@ impl Workloads for Face {
         &self,
         _: Request<RegistrationEntriesRequest>,
     ) -> Result<Response<Self::RegistrationEntriesStream>, Status> {
-        Err(Status::unimplemented("no program has an identity here"))
+        let none = futures_util::stream::iter([Ok(RegistrationEntriesResponse::default())]);
+        Ok(Response::new(Box::pin(none.chain(futures_util::stream::pending()))))
     }
 
     type ProbesStream = Pin<Box<dyn Stream<Item = Result<ProbesResponse, Status>> + Send>>;
