@@ -20,6 +20,7 @@ use proto::mesh::{
     KeepAlive, Leave, RegisterRequest, RegisterResponse, Workload, register_request::Request,
     workloads_client::WorkloadsClient,
 };
+use tasks::Backoff;
 use tokio::{
     sync::{mpsc, watch},
     time::sleep,
@@ -36,7 +37,7 @@ use crate::{
 };
 
 /// First and longest wait after a refused registration.
-const BACK_OFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(10));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(10));
 /// A new workload waits this long for the name of one that is gone. Then the name is in use, and the proxy ends.
 const NAME_WAIT: Duration = Duration::from_secs(30);
 /// Keep-alive messages within the registration's time to live.
@@ -86,7 +87,9 @@ impl Registration {
     }
 
     async fn register(mut self, ready: &watch::Receiver<bool>, stop: CancellationToken) -> Result<i64, Status> {
-        let (mut is_listed, mut left_revision, mut wait) = (false, 0, BACK_OFF.0);
+        let mut is_listed = false;
+        let mut left_revision = 0;
+        let mut backoff = BACKOFF;
         let (mut was_registered, mut name_taken) = (false, None::<Instant>);
         loop {
             if !is_listed && stop.run_until_cancelled(self.until_serving(ready, true)).await.is_none() {
@@ -97,7 +100,7 @@ impl Registration {
             is_listed = true;
             match self.keep(&link, ready, &mut was_registered, &stop).await {
                 Ok(End::Left(revision)) => (is_listed, left_revision) = (false, revision),
-                Ok(End::Moved) => wait = BACK_OFF.0,
+                Ok(End::Moved) => backoff.reset(),
                 Err(_) if link.lost.is_cancelled() => {}
                 Err(status)
                     if !was_registered && matches!(status.code(), Code::PermissionDenied | Code::InvalidArgument) =>
@@ -115,8 +118,7 @@ impl Registration {
                     is_listed = status.code() == Code::Unavailable;
                     self.problems.set(Part::Registration, Some(format!("not registered: {}", status.message())));
                     tracing::warn!(error = tls::call_error(&status), "the workload is not registered, trying again");
-                    stop.run_until_cancelled(sleep(wait.mul_f64(0.5 + rand::random::<f64>() / 2.0))).await;
-                    wait = (wait * 2).min(BACK_OFF.1);
+                    stop.run_until_cancelled(backoff.sleep()).await;
                 }
             }
         }

@@ -1,6 +1,6 @@
 //! The certificates that a client has shown, in the forms in which Envoy writes them into headers and logs.
 
-use std::{fmt::Write, net::IpAddr, sync::Arc};
+use std::{net::IpAddr, sync::Arc};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use proto::envoy::extensions::transport_sockets::tls::v3::subject_alt_name_matcher::SanType;
@@ -27,7 +27,7 @@ impl ClientCertificate {
 
     /// SHA-256 of the certificate, in hexadecimal digits.
     pub(crate) fn fingerprint(&self) -> String {
-        hex(&Sha256::digest(&self.0[0]))
+        const_hex::encode(Sha256::digest(&self.0[0]))
     }
 
     /// SHA-256 of the public key, in Base64.
@@ -36,7 +36,7 @@ impl ClientCertificate {
     }
 
     pub(crate) fn serial(&self) -> String {
-        self.read(|parsed| hex(&parsed.serial.to_bytes_be()))
+        self.read(|parsed| const_hex::encode(parsed.serial.to_bytes_be()))
     }
 
     pub(crate) fn subject(&self) -> String {
@@ -83,13 +83,6 @@ impl ClientCertificate {
 
 fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
     <[u8; 4]>::try_from(bytes).map(IpAddr::from).or(<[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("writing to a string succeeds");
-        text
-    })
 }
 
 fn url_encoded_pem(certificate: &CertificateDer<'_>) -> String {

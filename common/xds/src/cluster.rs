@@ -26,6 +26,7 @@ use proto::{
     },
     google::protobuf::{UInt32Value, Value, value::Kind},
 };
+use types::names::ClusterName;
 
 use self::{
     limits::{outlier, thresholds},
@@ -198,12 +199,12 @@ impl ClusterConfig {
 
     /// Whether it is the proxy's own workload.
     pub fn is_inbound(&self) -> bool {
-        self.name.starts_with("inbound|")
+        matches!(ClusterName::parse(&self.name), Some(ClusterName::Inbound(_)))
     }
 
     /// The port of the proxy's own workload, if this is its cluster and no service uses it.
-    pub fn unserved_port(&self) -> Option<&str> {
-        let (port, _) = self.name.strip_prefix("inbound|")?.split_once('|')?;
+    pub fn unserved_port(&self) -> Option<u16> {
+        let ClusterName::Inbound(port) = ClusterName::parse(&self.name)? else { return None };
         self.service.host.is_empty().then_some(port)
     }
 

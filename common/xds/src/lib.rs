@@ -78,7 +78,7 @@ pub use record::{HttpRecord, Record};
 pub use request::{Answer, DryRun, FilterRequest};
 pub use retry::RetryPolicy;
 pub use route::{Route, RouteTable, is_grpc};
-pub use secret::{MESH_ROOTS, MeshRoots, Secret, SecretContent};
+pub use secret::{MeshRoots, Secret, SecretContent};
 pub use tls_context::{DownstreamTls, Transport, WebTls};
 pub use tracing::{SpanTarget, Tracing};
 pub use verdict::{Verdict, VerdictError, verdict};

@@ -22,6 +22,7 @@ use proto::envoy::{
         value_matcher::MatchPattern,
     },
 };
+use types::names::EXT_AUTHZ_PREFIX;
 
 use super::{
     ConnectionInfo,
@@ -32,8 +33,6 @@ use super::{
 
 /// How Envoy's filter names the rule without effect that matched, after the prefix of its settings.
 const EFFECTIVE_POLICY: &str = "shadow_effective_policy_id";
-/// Istio's prefix for rules that only say which requests another service decides about.
-const MARKS_PREFIX: &str = "istio_ext_authz_";
 
 /// The rules of one action.
 #[derive(Debug)]
@@ -155,7 +154,7 @@ impl ShadowRules {
     /// `prefix`: that of the names under which the filter tells its results.
     pub(crate) fn compile(rules: Rbac, prefix: &str) -> Result<Self, Invalid> {
         let name = format!("{prefix}{EFFECTIVE_POLICY}");
-        Ok(Self { rules: Rules::compile(rules)?, name, is_trial: prefix != MARKS_PREFIX })
+        Ok(Self { rules: Rules::compile(rules)?, name, is_trial: prefix != EXT_AUTHZ_PREFIX })
     }
 
     /// Returns the refusal by a policy on trial. Other rules leave a mark if they match.

@@ -15,15 +15,12 @@ use types::TrustDomain;
 
 use super::wire::{Invalid, inline, reject_unread_fields};
 
-/// The secret with the roots of the mesh, which every proxy gets.
-pub const MESH_ROOTS: &str = "ROOTCA";
-
 /// The trust domain whose roots a secret of this name holds.
 pub(super) fn federated_domain(secret: &str) -> Option<&str> {
     secret.strip_prefix("spiffe://")
 }
 
-/// The content of the secret [`MESH_ROOTS`], PEM.
+/// The content of the secret `ROOTCA`, PEM.
 #[derive(Debug, Default)]
 pub struct MeshRoots {
     /// The trusted root certificates.

@@ -24,11 +24,11 @@ use proto::envoy::{
     r#type::matcher::v3::string_matcher::MatchPattern,
 };
 use tls::web::Trust;
-use types::SpiffeId;
+use types::{SpiffeId, names::ROOTS_SECRET};
 
 use super::{
     EdgeTls,
-    secret::{MESH_ROOTS, federated_domain},
+    secret::federated_domain,
     wire::{Invalid, file, flag, inline, reject_unread_fields, unpack},
 };
 
@@ -362,7 +362,7 @@ fn certificate(secret: SdsSecretConfig) -> Result<Certificate, Invalid> {
 
 fn validation(secret: SdsSecretConfig) -> Result<Validation, Invalid> {
     match secret.sds_config.map(|source| source.config_source_specifier) {
-        None if secret.name == MESH_ROOTS => Ok(Validation::Mesh(Peers::Any)),
+        None if secret.name == ROOTS_SECRET => Ok(Validation::Mesh(Peers::Any)),
         Some(Some(ConfigSourceSpecifier::Ads(_))) => Ok(Validation::Secret(secret.name.into())),
         _ => Err(Invalid::Unsupported(format!(
             "validation context {:?}, other than static \"ROOTCA\" or one from ADS,",

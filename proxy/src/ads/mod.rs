@@ -18,7 +18,8 @@ use std::{collections::BTreeSet, net::SocketAddr, pin::pin, sync::Arc, time::Ins
 use proto::google::protobuf::Any;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use xds::{Invalid, MESH_ROOTS, MeshRoots, unpack};
+use types::names::ROOTS_SECRET;
+use xds::{Invalid, MeshRoots, unpack};
 
 use crate::{
     identity::Trust,
@@ -168,7 +169,7 @@ impl Client {
         self.shared.snapshot.store(built.snapshot);
         self.shared.awaited_hosts.snapshot_replaced.notify_waiters();
         let unused = |port| format!("no Service uses inbound port {port}: check its selector, --labels and --inbound");
-        let unserved: Vec<_> = self.builder.unserved_ports().collect();
+        let unserved: Vec<_> = self.builder.unserved_ports().map(|port| port.to_string()).collect();
         // A Service that the server creates comes with the registration.
         if !unserved.is_empty() && !self.config.asks_for_service() && !std::mem::replace(&mut self.was_unserved, true) {
             tracing::warn!(
@@ -194,10 +195,10 @@ impl Client {
     }
 }
 
-/// Takes over the secret [`MESH_ROOTS`], and saves it.
+/// Takes over the secret [`ROOTS_SECRET`], and saves it.
 pub(crate) fn accept_roots(trust: &Trust, any: &Any) -> Result<(), Invalid> {
     let MeshRoots { roots, revocations } = MeshRoots::compile(unpack(any)?)?;
-    trust.replace(&roots, &revocations).map_err(|error| Invalid::bad(MESH_ROOTS, error))
+    trust.replace(&roots, &revocations).map_err(|error| Invalid::bad(ROOTS_SECRET, error))
 }
 
 /// Sleeps until `time`, or for ever without one.

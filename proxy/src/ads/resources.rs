@@ -10,7 +10,7 @@ use prost::Name;
 use proto::{envoy::extensions::transport_sockets::tls::v3::Secret, google::protobuf::Any};
 use serde_json::{Value, json};
 use tokio::sync::watch;
-use xds::MESH_ROOTS;
+use types::names::ROOTS_SECRET;
 
 use crate::snapshot::{RESOURCE_TYPES, ResourceType};
 
@@ -37,7 +37,7 @@ pub(crate) struct NamedResource {
 impl NamedResource {
     /// Whether it holds the roots of the mesh, which belong to the proxy's identity.
     pub(crate) fn is_roots(&self) -> bool {
-        self.name == MESH_ROOTS && self.any.type_url == Secret::type_url()
+        self.name == ROOTS_SECRET && self.any.type_url == Secret::type_url()
     }
 }
 

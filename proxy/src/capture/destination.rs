@@ -4,6 +4,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use http::{Request, header::HOST};
 use tokio::time::{sleep, timeout};
+use types::names::{ALLOW_ANY_ROUTE, BLOCK_ALL_ROUTE, ClusterName};
 use xds::{Action, ConnectionInfo, RequestView, Route, Routes};
 
 use crate::{
@@ -11,14 +12,14 @@ use crate::{
 };
 
 /// Istio's names of the routes for hosts that the mesh does not know.
-const UNKNOWN_HOSTS: [&str; 2] = ["allow_any", "block_all"];
+const UNKNOWN_HOSTS: [&str; 2] = [ALLOW_ANY_ROUTE, BLOCK_ALL_ROUTE];
 /// How often a host without endpoints is looked at.
 const ENDPOINT_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The host's port as the mesh declares it.
 fn declared<'a>(snapshot: &'a Snapshot, destination: &Destination) -> Option<&'a Arc<Cluster>> {
     let Destination::Host(host, port) = destination else { return None };
-    snapshot.clusters.get(&*format!("outbound|{port}||{host}"))
+    snapshot.clusters.get(&*ClusterName::Outbound { port: *port, subset: "", host }.to_string())
 }
 
 /// Waits for a while if nobody serves a host of the mesh yet. Its programs may have been started together with this one.

@@ -163,12 +163,10 @@ impl DnsServer {
     /// The host of the mesh that a name means for this program.
     fn host(&self, name: &str) -> Option<String> {
         let snapshot = self.shared.snapshot.load();
-        let host_of = |cluster: &Arc<str>| cluster.strip_prefix("outbound|")?.rsplit('|').next().map(str::to_owned);
-        let mut hosts: Vec<_> =
-            snapshot.clusters.keys().filter_map(host_of).filter(|host| host.contains(name)).collect();
+        let mut hosts: Vec<_> = snapshot.hosts().filter(|host| host.contains(name)).collect();
         hosts.sort_unstable();
         let names = names(name, self.namespace.as_str());
-        names.into_iter().find(|name| hosts.binary_search(name).is_ok())
+        names.into_iter().find(|name| hosts.binary_search(&name.as_str()).is_ok())
     }
 
     /// The answer of the first of the host's DNS servers that gives one.

@@ -60,8 +60,7 @@ impl Captured {
             return None;
         }
         let snapshot = shared.snapshot.load();
-        let known = snapshot.clusters.keys().filter_map(|name| name.strip_prefix("outbound|")?.rsplit('|').next());
-        Some(match self.addresses.host(original.ip(), known) {
+        Some(match self.addresses.host(original.ip(), snapshot.hosts()) {
             Some(host) => Destination::Host(host, original.port()),
             None => Destination::Address(original),
         })

@@ -9,14 +9,12 @@ use proto::{
     google::protobuf::{self as pb, value::Kind},
 };
 use serde_json::{Value, json};
-use types::SpiffeId;
+use types::{SpiffeId, names::ROOTS_SECRET};
 
 use crate::{identity, settings::ServerAddress};
 
 /// The secret with the certificate, as the mesh's configuration names it.
 const CERTIFICATE: &str = "default";
-/// The secret with the trusted roots.
-const ROOTS: &str = "ROOTCA";
 
 /// The paths of the admin port that only read. By the others, any program or web page on this host could stop Envoy.
 const ADMIN_PATHS: [&str; 9] =
@@ -59,7 +57,7 @@ impl Bootstrap<'_> {
         [
             ("envoy.json".to_owned(), self.bootstrap()),
             secret(CERTIFICATE, "tls_certificate", certificate),
-            secret(ROOTS, "validation_context", trust),
+            secret(ROOTS_SECRET, "validation_context", trust),
         ]
     }
 
@@ -121,7 +119,7 @@ impl Bootstrap<'_> {
                         "tls_certificate_sds_secret_configs": [self.secret(CERTIFICATE)],
                         "combined_validation_context": {
                             "default_validation_context": { "match_typed_subject_alt_names": names },
-                            "validation_context_sds_secret_config": self.secret(ROOTS),
+                            "validation_context_sds_secret_config": self.secret(ROOTS_SECRET),
                         },
                     },
                 },

@@ -19,6 +19,7 @@ use tokio::{
     time::sleep,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use types::SpiffeId;
 
 use self::bootstrap::Bootstrap;
 use crate::{
@@ -29,7 +30,7 @@ use crate::{
     register::Registration,
     run::{leave_mesh, lost_identity, refusal},
     servers::{Servers, keep_connected},
-    settings::{Config, InboundPort, server_id},
+    settings::{Config, InboundPort},
     state_dir::StateDir,
     telemetry::{Gauges, Problems},
     workload_api::Programs,
@@ -60,7 +61,7 @@ pub(crate) async fn run(config: Config, program: &Path, stop: CancellationToken)
 
     let node = node(&config, config.address_towards(link.address));
     let path = dir.path().canonicalize().map_err(cannot("open the state directory"))?;
-    let server_id = server_id(&credentials.trust_domain());
+    let server_id = SpiffeId::server(credentials.trust_domain());
     let bootstrap =
         Bootstrap { node: &node, admin: config.admin, servers: &servers.all(), server_id: &server_id, dir: &path };
     identity.trust().save().map_err(cannot("write the state directory"))?;

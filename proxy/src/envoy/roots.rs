@@ -18,7 +18,7 @@ use proto::{
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
-use xds::MESH_ROOTS;
+use types::names::ROOTS_SECRET;
 
 use crate::{
     ads,
@@ -52,7 +52,7 @@ async fn receive(node: &Node, trust: &Trust, link: &Link) -> Result<(), Status> 
     let first = DeltaDiscoveryRequest {
         node: Some(node.clone()),
         type_url: Secret::type_url(),
-        resource_names_subscribe: vec![MESH_ROOTS.to_owned()],
+        resource_names_subscribe: vec![ROOTS_SECRET.to_owned()],
         ..DeltaDiscoveryRequest::default()
     };
     let stuck = |_| Status::unavailable("the server does not read the proxy's requests");

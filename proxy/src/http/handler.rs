@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Instant};
 
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header, request::Parts};
 use http_body::Body;
+use types::names::BLOCK_ALL_ROUTE;
 use xds::{
     Action, Direct, Flags, Forward, GrpcWebCall, Malformed, Redirect, RequestRules, RequestView, Route, Routes, Target,
     is_grpc, normalize,
@@ -212,7 +213,7 @@ async fn act(
 
 /// The body of a direct response. Istio's route for hosts that may not be reached has none: it gets a text.
 fn answer_text(route: &Route, direct: &Direct, head: &Parts) -> bytes::Bytes {
-    if !direct.body.is_empty() || &*route.name != "block_all" {
+    if !direct.body.is_empty() || &*route.name != BLOCK_ALL_ROUTE {
         return direct.body.clone();
     }
     let host = head.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();

@@ -23,19 +23,14 @@ use std::{
 };
 
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
+use tasks::Backoff;
 use tls::{Credentials, CredentialsError, Svid};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 use types::{DateTime, SpiffeId};
 
-pub use self::host::host_credentials;
 use self::request::Issued;
-pub(crate) use self::{
-    request::{Proof, request},
-    schedule::Schedule,
-    trust::{REVOCATIONS_FILE, ROOTS_FILE, Trust},
-};
 use crate::{
     servers::{Servers, ServersUnreachable},
     settings::Config,
@@ -43,12 +38,21 @@ use crate::{
     telemetry::Gauges,
 };
 
+pub use self::host::host_credentials;
+pub(crate) use self::{
+    request::{Proof, request},
+    schedule::Schedule,
+    trust::{REVOCATIONS_FILE, ROOTS_FILE, Trust},
+};
+
 /// Key and chain, PEM, in one file so that they change together.
 pub(crate) const IDENTITY_FILE: &str = "identity.pem";
 /// The key of the first certificate, PEM, until that has arrived.
 const FIRST_KEY_FILE: &str = "first.key";
-/// First and longest wait between attempts.
-pub(crate) const BACK_OFF: (Duration, Duration) = (Duration::from_millis(500), Duration::from_mins(1));
+/// The longest wait between attempts.
+const WAIT_MAX: Duration = Duration::from_mins(1);
+/// The waits between attempts.
+pub(crate) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), WAIT_MAX);
 /// Within this time, all workloads replace the certificates of an earlier authority.
 const REPLACEMENT: Duration = Duration::from_secs(10);
 
@@ -265,7 +269,7 @@ impl Identity {
                     continue;
                 }
                 tracing::error!(%error, "cannot renew the certificate");
-                if stop.run_until_cancelled(tokio::time::sleep(BACK_OFF.1)).await.is_none() {
+                if stop.run_until_cancelled(tokio::time::sleep(WAIT_MAX)).await.is_none() {
                     return Ok(());
                 }
                 continue;
@@ -342,7 +346,7 @@ impl Identity {
         gauges: &Gauges,
         stop: &CancellationToken,
     ) -> Result<(), IdentityError> {
-        let mut wait = BACK_OFF.0;
+        let mut backoff = BACKOFF;
         loop {
             let Some(result) = stop.run_until_cancelled(self.attempt(servers, key, proof)).await else { return Ok(()) };
             let Err(error) = result else {
@@ -366,11 +370,9 @@ impl Identity {
                 return Err(error);
             }
             tracing::warn!(%error, "no certificate, trying again");
-            let jittered = wait.mul_f64(0.5 + rand::random::<f64>() / 2.0);
-            if stop.run_until_cancelled(tokio::time::sleep(jittered)).await.is_none() {
+            if stop.run_until_cancelled(backoff.sleep()).await.is_none() {
                 return Ok(());
             }
-            wait = (wait * 2).min(BACK_OFF.1);
         }
     }
 

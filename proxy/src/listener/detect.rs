@@ -2,10 +2,8 @@
 
 use std::{io, task::Poll, time::Duration};
 
-use tokio::{
-    net::TcpStream,
-    time::{sleep, timeout},
-};
+use tasks::Backoff;
+use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::rustls::server::Acceptor;
 use xds::{ClientStart, ListenerConfig, TransportProtocol};
 
@@ -14,7 +12,7 @@ const TLS_HANDSHAKE: u8 = 0x16;
 /// The longest start that is read, in bytes: one record of TLS.
 const START_BYTES_MAX: usize = 16 << 10;
 /// The first and the longest pause before the rest of a client's start is looked for.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(200));
+const PAUSE: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(200));
 /// Time for the rest of a request line. A client of another protocol may be waiting for an answer.
 const LINE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -62,7 +60,8 @@ pub(super) async fn read_start(
 
 /// Shows the start of a connection to `read`, again and again while it grows, until `read` has seen enough.
 pub(super) async fn peek_until<T>(stream: &TcpStream, read: impl Fn(&[u8]) -> Poll<T>) -> io::Result<T> {
-    let (mut start, mut pause) = (vec![0; START_BYTES_MAX], PAUSE.0);
+    let mut start = vec![0; START_BYTES_MAX];
+    let mut pause = PAUSE;
     loop {
         let length = stream.peek(&mut start).await?;
         if length == 0 {
@@ -75,8 +74,7 @@ pub(super) async fn peek_until<T>(stream: &TcpStream, read: impl Fn(&[u8]) -> Po
             return Err(io::ErrorKind::InvalidData.into());
         }
         // While these bytes are not taken, nothing announces the next ones.
-        sleep(pause).await;
-        pause = (pause * 2).min(PAUSE.1);
+        pause.sleep().await;
     }
 }
 

@@ -29,6 +29,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use socket2::{Domain, Socket, Type};
+use tasks::Backoff;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -50,7 +51,7 @@ const BACKLOG: i32 = 1_024;
 /// With its address, the name under which the sockets of a listener are handed over.
 const HANDOVER_PREFIX: &str = "listener ";
 /// First and longest wait before the next attempt to open a port.
-const BIND_RETRY: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
+const BIND_RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
 
 /// One version of a listener's configuration, ready for use.
 pub(crate) struct Generation {
@@ -80,7 +81,7 @@ struct OpenListener {
 struct FailedListener {
     address: SocketAddr,
     reason: String,
-    wait: Duration,
+    backoff: Backoff,
     next: Instant,
 }
 
@@ -165,8 +166,9 @@ impl Listeners {
         if before.is_none_or(|before| before.reason != reason) {
             tracing::error!(listener = %config.name, %address, reason, "cannot listen, will try again");
         }
-        let wait = before.map_or(BIND_RETRY.0, |before| (before.wait * 2).min(BIND_RETRY.1));
-        self.failed.insert(config.name.clone(), FailedListener { address, reason, wait, next: now + wait });
+        let mut backoff = before.map_or(BIND_RETRY, |before| before.backoff.clone());
+        let next = now + backoff.next_delay();
+        self.failed.insert(config.name.clone(), FailedListener { address, reason, backoff, next });
     }
 
     fn open(&self, workers: &Workers, config: &Arc<ListenerConfig>) -> io::Result<OpenListener> {

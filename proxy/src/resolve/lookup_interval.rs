@@ -2,33 +2,32 @@
 
 use std::time::Duration;
 
+use tasks::Backoff;
 use xds::Refresh;
 
 /// The waits between the lookups of one name.
 pub(super) struct LookupInterval {
     refresh: Refresh,
-    /// Consecutive failures.
-    failures: u32,
+    /// After failures. `None`: the usual rate.
+    backoff: Option<Backoff>,
 }
 
 impl LookupInterval {
     pub(super) fn new(refresh: Refresh) -> Self {
-        Self { refresh, failures: 0 }
+        Self { refresh, backoff: refresh.failure.map(|(base, max)| Backoff::new(base, max)) }
     }
 
     /// The wait after a successful lookup. A time to live of 0 has no influence on it.
     pub(super) fn answered(&mut self, ttl: Duration) -> Duration {
-        self.failures = 0;
+        self.backoff.iter_mut().for_each(Backoff::reset);
         let use_ttl = self.refresh.respect_ttl && !ttl.is_zero();
         self.jittered(if use_ttl { ttl } else { self.refresh.rate })
     }
 
     /// The wait after a failed lookup. Its bound doubles with each failure, and the wait is random in the upper half.
     pub(super) fn failed(&mut self) -> Duration {
-        let Some((base, max)) = self.refresh.failure else { return self.jittered(self.refresh.rate) };
-        let wait = base.saturating_mul(2_u32.saturating_pow(self.failures)).min(max);
-        self.failures = self.failures.saturating_add(1);
-        self.jittered(wait.mul_f64(0.5 + rand::random::<f64>() / 2.0))
+        let wait = self.backoff.as_mut().map_or(self.refresh.rate, Backoff::next_delay);
+        self.jittered(wait)
     }
 
     fn jittered(&self, wait: Duration) -> Duration {

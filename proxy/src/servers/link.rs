@@ -11,14 +11,15 @@ use std::{
 };
 
 use proto::mesh::{ServersRequest, workloads_client::WorkloadsClient};
-use tokio::{sync::watch, time::sleep};
+use tasks::Backoff;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, transport::Channel};
 
 use super::{Connection, Servers};
 
 /// First and longest wait between attempts.
-const BACK_OFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 /// After a connection of this length, the next attempt does not wait.
 const STABLE: Duration = Duration::from_secs(2);
 /// How often a lasting failure is logged.
@@ -68,7 +69,8 @@ pub(crate) fn keep_connected(servers: Servers, stop: CancellationToken) -> (Link
 }
 
 async fn keep(servers: &Servers, publish: &watch::Sender<Option<Link>>) {
-    let (mut wait, mut reported) = (BACK_OFF.0, None::<Instant>);
+    let mut backoff = BACKOFF;
+    let mut reported = None::<Instant>;
     loop {
         let started = Instant::now();
         match servers.connect().await {
@@ -84,11 +86,10 @@ async fn keep(servers: &Servers, publish: &watch::Sender<Option<Link>>) {
             }
         }
         if reported.is_none() && started.elapsed() > STABLE {
-            wait = BACK_OFF.0;
-            continue;
+            backoff.reset();
+        } else {
+            backoff.sleep().await;
         }
-        sleep(wait.mul_f64(0.5 + rand::random::<f64>() / 2.0)).await;
-        wait = (wait * 2).min(BACK_OFF.1);
     }
 }
 

@@ -25,11 +25,9 @@ use rand::seq::SliceRandom;
 use tls::{Connector, Credentials, Expect};
 use tokio::time::{sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
+use types::SpiffeId;
 
-use crate::{
-    settings::{ServerAddress, server_id},
-    state_dir::StateDir,
-};
+use crate::{settings::ServerAddress, state_dir::StateDir};
 
 pub(crate) use link::{Link, Links, keep_connected};
 
@@ -85,7 +83,7 @@ impl Servers {
     pub(crate) fn load(configured: &[ServerAddress], credentials: &Credentials, dir: StateDir) -> io::Result<Self> {
         let saved = dir.read(FILE)?.unwrap_or_default();
         let learned = String::from_utf8_lossy(&saved).lines().filter_map(|line| line.parse().ok()).collect();
-        let expect = Expect::OneOf(vec![server_id(&credentials.trust_domain())]);
+        let expect = Expect::OneOf(vec![SpiffeId::server(credentials.trust_domain())]);
         Ok(Self(Arc::new(Inner {
             configured: configured.to_vec(),
             known: Mutex::new(Known { learned, failed: None }),

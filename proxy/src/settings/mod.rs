@@ -229,7 +229,7 @@ impl Default for Config {
 
 impl Config {
     /// With this label, the server creates a missing Service for an `app` that has the name of its service account.
-    pub const CREATE_SERVICE: &str = "meshstore.io/create-service";
+    pub const CREATE_SERVICE: &str = types::names::CREATE_SERVICE_LABEL;
 
     pub(crate) fn asks_for_service(&self) -> bool {
         self.labels.contains_key(Self::CREATE_SERVICE)
@@ -265,15 +265,6 @@ impl Config {
         let found = self.address.or_else(inbound).or_else(|| tls::own_address(server).ok());
         found.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
     }
-}
-
-/// The SPIFFE ID that the server must prove.
-pub(crate) fn server_id(trust_domain: &TrustDomain) -> SpiffeId {
-    SpiffeId::new(
-        trust_domain.clone(),
-        Namespace::parse("meshstore-system").expect("a valid namespace"),
-        ServiceAccount::parse("server").expect("a valid service account"),
-    )
 }
 
 types::limits! {

@@ -6,7 +6,7 @@
 //!   until they are replaced, even if it was removed.
 
 mod on_demand;
-mod types;
+mod resource_type;
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -16,9 +16,10 @@ use std::{
 
 use proto::{envoy::config::endpoint::v3::ClusterLoadAssignment, google::protobuf::Any};
 use tokio::sync::Notify;
+use types::names::{ClusterName, ROOTS_SECRET};
 use xds::{
-    ClusterConfig, Discovery, EndpointConfig, Invalid, ListenerConfig, MESH_ROOTS, RouteTable, Secret, SecretContent,
-    endpoints, unpack,
+    ClusterConfig, Discovery, EndpointConfig, Invalid, ListenerConfig, RouteTable, Secret, SecretContent, endpoints,
+    unpack,
 };
 
 use self::on_demand::{LoadedHosts, SubscribedHosts};
@@ -29,7 +30,7 @@ use crate::{
 
 pub(crate) use self::{
     on_demand::{AwaitedHosts, host_of_authority, host_of_table},
-    types::{RESOURCE_TYPES, ResourceType},
+    resource_type::{RESOURCE_TYPES, ResourceType},
 };
 
 /// What connections and requests use.
@@ -40,6 +41,13 @@ pub(crate) struct Snapshot {
     pub(crate) secrets: HashMap<Arc<str>, SecretContent>,
     /// `None` if the proxy has all hosts that it can call.
     loaded: Option<LoadedHosts>,
+}
+
+impl Snapshot {
+    /// The hosts of all outbound clusters. A host with several ports or subsets occurs several times.
+    pub(crate) fn hosts(&self) -> impl Iterator<Item = &str> {
+        self.clusters.keys().filter_map(|name| ClusterName::parse(name)?.host())
+    }
 }
 
 /// Accepted resources of one type by name, and when each was accepted.
@@ -125,7 +133,7 @@ impl SnapshotBuilder {
     }
 
     /// The inbound ports of the workload that no Service uses.
-    pub(crate) fn unserved_ports(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn unserved_ports(&self) -> impl Iterator<Item = u16> {
         self.clusters.values().filter_map(|(config, _)| config.unserved_port())
     }
 
@@ -186,7 +194,7 @@ impl SnapshotBuilder {
     fn secret_names(&self) -> HashSet<Arc<str>> {
         let referred = self.listeners.values().flat_map(|(config, _)| config.secret_names());
         let of_clusters = self.clusters.values().flat_map(|(config, _)| config.secret_names().cloned());
-        referred.chain(of_clusters).chain([MESH_ROOTS.into()]).collect()
+        referred.chain(of_clusters).chain([ROOTS_SECRET.into()]).collect()
     }
 
     /// Notified when DNS has found other endpoints. Build again then.

@@ -19,18 +19,17 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use types::names::HTTP_PROXY_ROUTES;
 use xds::{RouteTable, Routes, without_port};
 
 use super::Snapshot;
 
-/// The route table of the workload's outgoing requests.
-const BASE_TABLE: &str = "http_proxy";
 /// Names that are kept although the mesh has no such host. A program may make up any number of them.
 const UNKNOWN_NAMES_MAX: usize = 32;
 
 /// The host whose routes a table has, if it is loaded on demand.
 pub(crate) fn host_of_table(table: &str) -> Option<&str> {
-    table.strip_prefix(BASE_TABLE)?.strip_prefix('/')
+    table.strip_prefix(HTTP_PROXY_ROUTES)?.strip_prefix('/')
 }
 
 /// The host without its port and without a final dot.
@@ -161,7 +160,7 @@ impl SubscribedHosts {
 
     /// The hosts of the next snapshot, which has these tables. `None` if it has the whole mesh: then all subscriptions end.
     pub(super) fn loaded(&mut self, tables: &HashMap<Arc<str>, Arc<RouteTable>>) -> Option<LoadedHosts> {
-        let base = tables.get(BASE_TABLE)?;
+        let base = tables.get(HTTP_PROXY_ROUTES)?;
         if base.on_demand.is_none() {
             self.hosts.clear();
             return None;
@@ -176,5 +175,5 @@ impl SubscribedHosts {
 }
 
 fn table_of(host: &str) -> String {
-    format!("{BASE_TABLE}/{host}")
+    format!("{HTTP_PROXY_ROUTES}/{host}")
 }

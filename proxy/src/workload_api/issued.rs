@@ -14,15 +14,18 @@ use std::{
 
 use parking_lot::Mutex;
 use tls::Svid;
-use tokio::{sync::watch, time::sleep};
+use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
 use super::{caller::Caller, entries::Entry};
 use crate::{
-    identity::{BACK_OFF, IdentityError, Proof, Schedule, new_key, request},
+    identity::{BACKOFF, IdentityError, Proof, Schedule, new_key, request},
     servers::Servers,
 };
+
+/// Attempts to get a certificate that no program waits for any more. They take about a minute.
+const UNUSED_ATTEMPTS: u32 = 7;
 
 /// The certificates.
 pub(super) struct Issued {
@@ -116,7 +119,9 @@ struct Renewal {
 
 impl Renewal {
     async fn run(self) {
-        let (mut schedule, mut wait) = (None::<Schedule>, BACK_OFF.0);
+        let mut schedule = None::<Schedule>;
+        let mut backoff = BACKOFF;
+        let mut failures = 0_u32;
         loop {
             match self.request().await {
                 Ok(svid) => {
@@ -125,18 +130,20 @@ impl Renewal {
                     let next = Schedule::arrived(validity, now, Instant::now(), schedule.as_ref());
                     self.publish(State::Ready(svid));
                     next.due().await;
-                    (schedule, wait) = (Some(next), BACK_OFF.0);
+                    schedule = Some(next);
+                    failures = 0;
+                    backoff.reset();
                 }
                 Err(error) => {
                     tracing::warn!(%error, entry = self.entry.name, "no certificate for a program, trying again");
                     let is_valid = matches!(&*self.state.lock(), State::Ready(svid) if !has_expired(svid));
                     // The first member asked may not know a new entry yet.
-                    if !is_valid && wait > BACK_OFF.0 {
+                    if !is_valid && failures > 0 {
                         self.publish(State::Failed(Status::unavailable(error.to_string())));
                     }
-                    sleep(wait.mul_f64(0.5 + rand::random::<f64>() / 2.0)).await;
-                    wait = (wait * 2).min(BACK_OFF.1);
-                    if wait < BACK_OFF.1 {
+                    backoff.sleep().await;
+                    failures = failures.saturating_add(1);
+                    if failures < UNUSED_ATTEMPTS {
                         continue;
                     }
                 }

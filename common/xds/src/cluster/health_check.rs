@@ -181,8 +181,7 @@ fn bytes(wire: Option<Payload>) -> Result<Vec<u8>, Invalid> {
         None => Ok(Vec::new()),
         Some(payload::Payload::Binary(bytes)) => Ok(bytes),
         Some(payload::Payload::Text(hex)) => {
-            let bytes = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok());
-            bytes.collect::<Option<_>>().ok_or_else(|| Invalid::bad("text", "is not hexadecimal"))
+            const_hex::decode(hex).map_err(|_| Invalid::bad("text", "is not hexadecimal"))
         }
     }
 }

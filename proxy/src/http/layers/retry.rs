@@ -61,7 +61,7 @@ impl<S: Handle> Handle for WithRetry<S> {
     }
 }
 
-/// A random wait up to `bound`.
+/// A random wait up to `bound`. This is Envoy's full jitter, which route policies promise; `tasks::Backoff` waits half at least.
 fn jittered(bound: Duration) -> Duration {
     bound.mul_f64(rand::random())
 }

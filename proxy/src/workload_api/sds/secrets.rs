@@ -22,6 +22,7 @@ use proto::{
 };
 use tls::{Svid, TrustBundle};
 use tonic::Status;
+use types::names::ROOTS_SECRET;
 
 use super::Current;
 
@@ -33,7 +34,7 @@ pub(super) fn secret(current: &Current, name: &str) -> Result<Secret, Status> {
     let trust_domain = format!("spiffe://{}", current.roots.trust_domain());
     let content = match name {
         "default" => current.svids.first().map(certificate),
-        "ROOTCA" | "ALL" => Some(roots(&current.roots)),
+        ROOTS_SECRET | "ALL" => Some(roots(&current.roots)),
         _ if name == trust_domain => Some(roots(&current.roots)),
         _ => current.svids.iter().find(|svid| svid.id().to_string() == name).map(certificate),
     };
