@@ -3,16 +3,17 @@
 //! - Each host has a cluster of its own, with the settings of the xDS cluster that its requests were routed to.
 //! - The first request for a host waits for DNS. When the answer's time to live is over, the next request looks the host up
 //!   again, and the others use the known addresses meanwhile.
-//! - The number of hosts is bounded. The one that was not used for the longest time makes room for a new one.
+//! - The number of hosts is bounded. A new one evicts one that is rarely used.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::HashSet,
     net::{IpAddr, SocketAddr},
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use parking_lot::Mutex;
+use quick_cache::sync::Cache;
 use xds::{ClusterConfig, EndpointConfig, Family, Locality, Service, Transport, Workload};
 
 use super::{Resolver, resolver::Answer};
@@ -48,25 +49,24 @@ pub(crate) enum HostFailure {
 pub(crate) struct RequestedHosts {
     resolver: Resolver,
     builder: ClusterBuilder,
-    hosts_max: usize,
     /// By cluster and authority.
-    known: Mutex<HashMap<(Arc<str>, String), Known>>,
+    known: Cache<(Arc<str>, String), Known>,
     /// The hosts that telemetry names.
     named: Mutex<HashSet<String>>,
 }
 
+#[derive(Clone)]
 struct Known {
     cluster: Arc<Cluster>,
     /// That of the xDS cluster.
     config: Arc<ClusterConfig>,
     /// When the addresses are looked up again.
     until: Instant,
-    used: Instant,
 }
 
 impl RequestedHosts {
     pub(crate) fn new(resolver: Resolver, builder: ClusterBuilder, hosts_max: usize) -> Self {
-        Self { resolver, builder, hosts_max, known: Mutex::default(), named: Mutex::default() }
+        Self { resolver, builder, known: Cache::new(hosts_max), named: Mutex::default() }
     }
 
     /// The cluster of the host that `authority` names. `own` is the address where the proxy received the request.
@@ -80,14 +80,13 @@ impl RequestedHosts {
         let key = (config.name.clone(), authority.to_owned());
         let now = Instant::now();
         let mut old = None;
-        if let Some(known) = self.known.lock().get_mut(&key) {
-            known.used = now;
+        if let Some(known) = self.known.get(&key) {
             if now < known.until && Arc::ptr_eq(&known.config, config) {
-                return Ok(known.cluster.clone());
+                return Ok(known.cluster);
             }
             // Other requests use the old addresses while this one looks them up.
-            known.until = now + LIFETIME.0;
             old = Some(known.cluster.clone());
+            self.known.insert(key.clone(), Known { until: now + LIFETIME.0, ..known });
         }
         let usual_port = if let Transport::Web(_) = config.transport { HTTPS_PORT } else { HTTP_PORT };
         let (host, port) = host_and_port(authority, usual_port);
@@ -107,12 +106,7 @@ impl RequestedHosts {
         };
         let cluster = self.builder.cluster(&Arc::new(named), &Arc::new(endpoints), old.as_ref());
         let until = now + lifetime.clamp(LIFETIME.0, LIFETIME.1);
-        let mut known = self.known.lock();
-        if known.len() >= self.hosts_max && !known.contains_key(&key) {
-            let oldest = known.iter().min_by_key(|(_, known)| known.used).map(|(key, _)| key.clone());
-            oldest.map(|key| known.remove(&key));
-        }
-        known.insert(key, Known { cluster: cluster.clone(), config: config.clone(), until, used: now });
+        self.known.insert(key, Known { cluster: cluster.clone(), config: config.clone(), until });
         Ok(cluster)
     }
 
@@ -137,10 +131,7 @@ impl RequestedHosts {
 
     /// Closes connections that have been idle for too long.
     pub(crate) fn sweep(&self, now: Instant) {
-        let clusters: Vec<_> = self.known.lock().values().map(|known| known.cluster.clone()).collect();
-        for cluster in clusters {
-            cluster.sweep(now);
-        }
+        self.known.iter().for_each(|(_, known)| known.cluster.sweep(now));
     }
 }
 
