@@ -11,6 +11,7 @@ mod durations;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod identity;
+pub mod istio_labels;
 mod key_range;
 mod limits;
 pub mod names;

@@ -1,12 +1,15 @@
-//! Prometheus' text format, version 0.0.4.
+//! Prometheus' text format, version 0.0.4, and `OpenMetrics` 1.0.
 
 use std::fmt::{Display, Write};
 
 use crate::Durations;
 
-/// A page of metrics.
+/// A page of metrics, by default in Prometheus' own format.
 #[derive(Debug, Default)]
-pub struct Page(String);
+pub struct Page {
+    text: String,
+    is_open_metrics: bool,
+}
 
 /// Metrics with the same name.
 pub struct Family<'a> {
@@ -18,9 +21,14 @@ pub struct Family<'a> {
 pub type Labels<'a> = &'a [(&'a str, &'a str)];
 
 impl Page {
+    /// A page in the `OpenMetrics` format.
+    pub fn open_metrics() -> Self {
+        Self { text: String::new(), is_open_metrics: true }
+    }
+
     /// The page as text.
     pub fn into_text(self) -> String {
-        self.0
+        if self.is_open_metrics { self.text + "# EOF\n" } else { self.text }
     }
 
     /// A number that only grows.
@@ -39,9 +47,11 @@ impl Page {
     }
 
     fn family<'a>(&'a mut self, name: &'a str, kind: &str, help: &str) -> Family<'a> {
+        // In OpenMetrics, only the samples of a counter have the suffix.
+        let family = name.strip_suffix("_total").filter(|_| self.is_open_metrics && kind == "counter").unwrap_or(name);
         // Writing to a string does not fail, here and below.
-        let _ = write!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
-        Family { page: &mut self.0, name }
+        let _ = write!(self.text, "# HELP {family} {help}\n# TYPE {family} {kind}\n");
+        Family { page: &mut self.text, name }
     }
 }
 
@@ -69,7 +79,7 @@ impl Family<'_> {
     pub fn distribution(
         &mut self,
         labels: Labels<'_>,
-        buckets: impl IntoIterator<Item = (f64, u64)>,
+        buckets: impl IntoIterator<Item = (impl Display, u64)>,
         sum: f64,
         count: u64,
     ) -> &mut Self {

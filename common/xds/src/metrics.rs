@@ -10,6 +10,7 @@ use proto::{
     envoy::config::core::v3::Metadata,
     google::protobuf::{Struct, Value, value::Kind},
 };
+use types::istio_labels::UNKNOWN;
 
 use super::{
     Record,
@@ -19,8 +20,6 @@ use super::{
 
 /// Names and values.
 pub type Labels = Vec<(Cow<'static, str>, String)>;
-
-const UNKNOWN: &str = "unknown";
 
 /// A metric, as Istio's API names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -4,15 +4,17 @@
 //! - Each member's counts have a label for it. Only so do they never fall when a member restarts or does not answer.
 
 use proto::mesh::{Edge, ObservedMember, Party, ProxiesResponse, Responses, Traffic, TrafficResponse};
-use types::{Durations, TrustDomain, prometheus::Page};
+use types::{
+    Durations, TrustDomain,
+    istio_labels::{self, UNKNOWN, or_unknown},
+    prometheus::Page,
+};
 
 use crate::{
     Shared,
     counts::{requests, was_connected},
     series::{Histogram, Sample, Series, number},
 };
-
-const UNKNOWN: &str = "unknown";
 
 type Labels = Vec<(&'static str, String)>;
 
@@ -69,10 +71,10 @@ fn response(response: &Responses) -> (Labels, Sample) {
     let Responses { code, grpc, grpc_status, flags, count } = response;
     let grpc_status = if *grpc { grpc_status.to_string() } else { String::new() };
     let labels = vec![
-        ("request_protocol", protocol(*grpc)),
-        ("response_code", code.to_string()),
-        ("grpc_response_status", grpc_status),
-        ("response_flags", flags.clone()),
+        (istio_labels::PROTOCOL, protocol(*grpc)),
+        (istio_labels::RESPONSE_CODE, code.to_string()),
+        (istio_labels::GRPC_STATUS, grpc_status),
+        (istio_labels::RESPONSE_FLAGS, flags.clone()),
     ];
     (labels, Sample::Counter(number(*count)))
 }
@@ -90,7 +92,7 @@ fn histogram(edge: &Edge, counts: &[u64], sum: f64) -> Vec<(Labels, Sample)> {
     let mut counts = counts.to_vec();
     counts.resize(Durations::MESH.len() + 1, 0);
     let grpc = edge.responses.iter().any(|response| response.grpc);
-    vec![(vec![("request_protocol", protocol(grpc))], Sample::Histogram(Histogram { bounds, counts, sum }))]
+    vec![(vec![(istio_labels::PROTOCOL, protocol(grpc))], Sample::Histogram(Histogram { bounds, counts, sum }))]
 }
 
 /// For proxies that do not report the sum of the durations: each takes half of its bucket's bound.
@@ -104,7 +106,7 @@ fn tcp(traffic: &Traffic, count: u64) -> Vec<(Labels, Sample)> {
     if traffic.connections == 0 || requests(traffic) > 0 {
         return Vec::new();
     }
-    let labels = vec![("request_protocol", "tcp".to_owned()), ("response_flags", "-".to_owned())];
+    let labels = vec![(istio_labels::PROTOCOL, "tcp".to_owned()), (istio_labels::RESPONSE_FLAGS, "-".to_owned())];
     vec![(labels, Sample::Counter(number(count)))]
 }
 
@@ -112,50 +114,26 @@ fn labels(edge: &Edge, domain: &TrustDomain) -> Labels {
     let unknown = Party::default();
     let (source, destination) =
         (edge.source.as_ref().unwrap_or(&unknown), edge.destination.as_ref().unwrap_or(&unknown));
-    let mut labels = vec![("reporter", if edge.inbound { "destination" } else { "source" }.to_owned())];
+    let mut labels = vec![(istio_labels::REPORTER, if edge.inbound { "destination" } else { "source" }.to_owned())];
     if !edge.member.is_empty() {
         labels.push(("member", edge.member.clone()));
     }
-    let [names_from, names_to] = END_NAMES;
-    end_labels(&mut labels, names_from, source, domain);
-    end_labels(&mut labels, names_to, destination, domain);
+    end_labels(&mut labels, istio_labels::SOURCE, source, domain);
+    end_labels(&mut labels, istio_labels::DESTINATION, destination, domain);
     let host = &destination.service;
     let (name, namespace) =
         host.split_once(".svc.").and_then(|(name, _)| name.rsplit_once('.')).unwrap_or((host.as_str(), ""));
-    labels.push(("destination_service", or_unknown(host)));
-    labels.push(("destination_service_name", or_unknown(name)));
-    labels.push(("destination_service_namespace", or_unknown(namespace)));
+    labels.extend(istio_labels::SERVICE.into_iter().zip([host.as_str(), name, namespace].map(or_unknown)));
     let security = match edge.mutual_tls {
         true => "mutual_tls",
         false if edge.inbound || edge.traffic.as_ref().is_some_and(was_connected) => "none",
         false => UNKNOWN,
     };
-    labels.push(("connection_security_policy", security.to_owned()));
+    labels.push((istio_labels::SECURITY_POLICY, security.to_owned()));
     labels
 }
 
-const END_NAMES: [[&str; 7]; 2] = [
-    [
-        "source_workload",
-        "source_workload_namespace",
-        "source_principal",
-        "source_app",
-        "source_version",
-        "source_canonical_service",
-        "source_canonical_revision",
-    ],
-    [
-        "destination_workload",
-        "destination_workload_namespace",
-        "destination_principal",
-        "destination_app",
-        "destination_version",
-        "destination_canonical_service",
-        "destination_canonical_revision",
-    ],
-];
-
-fn end_labels(labels: &mut Labels, names: [&'static str; 7], end: &Party, domain: &TrustDomain) {
+fn end_labels(labels: &mut Labels, names: [&'static str; 8], end: &Party, domain: &TrustDomain) {
     let Party { namespace, service_account, app, version, workload, .. } = end;
     let principal = match service_account.as_str() {
         "" => UNKNOWN.to_owned(),
@@ -172,10 +150,6 @@ fn end_labels(labels: &mut Labels, names: [&'static str; 7], end: &Party, domain
         revision,
     ];
     labels.extend(names.into_iter().zip(values));
-}
-
-fn or_unknown(text: &str) -> String {
-    if text.is_empty() { UNKNOWN.to_owned() } else { text.to_owned() }
 }
 
 /// The text for Prometheus. Series with the same name follow each other.

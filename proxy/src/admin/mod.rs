@@ -24,15 +24,10 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use types::prometheus::Page;
 
 use self::web_pages::is_from_web_page;
-use crate::{
-    ads::Resources,
-    handover::Handover,
-    listener::OpenConnections,
-    telemetry::{SharedFlag, TextFormat},
-    worker::Shared,
-};
+use crate::{ads::Resources, handover::Handover, listener::OpenConnections, telemetry::SharedFlag, worker::Shared};
 
 const CONNECTIONS_MAX: usize = 64;
 /// Time for a request's head to arrive, also for the next one on a connection.
@@ -123,20 +118,17 @@ impl AdminState {
         }
     }
 
-    /// Prometheus asks for `OpenMetrics`. Programs that do not say what they accept get it, too, as from earlier releases.
+    /// Prometheus asks for `OpenMetrics`. Programs that do not say what they accept get it, too.
     fn metrics(&self, headers: &HeaderMap) -> Reply {
         let is_open = |accepted: &HeaderValue| {
             memchr::memmem::find(accepted.as_bytes(), b"application/openmetrics-text").is_some()
         };
-        let (format, kind) = if headers.get(ACCEPT).is_none_or(is_open) {
-            (TextFormat::OpenMetrics, "application/openmetrics-text; version=1.0.0; charset=utf-8")
+        let (page, kind) = if headers.get(ACCEPT).is_none_or(is_open) {
+            (Page::open_metrics(), "application/openmetrics-text; version=1.0.0; charset=utf-8")
         } else {
-            (TextFormat::Prometheus, "text/plain; version=0.0.4; charset=utf-8")
+            (Page::default(), "text/plain; version=0.0.4; charset=utf-8")
         };
-        match self.shared.telemetry.render(format) {
-            Ok(metrics) => text(StatusCode::OK, kind, metrics),
-            Err(_) => text(StatusCode::INTERNAL_SERVER_ERROR, "text/plain", "cannot format the metrics\n"),
-        }
+        text(StatusCode::OK, kind, self.shared.telemetry.render(page))
     }
 
     fn config_dump(&self) -> Value {

@@ -46,7 +46,7 @@ use self::{
 use crate::settings::{AccessLogTarget, Limits};
 
 pub(crate) use dns_failures::DnsFailure;
-pub(crate) use metrics::{Gauges, Measured, RequestKey, RequestProtocol, TcpKey, TextFormat};
+pub(crate) use metrics::{Gauges, Measured, RequestKey, RequestProtocol, TcpKey};
 pub(crate) use peer_labels::{OwnWorkload, PeerLabelsId};
 pub(crate) use problems::{Part, Problems};
 pub(crate) use tags::TagsId;

@@ -81,7 +81,13 @@ async fn both_sides_learn_the_identity_of_the_other() {
         ] {
             assert!(sample.contains(label), "{label} {sample}");
         }
-        assert!(outbound.contains("istio_request_duration_milliseconds_bucket{le=\"0.5\""), "{outbound}");
+        assert!(
+            outbound
+                .lines()
+                .any(|line| line.starts_with("istio_request_duration_milliseconds_bucket{")
+                    && line.contains("le=\"0.5\"")),
+            "{outbound}"
+        );
         pair.stop().await;
     }
 }

@@ -1,11 +1,8 @@
 //! Counters and flags of the proxy itself.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
-use prometheus_client::{
-    encoding::{DescriptorEncoder, EncodeMetric},
-    metrics::{counter::ConstCounter, gauge::ConstGauge},
-};
+use types::prometheus::Page;
 
 use crate::telemetry::{Counter, SharedFlag, Telemetry};
 
@@ -26,34 +23,31 @@ pub(crate) struct Gauges {
 
 impl Telemetry {
     /// Writes the metrics of the proxy itself.
-    pub(super) fn encode_gauges(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+    pub(super) fn write_gauges(&self, page: &mut Page) {
         let gauges = &self.gauges;
         for (name, help, value) in [
-            ("meshstore_xds_accepted", "xDS resources accepted.", gauges.xds_accepted.get()),
-            ("meshstore_xds_rejected", "xDS resources refused.", gauges.xds_rejected.get()),
-            ("meshstore_certificates_issued", "Certificates obtained.", gauges.certificates_issued.get()),
-            ("meshstore_certificate_failures", "Certificate requests that failed.", gauges.certificate_failures.get()),
-            ("meshstore_tokens_issued", "Tokens obtained for programs.", gauges.tokens_issued.get()),
-            ("meshstore_dns_failures", "DNS lookups without an address.", gauges.dns_failures.get()),
-            ("meshstore_audited", "Requests and connections that AUDIT policies match.", gauges.audited.get()),
-            ("meshstore_access_log_dropped", "Access log lines dropped.", self.logs.dropped()),
-            ("meshstore_requests_dropped", "Logged requests not sent to the server.", self.logged.dropped()),
-            ("meshstore_spans_dropped", "Spans not sent to the server.", self.spans.dropped()),
+            ("meshstore_xds_accepted_total", "xDS resources accepted.", gauges.xds_accepted.get()),
+            ("meshstore_xds_rejected_total", "xDS resources refused.", gauges.xds_rejected.get()),
+            ("meshstore_certificates_issued_total", "Certificates obtained.", gauges.certificates_issued.get()),
+            (
+                "meshstore_certificate_failures_total",
+                "Certificate requests that failed.",
+                gauges.certificate_failures.get(),
+            ),
+            ("meshstore_tokens_issued_total", "Tokens obtained for programs.", gauges.tokens_issued.get()),
+            ("meshstore_dns_failures_total", "DNS lookups without an address.", gauges.dns_failures.get()),
+            ("meshstore_audited_total", "Requests and connections that AUDIT policies match.", gauges.audited.get()),
+            ("meshstore_access_log_dropped_total", "Access log lines dropped.", self.logs.dropped()),
+            ("meshstore_requests_dropped_total", "Logged requests not sent to the server.", self.logged.dropped()),
+            ("meshstore_spans_dropped_total", "Spans not sent to the server.", self.spans.dropped()),
         ] {
-            let metric = ConstCounter::new(value);
-            metric.encode(encoder.encode_descriptor(name, help, None, metric.metric_type())?)?;
+            page.counter(name, help).is(value);
         }
-        let unresolved = i64::try_from(self.dns_failures.count()).unwrap_or(i64::MAX);
-        for (name, help, value) in [
-            ("meshstore_dns_unresolved", "DNS names that did not resolve at the last lookup.", unresolved),
-            ("meshstore_xds_connected", "1 while connected to the server.", i64::from(gauges.xds_connected.get())),
-        ] {
-            let metric = ConstGauge::new(value);
-            metric.encode(encoder.encode_descriptor(name, help, None, metric.metric_type())?)?;
-        }
-        let build = ConstGauge::new(1_i64);
-        let mut family =
-            encoder.encode_descriptor("istio_build", "Release of the proxy.", None, build.metric_type())?;
-        build.encode(family.encode_family(&[("component", "proxy"), ("tag", env!("CARGO_PKG_VERSION"))])?)
+        page.gauge("meshstore_dns_unresolved", "DNS names that did not resolve at the last lookup.")
+            .is(self.dns_failures.count());
+        page.gauge("meshstore_xds_connected", "1 while connected to the server.")
+            .is(u8::from(gauges.xds_connected.get()));
+        let build = [("component", "proxy"), ("tag", env!("CARGO_PKG_VERSION"))];
+        page.gauge("istio_build", "Release of the proxy.").with(&build, 1);
     }
 }

@@ -1,34 +1,20 @@
 //! Histograms with the buckets of Istio's metrics.
 
-use std::fmt;
-
-use prometheus_client::{
-    encoding::{EncodeMetric, MetricEncoder, NoLabelSet},
-    metrics::MetricType,
+use types::{
+    Durations,
+    prometheus::{Family, Labels},
 };
 
-/// Upper bounds of the buckets, for milliseconds and bytes. Source: Istio's dashboards.
-const EDGES: [f64; 19] = [
-    0.5,
-    1.0,
-    5.0,
-    10.0,
-    25.0,
-    50.0,
-    100.0,
-    250.0,
-    500.0,
-    1_000.0,
-    2_500.0,
-    5_000.0,
-    10_000.0,
-    30_000.0,
-    60_000.0,
-    300_000.0,
-    600_000.0,
-    1_800_000.0,
-    3_600_000.0,
-];
+/// Upper bounds of the buckets, for milliseconds and bytes. Reports have the same buckets.
+const EDGES: [f64; Durations::MESH.len()] = {
+    let mut edges = [0.0; Durations::MESH.len()];
+    let mut index = 0;
+    while index < edges.len() {
+        edges[index] = Durations::MESH[index].as_secs_f64() * 1_000.0;
+        index += 1;
+    }
+    edges
+};
 
 /// Counts values by size.
 #[derive(Clone, Default)]
@@ -75,21 +61,19 @@ impl Histogram {
         counts.iter_mut().zip(self.buckets.into_iter().chain([self.beyond()])).for_each(|(count, more)| *count += more);
     }
 
+    pub(super) fn write(&self, family: &mut Family<'_>, labels: Labels<'_>) {
+        let mut total = 0;
+        let buckets = EDGES.into_iter().zip(self.buckets).map(|(edge, count)| {
+            total += count;
+            // `1.0` rather than `1`: the canonical form of OpenMetrics.
+            (format!("{edge:?}"), total)
+        });
+        family.distribution(labels, buckets, self.sum, self.count);
+    }
+
     /// The values above the last edge.
     fn beyond(&self) -> u64 {
         self.count - self.buckets.iter().sum::<u64>()
-    }
-}
-
-impl EncodeMetric for Histogram {
-    fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
-        let mut buckets: Vec<(f64, u64)> = EDGES.into_iter().zip(self.buckets).collect();
-        buckets.push((f64::INFINITY, self.beyond()));
-        encoder.encode_histogram::<NoLabelSet>(self.sum, self.count, &buckets, None)
-    }
-
-    fn metric_type(&self) -> MetricType {
-        MetricType::Histogram
     }
 }
 
@@ -98,8 +82,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reports_and_metrics_have_the_same_buckets() {
-        let bounds: Vec<_> = types::Durations::MESH.iter().map(|bound| bound.as_secs_f64() * 1_000.0).collect();
-        assert_eq!(bounds, EDGES);
+    fn the_buckets_are_those_of_istio() {
+        assert_eq!(EDGES[..5], [0.5, 1.0, 5.0, 10.0, 25.0]);
+        assert_eq!(EDGES.last(), Some(&3_600_000.0));
     }
 }

@@ -1,34 +1,10 @@
 //! The labels of Istio's metrics.
 
+use types::istio_labels::{self, UNKNOWN, or_unknown};
 use xds::{Direction, Labels, PeerLabels, Workload};
 
 use super::{RequestKey, RequestProtocol, TcpKey};
 use crate::telemetry::{PeerLabelsId, Telemetry};
-
-const UNKNOWN: &str = "unknown";
-
-const END_NAMES: [[&str; 8]; 2] = [
-    [
-        "source_workload",
-        "source_workload_namespace",
-        "source_principal",
-        "source_app",
-        "source_version",
-        "source_canonical_service",
-        "source_canonical_revision",
-        "source_cluster",
-    ],
-    [
-        "destination_workload",
-        "destination_workload_namespace",
-        "destination_principal",
-        "destination_app",
-        "destination_version",
-        "destination_canonical_service",
-        "destination_canonical_revision",
-        "destination_cluster",
-    ],
-];
 
 impl Telemetry {
     pub(super) fn request_labels(&self, key: RequestKey) -> Labels {
@@ -37,20 +13,20 @@ impl Telemetry {
             RequestProtocol::Grpc => "grpc",
         };
         let mut labels = self.end_labels(key.direction, key.source, key.destination);
-        labels.push(("request_protocol".into(), protocol.to_owned()));
-        labels.push(("response_code".into(), key.status.to_string()));
+        labels.push((istio_labels::PROTOCOL.into(), protocol.to_owned()));
+        labels.push((istio_labels::RESPONSE_CODE.into(), key.status.to_string()));
         labels.push((
-            "grpc_response_status".into(),
+            istio_labels::GRPC_STATUS.into(),
             key.grpc_status.map(|status| status.to_string()).unwrap_or_default(),
         ));
-        labels.push(("response_flags".into(), key.flags.text()));
+        labels.push((istio_labels::RESPONSE_FLAGS.into(), key.flags.text()));
         labels
     }
 
     pub(super) fn tcp_labels(&self, key: TcpKey) -> Labels {
         let mut labels = self.end_labels(key.direction, key.source, key.destination);
-        labels.push(("request_protocol".into(), "tcp".to_owned()));
-        labels.push(("response_flags".into(), key.flags.text()));
+        labels.push((istio_labels::PROTOCOL.into(), "tcp".to_owned()));
+        labels.push((istio_labels::RESPONSE_FLAGS.into(), key.flags.text()));
         labels
     }
 
@@ -61,14 +37,11 @@ impl Telemetry {
             Direction::Outbound => ("source", &to),
             Direction::Inbound => ("destination", &from),
         };
-        let mut labels: Labels = vec![("reporter".into(), reporter.to_owned())];
-        let [names_from, names_to] = END_NAMES;
-        add_end(&mut labels, names_from, &from);
-        add_end(&mut labels, names_to, &to);
-        labels.push(("destination_service".into(), or_unknown(&to.service.host)));
-        labels.push(("destination_service_name".into(), or_unknown(&to.service.name)));
-        labels.push(("destination_service_namespace".into(), or_unknown(&to.service.namespace)));
-        labels.push(("connection_security_policy".into(), security(direction, peer).to_owned()));
+        let mut labels: Labels = vec![(istio_labels::REPORTER.into(), reporter.to_owned())];
+        add_end(&mut labels, istio_labels::SOURCE, &from);
+        add_end(&mut labels, istio_labels::DESTINATION, &to);
+        add(&mut labels, istio_labels::SERVICE, [&to.service.host, &to.service.name, &to.service.namespace]);
+        labels.push((istio_labels::SECURITY_POLICY.into(), security(direction, peer).to_owned()));
         labels
     }
 }
@@ -85,18 +58,18 @@ fn security(direction: Direction, peer: &PeerLabels) -> &'static str {
 fn add_end(labels: &mut Labels, names: [&'static str; 8], end: &PeerLabels) {
     let workload = &end.workload;
     let values = [
-        or_unknown(&workload.name),
-        or_unknown(&workload.namespace),
-        or_unknown(&end.principal),
-        or_unknown(&workload.app),
-        or_unknown(&workload.version),
-        or_unknown(workload.canonical_service()),
-        or_unknown(workload.canonical_revision()),
-        or_unknown(&workload.cluster),
+        &workload.name,
+        &workload.namespace,
+        &end.principal,
+        &workload.app,
+        &workload.version,
+        workload.canonical_service(),
+        workload.canonical_revision(),
+        &workload.cluster,
     ];
-    labels.extend(names.into_iter().map(Into::into).zip(values));
+    add(labels, names, values);
 }
 
-fn or_unknown(text: &str) -> String {
-    if text.is_empty() { UNKNOWN.to_owned() } else { text.to_owned() }
+fn add<const N: usize>(labels: &mut Labels, names: [&'static str; N], values: [&str; N]) {
+    labels.extend(names.map(Into::into).into_iter().zip(values.map(or_unknown)));
 }

@@ -15,7 +15,6 @@ use xds::{Direction, Flags};
 use super::{PeerLabelsId, TagsId};
 
 pub(crate) use gauges::Gauges;
-pub(crate) use scrape::TextFormat;
 
 /// Label sets that one worker counts. Beyond this number, source and destination are `unknown`.
 const SERIES_MAX: usize = 20_000;

@@ -3,28 +3,14 @@
 use std::{
     borrow::Cow,
     collections::{BTreeMap, HashMap},
-    fmt::{self, Write},
     sync::Arc,
 };
 
-use prometheus_client::{
-    collector::Collector,
-    encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder, text::encode},
-    metrics::{MetricType, counter::ConstCounter},
-    registry::Registry,
-};
+use types::prometheus::Page;
 use xds::{Labels, Metric};
 
 use super::{Counts, Histogram, RequestCounts, RequestKey, RequestProtocol, TcpCounts, TcpKey};
 use crate::telemetry::{Telemetry, tags::Tags};
-
-/// The form of the text.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum TextFormat {
-    /// Prometheus' own.
-    Prometheus,
-    OpenMetrics,
-}
 
 /// Counts by their labels.
 struct Series<C> {
@@ -62,16 +48,27 @@ impl<C: Counts> Series<C> {
 }
 
 impl Telemetry {
-    /// All metrics.
-    pub(crate) fn render(self: &Arc<Self>, format: TextFormat) -> Result<String, fmt::Error> {
-        let mut registry = Registry::default();
-        registry.register_collector(Box::new(Scrape(self.clone())));
-        let mut text = String::new();
-        encode(&mut text, &registry)?;
-        match format {
-            TextFormat::Prometheus => classic(&text),
-            TextFormat::OpenMetrics => Ok(text),
+    /// All metrics, in the format of `page`.
+    pub(crate) fn render(&self, mut page: Page) -> String {
+        let labelled = |(key, counts): (RequestKey, _)| (self.tags_with(key.tags), self.request_labels(key), counts);
+        let requests = self.requests();
+        let grpc = requests.iter().filter(|(key, _)| key.protocol == RequestProtocol::Grpc);
+        let grpc = Series::new(grpc.map(|(key, counts)| labelled((*key, counts.clone()))));
+        let requests = Series::new(requests.into_iter().map(labelled));
+        for (metric, name, help, value) in REQUEST_FAMILIES {
+            family(&mut page, name, help, &requests.of(metric), value);
         }
+        for (metric, name, help, value) in GRPC_FAMILIES {
+            family(&mut page, name, help, &grpc.of(metric), value);
+        }
+        let connections = self.connections().into_iter();
+        let connections =
+            Series::new(connections.map(|(key, counts)| (self.tags_with(key.tags), self.tcp_labels(key), counts)));
+        for (metric, name, help, value) in TCP_FAMILIES {
+            family(&mut page, name, help, &connections.of(metric), value);
+        }
+        self.write_gauges(&mut page);
+        page.into_text()
     }
 
     fn requests(&self) -> HashMap<RequestKey, RequestCounts> {
@@ -91,57 +88,6 @@ impl Telemetry {
     }
 }
 
-/// In Prometheus' own format, the families of counters have the names of their samples.
-fn classic(text: &str) -> Result<String, fmt::Error> {
-    let mut classic = String::with_capacity(text.len());
-    let mut lines = text.lines().filter(|line| *line != "# EOF").peekable();
-    while let Some(line) = lines.next() {
-        let head = line.strip_prefix("# HELP ").and_then(|rest| rest.split_once(' '));
-        match head {
-            Some((name, help)) if lines.next_if_eq(&&*format!("# TYPE {name} counter")).is_some() => {
-                writeln!(classic, "# HELP {name}_total {help}\n# TYPE {name}_total counter")?;
-            }
-            _ => writeln!(classic, "{line}")?,
-        }
-    }
-    Ok(classic)
-}
-
-#[derive(Debug)]
-struct Scrape(Arc<Telemetry>);
-
-impl fmt::Debug for Telemetry {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Telemetry").field("own", &self.own).finish_non_exhaustive()
-    }
-}
-
-impl Collector for Scrape {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let Self(telemetry) = self;
-        let labelled =
-            |(key, counts): (RequestKey, _)| (telemetry.tags_with(key.tags), telemetry.request_labels(key), counts);
-        let requests = telemetry.requests();
-        let grpc = requests.iter().filter(|(key, _)| key.protocol == RequestProtocol::Grpc);
-        let grpc = Series::new(grpc.map(|(key, counts)| labelled((*key, counts.clone()))));
-        let requests = Series::new(requests.into_iter().map(labelled));
-        for (metric, name, help, value) in REQUEST_FAMILIES {
-            family(&mut encoder, name, help, &requests.of(metric), value)?;
-        }
-        for (metric, name, help, value) in GRPC_FAMILIES {
-            family(&mut encoder, name, help, &grpc.of(metric), value)?;
-        }
-        let connections = telemetry.connections().into_iter();
-        let connections = Series::new(
-            connections.map(|(key, counts)| (telemetry.tags_with(key.tags), telemetry.tcp_labels(key), counts)),
-        );
-        for (metric, name, help, value) in TCP_FAMILIES {
-            family(&mut encoder, name, help, &connections.of(metric), value)?;
-        }
-        telemetry.encode_gauges(&mut encoder)
-    }
-}
-
 /// The value of one series.
 enum Sample<'a> {
     Counter(u64),
@@ -151,7 +97,7 @@ enum Sample<'a> {
 /// Name, description and value of a metric.
 type Family<C> = (Metric, &'static str, &'static str, fn(&C) -> Sample<'_>);
 const REQUEST_FAMILIES: [Family<RequestCounts>; 4] = [
-    (Metric::RequestCount, "istio_requests", "Requests.", |counts| Sample::Counter(counts.duration.count())),
+    (Metric::RequestCount, "istio_requests_total", "Requests.", |counts| Sample::Counter(counts.duration.count())),
     (Metric::RequestDuration, "istio_request_duration_milliseconds", "Time until the response was sent.", |counts| {
         Sample::Histogram(&counts.duration)
     }),
@@ -159,55 +105,40 @@ const REQUEST_FAMILIES: [Family<RequestCounts>; 4] = [
     (Metric::ResponseSize, "istio_response_bytes", "Response body sizes.", |counts| Sample::Histogram(&counts.sent)),
 ];
 const GRPC_FAMILIES: [Family<RequestCounts>; 2] = [
-    (Metric::GrpcRequestMessages, "istio_request_messages", "Messages in gRPC requests.", |counts| {
+    (Metric::GrpcRequestMessages, "istio_request_messages_total", "Messages in gRPC requests.", |counts| {
         Sample::Counter(counts.request_messages)
     }),
-    (Metric::GrpcResponseMessages, "istio_response_messages", "Messages in gRPC responses.", |counts| {
+    (Metric::GrpcResponseMessages, "istio_response_messages_total", "Messages in gRPC responses.", |counts| {
         Sample::Counter(counts.response_messages)
     }),
 ];
 const TCP_FAMILIES: [Family<TcpCounts>; 4] = [
-    (Metric::TcpOpenedConnections, "istio_tcp_connections_opened", "TCP connections opened.", |counts| {
+    (Metric::TcpOpenedConnections, "istio_tcp_connections_opened_total", "TCP connections opened.", |counts| {
         Sample::Counter(counts.opened)
     }),
-    (Metric::TcpClosedConnections, "istio_tcp_connections_closed", "TCP connections closed.", |counts| {
+    (Metric::TcpClosedConnections, "istio_tcp_connections_closed_total", "TCP connections closed.", |counts| {
         Sample::Counter(counts.closed)
     }),
-    (Metric::TcpReceivedBytes, "istio_tcp_received_bytes", "Bytes received over TCP connections.", |counts| {
+    (Metric::TcpReceivedBytes, "istio_tcp_received_bytes_total", "Bytes received over TCP connections.", |counts| {
         Sample::Counter(counts.received)
     }),
-    (Metric::TcpSentBytes, "istio_tcp_sent_bytes", "Bytes sent over TCP connections.", |counts| {
+    (Metric::TcpSentBytes, "istio_tcp_sent_bytes_total", "Bytes sent over TCP connections.", |counts| {
         Sample::Counter(counts.sent)
     }),
 ];
 
-fn family<C>(
-    encoder: &mut DescriptorEncoder<'_>,
-    name: &str,
-    help: &str,
-    series: &BTreeMap<Labels, C>,
-    value: fn(&C) -> Sample<'_>,
-) -> fmt::Result {
-    let Some(first) = series.values().next() else { return Ok(()) };
-    let mut family = encoder.encode_descriptor(name, help, None, value(first).metric_type())?;
+/// Writes nothing for a metric without series.
+fn family<C>(page: &mut Page, name: &str, help: &str, series: &BTreeMap<Labels, C>, value: fn(&C) -> Sample<'_>) {
+    let mut family = match series.values().next().map(value) {
+        None => return,
+        Some(Sample::Counter(_)) => page.counter(name, help),
+        Some(Sample::Histogram(_)) => page.histogram(name, help),
+    };
     for (labels, counts) in series {
-        value(counts).encode(family.encode_family(labels)?)?;
-    }
-    Ok(())
-}
-
-impl EncodeMetric for Sample<'_> {
-    fn encode(&self, encoder: MetricEncoder<'_>) -> fmt::Result {
-        match self {
-            Self::Counter(count) => ConstCounter::new(*count).encode(encoder),
-            Self::Histogram(histogram) => histogram.encode(encoder),
-        }
-    }
-
-    fn metric_type(&self) -> MetricType {
-        match self {
-            Self::Counter(_) => MetricType::Counter,
-            Self::Histogram(_) => MetricType::Histogram,
+        let labels: Vec<_> = labels.iter().map(|(name, value)| (&**name, value.as_str())).collect();
+        match value(counts) {
+            Sample::Counter(count) => _ = family.with(&labels, count),
+            Sample::Histogram(histogram) => histogram.write(&mut family, &labels),
         }
     }
 }
@@ -243,18 +174,18 @@ mod tests {
 
     #[test]
     fn the_last_bucket_has_no_upper_bound() {
-        let text = telemetry().render(TextFormat::OpenMetrics).expect("a text");
+        let text = telemetry().render(Page::open_metrics());
         let bucket = text.lines().rfind(|line| line.starts_with("istio_request_duration_milliseconds_bucket"));
         assert!(bucket.is_some_and(|line| line.contains("le=\"+Inf\"") && line.ends_with(" 1")), "{bucket:?}");
+        assert!(text.contains(",le=\"1.0\"} 0\n"), "{text}");
     }
 
     #[test]
     fn counters_are_named_as_the_format_asks() {
-        let (prometheus, open) = (TextFormat::Prometheus, TextFormat::OpenMetrics);
-        for (format, name, end) in
-            [(prometheus, "istio_request_messages_total", 0), (open, "istio_request_messages", 1)]
+        for (page, name, end) in
+            [(Page::default(), "istio_request_messages_total", 0), (Page::open_metrics(), "istio_request_messages", 1)]
         {
-            let text = telemetry().render(format).expect("a text");
+            let text = telemetry().render(page);
             assert!(text.contains(&format!("# TYPE {name} counter\n")), "{text}");
             assert!(text.contains("\nistio_request_messages_total{reporter=\"destination\""), "{text}");
             assert_eq!(text.lines().filter(|line| *line == "# EOF").count(), end);
