@@ -1,11 +1,22 @@
 //! Notices when a long-running task panics or returns early.
 
-use std::{any::Any, collections::BTreeMap, panic::AssertUnwindSafe, sync::Arc, time::Duration};
+use std::{
+    any::Any,
+    collections::BTreeMap,
+    io,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+    thread,
+    time::Duration,
+};
 
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::{sync::SetOnce, task::JoinHandle, time::Instant};
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::{
+    sync::{CancellationToken, DropGuard},
+    task::TaskTracker,
+};
 use types::prometheus::Page;
 
 use crate::Backoff;
@@ -49,6 +60,17 @@ impl Supervisor {
     /// Tasks that run until `stop` is cancelled.
     pub fn group(&self, stop: CancellationToken) -> TaskGroup {
         TaskGroup { supervisor: self.clone(), stop, tracker: TaskTracker::new() }
+    }
+
+    /// Runs a [restarting](TaskGroup::spawn_restarting) task that belongs to one value, such as an endpoint, until the guard is
+    /// dropped.
+    pub fn spawn_guarded<F>(&self, name: &'static str, start: impl FnMut() -> F + Send + 'static) -> DropGuard
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let stop = CancellationToken::new();
+        self.group(stop.clone()).spawn_restarting(name, start);
+        stop.drop_guard()
     }
 
     /// Waits until a task has failed that cannot be restarted. The caller then shuts the process down, with this error.
@@ -126,18 +148,36 @@ impl TaskGroup {
         F: Future<Output = ()> + Send + 'static,
     {
         let group = self.clone();
-        self.spawn(name, async move {
-            let mut backoff = RESTART;
-            loop {
-                let started = Instant::now();
-                let (_, Some(failure)) = group.run(name, start()).await else { return };
-                backoff.reset_if_stable(started.elapsed());
-                let delay = backoff.next_delay();
-                tracing::error!(task = name, error = %failure, delay_ms = delay.as_millis(), "restarting a failed task");
-                tokio::time::sleep(delay).await;
-                group.supervisor.update(name, |status| status.down -= 1);
+        self.spawn_graceful(name, async move {
+let mut backoff = RESTART;
+while !group.stop.is_cancelled() {
+let started = Instant::now();
+let Some((_, Some(failure))) = group.stop.run_until_cancelled(group.run(name, start())).await else { return };
+backoff.reset_if_stable(started.elapsed());
+let delay = backoff.next_delay();
+tracing::error!(task = name, error = %failure, delay_ms = delay.as_millis(), "restarting a failed task");
+// A task that is stopped meanwhile is not down either: other groups may go on for long.
+group.stop.run_until_cancelled(tokio::time::sleep(delay)).await;
+group.supervisor.update(name, |status| status.down -= 1);
+}
+});
+    }
+
+    /// Runs blocking `work` on a new thread. It must not return before the group stops: its failure is [fatal](Supervisor::fatal).
+    /// This needs no runtime, and [`shutdown`](Self::shutdown) does not wait for the thread.
+    pub fn spawn_thread(
+        &self,
+        name: &'static str,
+        thread: thread::Builder,
+        work: impl FnOnce() + Send + 'static,
+    ) -> io::Result<thread::JoinHandle<()>> {
+        let group = self.clone();
+        self.supervisor.update(name, |_| ());
+        thread.spawn(move || {
+            if let (_, Some(failure)) = group.record(name, catch_unwind(AssertUnwindSafe(work))) {
+                let _first_wins = group.supervisor.fatal.set(failure);
             }
-        });
+        })
     }
 
     /// Stops the group, and waits for its tasks.
@@ -149,7 +189,11 @@ impl TaskGroup {
 
     /// Runs a task once, and records its failure.
     async fn run<T>(&self, name: &'static str, task: impl Future<Output = T>) -> (Option<T>, Option<TaskFailure>) {
-        let (output, failure) = match AssertUnwindSafe(task).catch_unwind().await {
+        self.record(name, AssertUnwindSafe(task).catch_unwind().await)
+    }
+
+    fn record<T>(&self, name: &'static str, outcome: thread::Result<T>) -> (Option<T>, Option<TaskFailure>) {
+        let (output, failure) = match outcome {
             Ok(output) if self.stop.is_cancelled() => return (Some(output), None),
             Ok(output) => (Some(output), TaskFailure::Exited(name)),
             Err(panic) => (None, TaskFailure::Panicked { task: name, message: panic_message(&*panic) }),
@@ -230,5 +274,25 @@ mod tests {
         starts.recv().await;
         assert!(supervisor.down().is_empty() && supervisor.fatal().now_or_never().is_none());
         assert!(metrics(&supervisor).contains("meshstore_task_failures_total{task=\"export\"} 1\n"));
+    }
+
+    #[tokio::test]
+    async fn a_task_that_is_dropped_while_it_is_down_is_not_down_any_more() {
+        let supervisor = Supervisor::default();
+        let guard = supervisor.spawn_guarded("lookup", || async { panic!("always") });
+        while supervisor.down().is_empty() {
+            tokio::task::yield_now().await;
+        }
+        drop(guard);
+        // The runtime has one thread, so the task ends before this one goes on.
+        tokio::task::yield_now().await;
+        assert!(supervisor.down().is_empty() && supervisor.fatal().now_or_never().is_none());
+    }
+
+    #[tokio::test]
+    async fn a_thread_that_ends_early_is_fatal() {
+        let supervisor = Supervisor::default();
+        supervisor.group(CancellationToken::new()).spawn_thread("worker", thread::Builder::new(), || ()).unwrap();
+        assert_eq!(supervisor.fatal().await, TaskFailure::Exited("worker"));
     }
 }
