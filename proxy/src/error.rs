@@ -2,6 +2,7 @@
 
 use std::{io, net::SocketAddr, path::PathBuf, process::ExitStatus};
 
+use tasks::TaskFailure;
 use tonic::Status;
 
 use crate::identity::IdentityError;
@@ -42,6 +43,9 @@ pub enum ProxyError {
     /// The Envoy that runs in place of our data plane has ended.
     #[error("Envoy has ended: {0}")]
     EnvoyEnded(ExitStatus),
+    /// A task has failed without which the proxy must not go on.
+    #[error(transparent)]
+    Task(#[from] TaskFailure),
 }
 
 pub(crate) fn cannot(action: &'static str) -> impl FnOnce(io::Error) -> ProxyError {

@@ -4,27 +4,30 @@
 //! In:   Envoy resources by delta ADS, certificates from the mesh's authority, connections from workloads and peers.
 //! Out:  connections to endpoints, metrics, access logs, traces.
 //!
-//! - A request uses one configuration snapshot and never waits for a lock that another core holds.
+//! - A request uses one configuration snapshot, which it reads without a lock. Workers do share some short locks, such as those
+//!   of the connection table, the label tables, retry budgets and the queues of logs and spans.
 //! - A resource with a setting that the proxy does not support is refused by name. The other resources apply.
 //! - The last accepted configuration and the proxy's certificate are on disk. Traffic continues while the server is
 //!   unreachable, and after a restart.
 //! - Each core has one thread and one runtime. Sockets, pools and counters stay on the core that accepted the
 //!   connection.
+//! - Each long-running task and thread has a name, and a supervisor. One that fails is restarted or ends the proxy.
 //!
-//! A connection: `listener` accepts it and chooses a filter chain, `http` or `tcp` finds its cluster in the snapshot,
-//! and `upstream` chooses an endpoint and connects. `http1` reads and writes HTTP/1.1 on both sides, and hyper HTTP/2.
+//! A module imports only what comes after it on a request's way: `listener` accepts a connection, `http` or `tcp` routes it by
+//! the `snapshot` that all `worker`s share, `upstream` sends it to an endpoint, and `telemetry` counts it.
 //!
-//! A change: `servers` keeps a connection to one of the mesh servers, `xds` receives resources on it, `config` reads them,
-//! `resolve` looks up DNS names, and `xds` builds the next snapshot.
+//! Above that path is what drives it: `run`, the `ads` client that builds each snapshot with the crate `xds`, `admin` and
+//! `reports`. Below it is what several steps share: `body`, `http1`, `io`, `settings`.
 //!
-//! `capture` takes over the connections of an unchanged program. `handover` keeps the sockets for a successor.
+//! Beside it, `agent` keeps the proxy's `identity`, its connection to the `servers`, its registration and the `workload_api`.
+//! `envoy` runs an Envoy with the same agent in place of our data plane.
 //!
-//! `workload_api` gives certificates to programs of this host that make their own TLS connections.
-//!
-//! `envoy` runs an Envoy in place of all that, with the same identity and registration.
+//! `capture` takes over the connections of an unchanged program, `resolve` looks up DNS names, and `handover` keeps the sockets
+//! for a successor.
 
 mod admin;
 mod ads;
+mod agent;
 mod app_network;
 mod body;
 mod capture;

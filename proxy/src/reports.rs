@@ -11,6 +11,7 @@ use std::{
 
 use futures_util::{Stream, stream};
 use proto::mesh::{AvoidedEndpoint, ProxyReport, observe_client::ObserveClient};
+use tasks::TaskGroup;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -38,17 +39,23 @@ pub(crate) struct Reporter {
 }
 
 impl Reporter {
-    /// Sends to the server that the proxy is connected to, until `stop`.
-    pub(crate) async fn run(self, links: Links, stop: CancellationToken) {
-        let telemetry = &self.shared.telemetry;
-        let sending = async {
-            tokio::join!(
-                self.report(links.clone()),
-                telemetry.send_spans(links.clone()),
-                telemetry.send_requests(&self.config, links)
-            )
-        };
-        stop.run_until_cancelled(Box::pin(sending)).await;
+    /// Sends to the server that the proxy is connected to. Traffic does not depend on these tasks, so they are restarted.
+    pub(crate) fn spawn(self, links: Links, tasks: &TaskGroup) {
+        let sender = (Arc::new(self), links);
+        let for_spans = sender.clone();
+        let for_requests = sender.clone();
+        tasks.spawn_restarting("reports", move || {
+            let (reporter, links) = sender.clone();
+            async move { reporter.report(links).await }
+        });
+        tasks.spawn_restarting("span-export", move || {
+            let (reporter, links) = for_spans.clone();
+            async move { reporter.shared.telemetry.send_spans(links).await }
+        });
+        tasks.spawn_restarting("request-export", move || {
+            let (reporter, links) = for_requests.clone();
+            async move { reporter.shared.telemetry.send_requests(&reporter.config, links).await }
+        });
     }
 
     async fn report(&self, mut links: Links) {
@@ -122,11 +129,12 @@ impl Shared {
     fn report(&self, own: &Own, stopping: bool) -> VecDeque<ProxyReport> {
         let not_after = self.credentials.svid().map(|svid| svid.validity().not_after);
         let not_after = not_after.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
+        let down = self.telemetry.supervisor.down().into_iter().map(|task| format!("the task {task} is down"));
         let state = ProxyReport {
             node: own.node.clone(),
             workload: Some(self.telemetry.own_party()),
             certificate_not_after: not_after.map_or(0, |time| i64::try_from(time.as_secs()).unwrap_or(i64::MAX)),
-            problems: self.telemetry.problems.all(),
+            problems: down.chain(self.telemetry.problems.all()).collect(),
             stopping,
             edges: Vec::new(),
             metrics_address: own.metrics_address.clone(),

@@ -8,33 +8,30 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use tokio::{task::JoinHandle, time::timeout};
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tonic::Status;
+use futures_util::FutureExt;
+use tasks::TaskGroup;
+use tokio_util::sync::CancellationToken;
 use xds::Workload;
 
 use crate::{
     admin::{Admin, AdminState},
     ads::{self, Client},
+    agent::Agent,
     app_network::AppNetwork,
     body::MirrorBudget,
     capture::{self, Captured},
     envoy,
     error::{ProxyError, cannot},
-    health::HealthChecker,
-    identity::{Identity, IdentityError},
+    identity::Identity,
     listener::Listeners,
-    register::Registration,
     reports::Reporter,
     resolve::{Names, RequestedHosts, Resolver},
-    servers::{Servers, keep_connected},
     settings::Config,
     snapshot::{AwaitedHosts, Snapshot, SnapshotBuilder},
     state_dir::StateDir,
     telemetry::{OwnWorkload, SharedFlag, Telemetry},
     upstream::ClusterBuilder,
     worker::{Shared, Workers},
-    workload_api::Programs,
 };
 
 /// How often idle upstream connections are closed, and those that the endpoint has closed.
@@ -45,136 +42,124 @@ const LAST_REPORT: Duration = Duration::from_millis(100);
 /// Runs a proxy until `stop` or until it is replaced, then drains connections for the time that [`Limits`](crate::Limits) allow.
 ///
 /// # Errors
-/// [`ProxyError`], only during start and at the first registration. Later failures are logged and counted, and the proxy
-/// tries again.
+/// [`ProxyError`] if the proxy cannot start, if the control plane refuses its identity or its workload for good, or if one of its
+/// tasks fails. Other failures are logged and counted, and the proxy tries again.
 pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyError> {
     if let Some(program) = config.envoy.clone() {
-        return envoy::run(config, &program, stop).await;
+        return Box::pin(envoy::run(config, &program, stop)).await;
     }
     let dir = StateDir::open(&config.state_dir, &config.handover).map_err(cannot("open the state directory"))?;
     let identity = Identity::load(&config, dir.clone())?;
-    let credentials = identity.credentials();
-    let own_id = config.spiffe_id(&credentials.trust_domain()).to_string();
-    let telemetry = open_telemetry(&config, own_id.clone())?;
-    let resolver = Resolver::new(config.dns_resolver).map_err(io::Error::other).map_err(cannot("set up DNS"))?;
-    let clusters = ClusterBuilder::new(credentials.clone(), telemetry.clone(), config.limits.clone());
-    let shared = Arc::new(Shared {
-        snapshot: ArcSwap::from_pointee(Snapshot::default()),
-        awaited_hosts: AwaitedHosts::default(),
-        telemetry: telemetry.clone(),
-        requested_hosts: RequestedHosts::new(resolver.clone(), clusters.clone(), config.limits.requested_hosts_max),
-        credentials: credentials.clone(),
-
-        limits: config.limits.clone(),
-        mirrors: MirrorBudget::new(&config.limits),
-        own_id,
-    });
-    let workers = Arc::new(Workers::start(config.limits.worker_count()).map_err(cannot("start a worker thread"))?);
-    let ready = Arc::new(SharedFlag::default());
-    let names = Names::new(resolver.clone(), shared.telemetry.clone(), config.limits.dns_endpoints_max);
-    let app = AppNetwork::new(config.capture.as_ref());
-    let builder = SnapshotBuilder::new(clusters.with_app(app), names, config.limits.warming);
-    let captured = Captured::new(&config);
-    let listeners = Listeners::new(shared.clone(), captured.clone(), &config);
-    let mut client = Client::new(
-        config.clone(),
-        builder,
-        listeners,
-        workers.clone(),
-        shared.clone(),
-        identity.trust(),
-        ready.clone(),
-    );
-
-    // `leave` ends the registration, which brings traffic here. `end` ends what leaving and the last connections need.
-    let (tasks, leave, end) = (TaskTracker::new(), stop.child_token(), CancellationToken::new());
-    let _ended = end.clone().drop_guard();
+    // These tasks stop last, since leaving the mesh and the last connections need them.
+    let tasks = config.supervisor.group(CancellationToken::new());
+    let _stopped = tasks.stop_token().clone().drop_guard();
+    let DataPlane { shared, workers, mut client, ready } = DataPlane::start(&config, &identity, &tasks)?;
     let (admin, admin_address) = bind_admin(&config)?.unzip();
     if let Some(admin) = admin {
         let state = AdminState { shared: shared.clone(), resources: client.resources.clone(), ready: ready.clone() };
-        tasks.spawn(admin.run(state, end.clone()));
+        tasks.spawn_graceful("admin", admin.run(state, tasks.stop_token().clone()));
     }
-    if let Some(captured) = captured {
-        tasks.spawn(capture::serve_dns(shared.clone(), captured, config.namespace.clone(), resolver, end.clone()));
-    }
-    if credentials.svid().is_some() {
+    if shared.credentials.svid().is_some() {
         client.restore(&dir);
     }
-    let servers =
-        Servers::load(&config.servers, &credentials, dir.clone()).map_err(cannot("read the known servers"))?;
-    let tokens_issued = shared.telemetry.gauges.tokens_issued.clone();
-    let programs = Programs::open(&config, &credentials, &servers, &dir, tokens_issued, (&tasks, &end))?;
-    identity.ensure(&servers, &shared.telemetry.gauges, &leave).await?;
-
-    let (links, connecting) = keep_connected(servers.clone(), end.clone());
-    tasks.spawn(connecting);
-    if let Some(programs) = programs {
-        tasks.spawn(programs.follow(links.clone(), end.clone()));
-    }
-    let instance = dir.instance().map_err(cannot("write the state directory"))?;
-    let mut registration = config.is_called().then(|| {
-        let checker = HealthChecker::new(&config, shared.telemetry.problems.clone());
-        let healthy = checker.healthy();
-        let (telemetry, check_until) = (shared.telemetry.clone(), leave.clone());
-        tasks.spawn(async move { check_until.run_until_cancelled(checker.run(&telemetry.refused_locally)).await });
-        let (config, links, open) = (config.clone(), links.clone(), client.open_listeners());
-        let problems = shared.telemetry.problems.clone();
-        tasks.spawn(Registration { config, instance, links, open, healthy, problems }.run(leave.clone()))
-    });
-    tasks.spawn(
-        Reporter { config: config.clone(), shared: shared.clone(), admin: admin_address, stopping: stop.clone() }
-            .run(links.clone(), end.clone()),
+    let telemetry = &shared.telemetry;
+    let mut agent = Agent::start(&config, &dir, identity, telemetry.gauges.clone(), &tasks, &stop).await?;
+    agent.register(client.open_listeners(), telemetry.problems.clone(), telemetry.refused_locally.clone())?;
+    let reporter = Reporter { config: config.clone(), shared, admin: admin_address, stopping: stop.clone() };
+    reporter.spawn(agent.links.clone(), &tasks);
+    tasks.spawn_graceful(
+        "configuration-cache",
+        ads::keep_on_disk(dir, client.resources.clone(), tasks.stop_token().clone()),
     );
-    let (from, telemetry, until) = (servers.clone(), shared.telemetry.clone(), end.clone());
-    let mut renewal = tasks.spawn(async move { identity.renew(&from, &telemetry.gauges, until).await });
-    tasks.spawn(ads::keep_on_disk(dir, client.resources.clone(), end.clone()));
-    tasks.spawn(sweep(shared.clone(), end.clone()));
-    let accept = CancellationToken::new();
-    let serving = tasks.spawn(client.run(links, accept.clone()));
+    // The ADS client owns the listeners. After its end, no connection is accepted.
+    let accepting = config.supervisor.group(CancellationToken::new());
+    accepting.spawn_graceful("ads", client.run(agent.links.clone(), accepting.stop_token().clone()));
 
-    let refused = tokio::select! {
-        // After `stop`, the registration ends by itself. Its result is for `leave_mesh`.
+    let failure = tokio::select! {
         biased;
         () = stop.cancelled() => None,
         () = config.handover.replaced.cancelled() => None,
-        refusal = refusal(&mut registration) => Some(ProxyError::Registration(Box::new(refusal))),
-        error = lost_identity(&mut renewal) => Some(error.into()),
+        error = agent.failure() => Some(error),
     };
     if config.handover.replaced.is_cancelled() {
         // The successor keeps the workload's entry.
-        registration.inspect(JoinHandle::abort);
-        end.cancel();
+        agent.abandon();
+        tasks.stop_token().cancel();
     } else {
         ready.set(false);
-        announce_end(refused.as_ref(), registration, &servers, &config).await;
+        announce_end(failure.as_ref(), &mut agent, &config).await;
     }
-    leave.cancel();
-    accept.cancel();
-    // The client owns the listeners. After its end, no connection is accepted.
-    if serving.await.is_err() {
-        tracing::error!("the configuration task panicked");
-    }
+    accepting.shutdown().await;
     let cut = drain(workers, &config).await;
-    end.cancel();
-    tasks.close();
-    tasks.wait().await;
+    tasks.shutdown().await;
     tracing::info!(cut, "stopped");
-    refused.map_or(Ok(()), Err)
+    // A task may also have failed while the proxy drained.
+    failure.or_else(|| agent.failure().now_or_never()).map_or(Ok(()), Err)
+}
+
+/// What carries traffic. It has no listeners until the ADS client applies a configuration.
+struct DataPlane {
+    shared: Arc<Shared>,
+    workers: Arc<Workers>,
+    client: Client,
+    ready: Arc<SharedFlag>,
+}
+
+impl DataPlane {
+    fn start(config: &Config, identity: &Identity, tasks: &TaskGroup) -> Result<Self, ProxyError> {
+        let credentials = identity.credentials();
+        let limits = &config.limits;
+        let own_id = config.spiffe_id(&credentials.trust_domain()).to_string();
+        let own = OwnWorkload { workload: own_workload(config), principal: own_id.clone() };
+        let telemetry = Arc::new(Telemetry::new(own, config).map_err(cannot("open the access log"))?);
+        let resolver = Resolver::new(config.dns_resolver).map_err(io::Error::other).map_err(cannot("set up DNS"))?;
+        let clusters = ClusterBuilder::new(credentials.clone(), telemetry.clone(), limits.clone());
+        let names = Names::new(resolver.clone(), telemetry.clone(), limits.dns_endpoints_max);
+        let shared = Arc::new(Shared {
+            snapshot: ArcSwap::from_pointee(Snapshot::default()),
+            awaited_hosts: AwaitedHosts::default(),
+            telemetry,
+            requested_hosts: RequestedHosts::new(resolver.clone(), clusters.clone(), limits.requested_hosts_max),
+            credentials,
+            limits: limits.clone(),
+            mirrors: MirrorBudget::new(limits),
+            own_id,
+        });
+        let workers =
+            Workers::start(limits.worker_count(), &config.supervisor).map_err(cannot("start a worker thread"))?;
+        let workers = Arc::new(workers);
+        let captured = Captured::new(config);
+        if let Some(captured) = captured.clone() {
+            tasks.spawn("dns-server", capture::serve_dns(shared.clone(), captured, config.namespace.clone(), resolver));
+        }
+        let swept = shared.clone();
+        tasks.spawn_restarting("idle-connections", move || sweep(swept.clone()));
+        let app = AppNetwork::new(config.capture.as_ref());
+        let builder = SnapshotBuilder::new(clusters.with_app(app), names, limits.warming);
+        let listeners = Listeners::new(shared.clone(), captured, config);
+        let ready = Arc::<SharedFlag>::default();
+        let client = Client::new(
+            config.clone(),
+            builder,
+            listeners,
+            workers.clone(),
+            shared.clone(),
+            identity.trust(),
+            ready.clone(),
+        );
+        Ok(Self { shared, workers, client, ready })
+    }
 }
 
 /// Leaves the mesh, and goes on serving until the callers know.
-async fn announce_end(
-    refused: Option<&ProxyError>,
-    registration: Option<JoinHandle<Result<i64, Status>>>,
-    servers: &Servers,
-    config: &Config,
-) {
-    if let Some(error) = refused {
+async fn announce_end(failure: Option<&ProxyError>, agent: &mut Agent, config: &Config) {
+    if let Some(error) = failure {
         tracing::error!(%error, "stopping");
-        // Nobody accepts that the workload leaves. Its entry expires.
-        registration.inspect(JoinHandle::abort);
-    } else if let Some(registration) = registration {
-        leave_mesh(registration, servers, config.limits.leave_timeout).await;
+    }
+    match failure {
+        None | Some(ProxyError::Task(_)) => agent.leave().await,
+        // The control plane has refused the proxy, so it would not accept that the workload leaves either.
+        Some(_) => agent.abandon(),
     }
     tracing::info!("draining");
     tokio::time::sleep(delay(config)).await;
@@ -207,46 +192,6 @@ async fn drain(workers: Arc<Workers>, config: &Config) -> usize {
     cut
 }
 
-/// Waits until the certificate was revoked, and no other can be had.
-pub(crate) async fn lost_identity(renewal: &mut JoinHandle<Result<(), IdentityError>>) -> IdentityError {
-    match renewal.await {
-        Ok(Err(error)) => error,
-        _ => std::future::pending().await,
-    }
-}
-
-/// Waits until the server refuses the workload for good.
-pub(crate) async fn refusal(registration: &mut Option<JoinHandle<Result<i64, Status>>>) -> Status {
-    if let Some(running) = registration {
-        if let Ok(Err(refusal)) = running.await {
-            return refusal;
-        }
-        tracing::error!("the registration has ended early");
-        *registration = None;
-    }
-    std::future::pending().await
-}
-
-/// Waits until no other proxy sends requests here any more. Without a server, the workload's entry expires.
-pub(crate) async fn leave_mesh(mut registration: JoinHandle<Result<i64, Status>>, servers: &Servers, limit: Duration) {
-    let left = async {
-        match (&mut registration).await {
-            Ok(Ok(revision)) if revision > 0 => servers.await_proxies(revision).await,
-            Ok(_) => {}
-            Err(_) => tracing::error!("the registration panicked"),
-        }
-    };
-    if timeout(limit, left).await.is_err() {
-        registration.abort();
-        tracing::warn!("not all proxies confirmed that the workload left: some may still send requests");
-    }
-}
-
-fn open_telemetry(config: &Config, principal: String) -> Result<Arc<Telemetry>, ProxyError> {
-    let own = OwnWorkload { workload: own_workload(config), principal };
-    Telemetry::new(own, &config.limits, config.access_log.as_ref()).map(Arc::new).map_err(cannot("open the access log"))
-}
-
 fn own_workload(config: &Config) -> Workload {
     let label = |name: &str| config.labels.get(name).cloned().unwrap_or_default();
     Workload {
@@ -259,8 +204,9 @@ fn own_workload(config: &Config) -> Workload {
 }
 
 /// Closes upstream connections that have been idle for too long.
-async fn sweep(shared: Arc<Shared>, stop: CancellationToken) {
-    while stop.run_until_cancelled(tokio::time::sleep(SWEEP)).await.is_some() {
+async fn sweep(shared: Arc<Shared>) {
+    loop {
+        tokio::time::sleep(SWEEP).await;
         let now = Instant::now();
         for cluster in shared.snapshot.load().clusters.values() {
             cluster.sweep(now);

@@ -6,6 +6,7 @@
 use std::{io, sync::Arc, thread, time::Duration};
 
 use arc_swap::ArcSwap;
+use tasks::{Supervisor, TaskGroup};
 use tls::Credentials;
 use tokio::{runtime, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -76,9 +77,10 @@ pub(crate) struct Workers {
 }
 
 impl Workers {
-    pub(crate) fn start(count: usize) -> io::Result<Self> {
+    pub(crate) fn start(count: usize, supervisor: &Supervisor) -> io::Result<Self> {
         let stop = CancellationToken::new();
-        let all = (0..count).map(|index| Worker::start(index, stop.clone())).collect::<io::Result<_>>()?;
+        let threads = supervisor.group(stop.clone());
+        let all = (0..count).map(|index| Worker::start(index, &threads)).collect::<io::Result<_>>()?;
         Ok(Self { all, stop })
     }
 
@@ -100,10 +102,9 @@ impl Workers {
     pub(crate) async fn stop(mut self) {
         self.stop.cancel();
         let threads: Vec<_> = self.all.iter_mut().filter_map(|worker| worker.thread.take()).collect();
-        let joined = tokio::task::spawn_blocking(move || threads.into_iter().all(|thread| thread.join().is_ok())).await;
-        if !joined.unwrap_or(false) {
-            tracing::error!("a worker thread panicked");
-        }
+        // The supervisor has recorded a panic.
+        let _joined =
+            tokio::task::spawn_blocking(move || threads.into_iter().try_for_each(thread::JoinHandle::join)).await;
     }
 }
 
@@ -114,12 +115,12 @@ impl Drop for Workers {
 }
 
 impl Worker {
-    fn start(index: usize, stop: CancellationToken) -> io::Result<Self> {
+    fn start(index: usize, threads: &TaskGroup) -> io::Result<Self> {
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
-        let thread = thread::Builder::new()
-            .name(format!("proxy-{index}"))
-            .spawn(move || runtime.block_on(stop.cancelled_owned()))?;
+        let stop = threads.stop_token().clone();
+        let thread = thread::Builder::new().name(format!("proxy-{index}"));
+        let thread = threads.spawn_thread("worker", thread, move || runtime.block_on(stop.cancelled_owned()))?;
         Ok(Self { runtime: handle, connections: TaskTracker::new(), thread: Some(thread) })
     }
 }

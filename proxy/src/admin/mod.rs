@@ -109,13 +109,23 @@ impl AdminState {
             return text(StatusCode::METHOD_NOT_ALLOWED, "text/plain", "only GET is supported\n");
         }
         match request.uri().path() {
-            "/ready" if self.ready.get() => text(StatusCode::OK, "text/plain", "LIVE\n"),
-            "/ready" => text(StatusCode::SERVICE_UNAVAILABLE, "text/plain", "PRE_INITIALIZING\n"),
+            "/ready" => self.readiness(),
             "/metrics" | "/stats/prometheus" => self.metrics(request.headers()),
             "/config_dump" => json_reply(&self.config_dump()),
             "/certs" => json_reply(&self.certs()),
             _ => text(StatusCode::NOT_FOUND, "text/plain", "/ready /metrics /stats/prometheus /config_dump /certs\n"),
         }
+    }
+
+    /// Not ready before the configuration serves, while the proxy stops, and while one of its tasks is down.
+    fn readiness(&self) -> Reply {
+        let down = self.shared.telemetry.supervisor.down();
+        let reason = match (down.is_empty(), self.ready.get()) {
+            (true, true) => return text(StatusCode::OK, "text/plain", "LIVE\n"),
+            (true, false) => "PRE_INITIALIZING\n".to_owned(),
+            (false, _) => format!("tasks are down: {}\n", down.join(", ")),
+        };
+        text(StatusCode::SERVICE_UNAVAILABLE, "text/plain", reason)
     }
 
     /// Prometheus asks for `OpenMetrics`. Programs that do not say what they accept get it, too.

@@ -1,4 +1,4 @@
-//! The xDS client: gets the configuration from the server and makes it serve.
+//! The ADS client: gets the configuration from the server and makes it serve.
 //!
 //! Owns: the delta ADS stream, the accepted resources, the current snapshot, and the copy on disk.
 //! In:   resources from the server, or from disk at start.

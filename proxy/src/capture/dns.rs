@@ -21,7 +21,6 @@ use tokio::{
     sync::Semaphore,
     time::timeout,
 };
-use tokio_util::sync::CancellationToken;
 use types::Namespace;
 
 use super::Captured;
@@ -50,16 +49,10 @@ struct DnsServer {
     servers: Vec<SocketAddr>,
 }
 
-/// Answers the questions of a program that has a network of its own, until `stop`. `resolver`: that of the host.
-pub(crate) async fn serve_dns(
-    shared: Arc<Shared>,
-    network: Arc<Captured>,
-    namespace: Namespace,
-    resolver: Resolver,
-    stop: CancellationToken,
-) {
+/// Answers the questions of a program that has a network of its own, unless a socket fails. `resolver`: that of the host.
+pub(crate) async fn serve_dns(shared: Arc<Shared>, network: Arc<Captured>, namespace: Namespace, resolver: Resolver) {
     let server = DnsServer { shared, network, namespace, servers: resolver.servers() };
-    if let Some(Err(error)) = stop.run_until_cancelled(server.run()).await {
+    if let Err(error) = server.run().await {
         tracing::error!(%error, "the program's DNS server has ended");
     }
 }

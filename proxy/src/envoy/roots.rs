@@ -16,7 +16,6 @@ use proto::{
     google::rpc,
 };
 use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use types::names::ROOTS_SECRET;
 
@@ -29,14 +28,11 @@ use crate::{
 /// Requests that wait to be sent. There is one for each response.
 const REQUESTS_QUEUE: usize = 4;
 
-/// Keeps the roots up to date until `stop`.
-pub(super) async fn follow(node: Node, trust: Trust, mut links: Links, stop: CancellationToken) {
-    while let Some(link) = stop.run_until_cancelled(links.next()).await {
-        let ended = tokio::select! {
-            () = stop.cancelled() => return,
-            () = link.lost.cancelled() => continue,
-            ended = receive(&node, &trust, &link) => ended,
-        };
+/// Keeps the roots up to date for ever.
+pub(super) async fn follow(node: Node, trust: Trust, mut links: Links) {
+    loop {
+        let link = links.next().await;
+        let Some(ended) = link.lost.run_until_cancelled(receive(&node, &trust, &link)).await else { continue };
         if let (Err(status), false) = (ended, link.has_expired()) {
             tracing::warn!(
                 error = tls::call_error(&status),

@@ -19,7 +19,7 @@ use xds::{Action, RequestView, RouteTable};
 
 use crate::{
     resolve::{Names, Resolver},
-    settings::Limits,
+    settings::{Config, Limits},
     snapshot::{RESOURCE_TYPES, ResourceType, Snapshot, SnapshotBuilder},
     telemetry::{OwnWorkload, Telemetry},
     upstream::{ClusterBuilder, Preference},
@@ -40,7 +40,7 @@ static CREDENTIALS: LazyLock<Credentials> = LazyLock::new(|| {
 
 static TELEMETRY: LazyLock<Arc<Telemetry>> = LazyLock::new(|| {
     let own = OwnWorkload { workload: xds::Workload::default(), principal: String::new() };
-    Arc::new(Telemetry::new(own, &Limits::default(), None).expect("there is no log to open"))
+    Arc::new(Telemetry::new(own, &Config::default()).expect("there is no log to open"))
 });
 
 /// Changes `resources` as `edits` say, and accepts them as the proxy accepts what a server sends. Then builds

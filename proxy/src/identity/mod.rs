@@ -17,6 +17,7 @@ mod schedule;
 mod trust;
 
 use std::{
+    convert::Infallible,
     io,
     path::PathBuf,
     time::{Duration, Instant, SystemTime},
@@ -24,9 +25,8 @@ use std::{
 
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use tasks::Backoff;
-use tls::{Credentials, CredentialsError, Svid};
+use tls::{Credentials, CredentialsError, Svid, Validity};
 use tokio_rustls::rustls::pki_types::CertificateDer;
-use tokio_util::sync::CancellationToken;
 use tonic::Code;
 use types::{DateTime, SpiffeId};
 
@@ -190,32 +190,24 @@ impl Identity {
         self.config.spiffe_id(&self.credentials.trust_domain())
     }
 
-    /// Requests the first certificate unless there is one, and repeats that until it succeeds or until `stop`.
+    /// Requests the first certificate unless there is one, and repeats that until it succeeds.
     ///
     /// # Errors
     /// [`IdentityError`] if no further attempt can succeed.
-    pub(crate) async fn ensure(
-        &self,
-        servers: &Servers,
-        gauges: &Gauges,
-        stop: &CancellationToken,
-    ) -> Result<(), IdentityError> {
+    pub(crate) async fn ensure(&self, servers: &Servers, gauges: &Gauges) -> Result<(), IdentityError> {
         if self.credentials.svid().is_some() {
             return Ok(());
         }
         if let Some(host) = &self.config.host {
             let servers = Servers::load(&servers.all(), host, self.dir.clone())?;
-            return self.obtain(&servers, &new_key()?, Proof::Program(&[]), gauges, stop).await;
+            return self.obtain(&servers, &new_key()?, Proof::Program(&[]), gauges).await;
         }
         let Some(token) = &self.config.token else {
             return Err(IdentityError::NoToken { dir: self.dir.path().to_owned(), id: Box::new(self.id()) });
         };
         let key = self.first_key()?;
-        self.obtain(servers, &key, Proof::Token(token), gauges, stop).await?;
-        if self.credentials.svid().is_some() {
-            self.dir.remove(FIRST_KEY_FILE)?;
-        }
-        Ok(())
+        self.obtain(servers, &key, Proof::Token(token), gauges).await?;
+        Ok(self.dir.remove(FIRST_KEY_FILE)?)
     }
 
     /// The key for the first certificate. It survives a restart, since the server issues a token's certificate for one key.
@@ -229,26 +221,18 @@ impl Identity {
         Ok(key)
     }
 
-    /// Renews the certificate at half of its lifetime, and when another authority issues, until `stop`.
+    /// Renews the certificate at half of its lifetime, and when another authority issues.
     ///
     /// # Errors
     /// [`IdentityError`] if the certificate was revoked, and the join token brings no other.
-    pub(crate) async fn renew(
-        self,
-        servers: &Servers,
-        gauges: &Gauges,
-        stop: CancellationToken,
-    ) -> Result<(), IdentityError> {
-        let Some(svid) = self.credentials.svid() else { return Ok(()) };
-        let mut schedule = Schedule::saved(svid.validity(), SystemTime::now());
+    pub(crate) async fn renew(self, servers: &Servers, gauges: &Gauges) -> Result<Infallible, IdentityError> {
+        let mut schedule = Schedule::saved(self.validity()?, SystemTime::now());
         let (mut was_told, mut replaced_for) = (false, None);
         loop {
             tokio::select! {
-                () = stop.cancelled() => return Ok(()),
                 () = self.revoked() => {
-                    self.join_again(servers, gauges, &stop).await?;
-                    let Some(svid) = self.credentials.svid() else { return Ok(()) };
-                    schedule = Schedule::saved(svid.validity(), SystemTime::now());
+                    self.join_again(servers, gauges).await?;
+                    schedule = Schedule::saved(self.validity()?, SystemTime::now());
                     continue;
                 }
                 () = schedule.due() => {}
@@ -258,30 +242,30 @@ impl Identity {
             let expired = self.credentials.svid().is_none_or(|svid| svid.validity().not_after <= SystemTime::now());
             let proof = self.config.token.as_ref().filter(|_| expired).map_or(Proof::Certificate, Proof::Token);
             let renewed = match new_key() {
-                Ok(key) => self.obtain(servers, &key, proof, gauges, &stop).await,
+                Ok(key) => self.obtain(servers, &key, proof, gauges).await,
                 Err(error) => Err(error.into()),
             };
-            if stop.is_cancelled() {
-                return Ok(());
-            }
+
             if let Err(error) = renewed {
                 if self.credentials.is_revoked() {
                     continue;
                 }
                 tracing::error!(%error, "cannot renew the certificate");
-                if stop.run_until_cancelled(tokio::time::sleep(WAIT_MAX)).await.is_none() {
-                    return Ok(());
-                }
+                tokio::time::sleep(WAIT_MAX).await;
                 continue;
             }
-            let Some(svid) = self.credentials.svid() else { return Ok(()) };
-            schedule = Schedule::arrived(svid.validity(), SystemTime::now(), Instant::now(), Some(&schedule));
+            schedule = Schedule::arrived(self.validity()?, SystemTime::now(), Instant::now(), Some(&schedule));
             if schedule.is_clock_ahead() && !std::mem::replace(&mut was_told, true) {
                 tracing::warn!(
                     "this host's clock is hours ahead of the mesh's: check its time zone and its time server"
                 );
             }
         }
+    }
+
+    /// That of the certificate. Only a revocation takes the certificate away.
+    fn validity(&self) -> Result<Validity, IdentityError> {
+        self.credentials.svid().map(|svid| svid.validity()).ok_or(IdentityError::Revoked)
     }
 
     /// Waits until another authority issues than that of this certificate, and then for a random time, so that not all workloads
@@ -311,12 +295,7 @@ impl Identity {
     }
 
     /// Replaces the revoked certificate. That takes a new join token.
-    async fn join_again(
-        &self,
-        servers: &Servers,
-        gauges: &Gauges,
-        stop: &CancellationToken,
-    ) -> Result<(), IdentityError> {
+    async fn join_again(&self, servers: &Servers, gauges: &Gauges) -> Result<(), IdentityError> {
         tracing::error!("the certificate of this proxy was revoked, so that it needs a new join token");
         // The servers refuse a connection on which it is shown.
         self.credentials.forget_svid();
@@ -325,7 +304,7 @@ impl Identity {
             // The host would get another certificate at once, and the revocation would have no effect.
             return Err(IdentityError::Revoked);
         }
-        self.ensure(servers, gauges, stop).await
+        self.ensure(servers, gauges).await
     }
 
     /// The root of the authority that issues now, if another one has issued this certificate. The mesh sends this root first.
@@ -334,7 +313,7 @@ impl Identity {
         bundle.roots().first().filter(|root| !svid.is_issued_under(root)).cloned()
     }
 
-    /// Requests a certificate until there is one, or until `stop`.
+    /// Requests a certificate until there is one.
     ///
     /// # Errors
     /// [`IdentityError`] if the token or the host is refused.
@@ -344,12 +323,10 @@ impl Identity {
         key: &KeyPair,
         proof: Proof<'_>,
         gauges: &Gauges,
-        stop: &CancellationToken,
     ) -> Result<(), IdentityError> {
         let mut backoff = BACKOFF;
         loop {
-            let Some(result) = stop.run_until_cancelled(self.attempt(servers, key, proof)).await else { return Ok(()) };
-            let Err(error) = result else {
+            let Err(error) = self.attempt(servers, key, proof).await else {
                 gauges.certificates_issued.add();
                 return Ok(());
             };
@@ -370,9 +347,7 @@ impl Identity {
                 return Err(error);
             }
             tracing::warn!(%error, "no certificate, trying again");
-            if stop.run_until_cancelled(backoff.sleep()).await.is_none() {
-                return Ok(());
-            }
+            backoff.sleep().await;
         }
     }
 

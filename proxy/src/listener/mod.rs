@@ -1,7 +1,7 @@
 //! Accepts connections.
 //!
 //! Owns: the listening sockets of every worker, and the configuration that new connections get.
-//! In:   the configured listeners, from `xds`.
+//! In:   the configured listeners, from `ads`.
 //! Out:  connections, to `http` and `tcp`.
 //!
 //! - A port that cannot be opened is tried again, less and less often. The failure is logged once and reported.
@@ -193,6 +193,7 @@ impl Listeners {
             stop: CancellationToken::new(),
             is_lasting,
         };
+        let loops = self.shared.telemetry.supervisor.group(listener.stop.clone());
         for (index, worker, socket) in sockets {
             let accept = accept::Accept {
                 shared: self.shared.clone(),
@@ -203,7 +204,8 @@ impl Listeners {
                 closed: listener.stop.clone(),
                 captured: captured.cloned(),
             };
-            worker.runtime.spawn(accept.run(socket));
+            let _entered = worker.runtime.enter();
+            loops.spawn_graceful("accept", accept.run(socket));
         }
         Ok(listener)
     }

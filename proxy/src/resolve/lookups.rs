@@ -7,7 +7,8 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tokio::{task::JoinSet, time::sleep};
+use tokio::time::sleep;
+use tokio_util::sync::DropGuard;
 use xds::{Dns, DnsType, EndpointConfig};
 
 use super::{Shared, lookup_interval::LookupInterval, resolver::Answer};
@@ -17,7 +18,7 @@ use crate::telemetry::DnsFailure;
 pub(super) struct Lookups {
     dns: Arc<Dns>,
     results: Arc<Results>,
-    _tasks: JoinSet<()>,
+    _tasks: Vec<DropGuard>,
 }
 
 impl Lookups {
@@ -26,7 +27,7 @@ impl Lookups {
         let alike = |old: &&Self| (old.dns.family, old.dns.kind) == (dns.family, dns.kind);
         let old = old.filter(alike).map(|old| old.results.known.lock());
         let mut known = Known::default();
-        let mut tasks = JoinSet::new();
+
         let hosts: BTreeSet<_> = dns.endpoints.iter().map(|endpoint| endpoint.address.host.clone()).collect();
         let names: Vec<_> = hosts.iter().filter(|host| host.parse::<IpAddr>().is_err()).cloned().collect();
         for host in hosts {
@@ -39,9 +40,15 @@ impl Lookups {
         drop(old);
         known.update(dns, shared.endpoints_max);
         let results = Arc::new(Results { cluster: cluster.clone(), dns: dns.clone(), known: Mutex::new(known) });
-        for name in names {
-            tasks.spawn(look_up(name, results.clone(), shared.clone()));
-        }
+        let spawn = |name: Arc<str>| {
+            let results = results.clone();
+            let state = shared.clone();
+            shared
+                .telemetry
+                .supervisor
+                .spawn_guarded("dns-lookup", move || look_up(name.clone(), results.clone(), state.clone()))
+        };
+        let tasks = names.into_iter().map(spawn).collect();
         Self { dns: dns.clone(), results, _tasks: tasks }
     }
 

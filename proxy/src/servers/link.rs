@@ -11,7 +11,7 @@ use std::{
 };
 
 use proto::mesh::{ServersRequest, workloads_client::WorkloadsClient};
-use tasks::Backoff;
+use tasks::{Backoff, TaskGroup};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, transport::Channel};
@@ -60,12 +60,11 @@ impl Links {
     }
 }
 
-/// Returns the connection, and the task that keeps it until `stop`.
-pub(crate) fn keep_connected(servers: Servers, stop: CancellationToken) -> (Links, impl Future<Output = ()> + Send) {
+/// Keeps a connection to one of the servers until `tasks` stop.
+pub(crate) fn keep_connected(servers: Servers, tasks: &TaskGroup) -> Links {
     let (publish, links) = watch::channel(None);
-    (Links(links), async move {
-        stop.run_until_cancelled(keep(&servers, &publish)).await;
-    })
+    tasks.spawn("control-plane-connection", async move { keep(&servers, &publish).await });
+    Links(links)
 }
 
 async fn keep(servers: &Servers, publish: &watch::Sender<Option<Link>>) {

@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use tasks::Supervisor;
 use tls::Credentials;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
@@ -171,6 +172,9 @@ pub struct Config {
     pub program: Option<Program>,
     /// The proxy cancels it as soon as it serves.
     pub ready: CancellationToken,
+    /// Watches the proxy's long-running tasks. The caller may add its own: they count for `/ready` and the metrics, and a fatal
+    /// failure stops the proxy. Default a new one.
+    pub supervisor: Supervisor,
     /// The files of a predecessor, and those for a successor. Default none.
     pub handover: Handover,
     /// For a gateway: how many proxies, such as a load balancer, are in front of it and tell the client's address in
@@ -214,6 +218,7 @@ impl Default for Config {
             capture: None,
             program: None,
             ready: CancellationToken::new(),
+            supervisor: Supervisor::default(),
             handover: Handover::default(),
             trusted_proxies: None,
             state_dir: PathBuf::from("meshstore-proxy"),
@@ -427,6 +432,5 @@ mod tests {
         let trust_domain = TrustDomain::parse("cluster.local").expect("valid");
         let own = Config::default().spiffe_id(&trust_domain);
         assert_eq!(own.to_string(), "spiffe://cluster.local/ns/default/sa/default");
-        assert_eq!(server_id(&trust_domain).to_string(), "spiffe://cluster.local/ns/meshstore-system/sa/server");
     }
 }

@@ -15,10 +15,12 @@ use std::{
 
 use parking_lot::Mutex;
 use serde::Serialize;
+use tasks::Supervisor;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use xds::{HttpRecord, Record};
 
 use super::Counter;
-use crate::settings::AccessLogTarget;
+use crate::settings::{AccessLogTarget, Config};
 
 /// One request, as Istio's JSON access log names its fields.
 #[derive(Debug, Serialize)]
@@ -104,17 +106,36 @@ pub(super) struct LogFiles {
     files_max: usize,
     queue: usize,
     dropped: Arc<Counter>,
+    supervisor: Supervisor,
 }
 
 impl LogFiles {
     /// Opens the log of the command line.
-    pub(super) fn open(own: Option<&AccessLogTarget>, queue: usize, files_max: usize) -> io::Result<Self> {
-        let dropped = Arc::<Counter>::default();
-        let open = |target: &AccessLogTarget| match target {
-            AccessLogTarget::Stdout => Writer::start(Box::new(io::stdout()), queue, &dropped),
-            AccessLogTarget::File(path) => Writer::start(Box::new(append_to(path)?), queue, &dropped),
+    pub(super) fn open(config: &Config) -> io::Result<Self> {
+        let mut files = Self {
+            own: None,
+            named: Mutex::default(),
+            files_max: config.limits.access_log_files_max,
+            queue: config.limits.access_log_queue,
+            dropped: Arc::default(),
+            supervisor: config.supervisor.clone(),
         };
-        Ok(Self { own: own.map(open).transpose()?, named: Mutex::default(), files_max, queue, dropped })
+        files.own = match &config.access_log {
+            None => None,
+            Some(AccessLogTarget::Stdout) => Some(files.start(Box::new(io::stdout()))?),
+            Some(AccessLogTarget::File(path)) => Some(files.start(Box::new(append_to(path)?))?),
+        };
+        Ok(files)
+    }
+
+    fn start(&self, output: Box<dyn Write + Send>) -> io::Result<Writer> {
+        let (lines, received) = sync_channel(self.queue);
+        let stop = CancellationToken::new();
+        let thread = thread::Builder::new().name("access-log".to_owned());
+        self.supervisor
+            .group(stop.clone())
+            .spawn_thread("access-log", thread, move || write_lines(&received, output))?;
+        Ok(Writer { _stop: stop.drop_guard(), lines, dropped: self.dropped.clone() })
     }
 
     pub(super) fn has_own(&self) -> bool {
@@ -151,7 +172,7 @@ impl LogFiles {
             "/dev/stderr" => Ok(Box::new(io::stderr()) as _),
             path => append_to(Path::new(path)).map(|file| Box::new(file) as _),
         };
-        let writer = opened.and_then(|output| Writer::start(output, self.queue, &self.dropped));
+        let writer = opened.and_then(|output| self.start(output));
         writer.inspect_err(|error| tracing::warn!(path, %error, "cannot open an access log: its lines are lost")).ok()
     }
 
@@ -166,17 +187,13 @@ fn append_to(path: &Path) -> io::Result<std::fs::File> {
 
 /// The queue to the thread that writes a file. Dropping it ends the thread after the last line.
 struct Writer {
+    /// Dropped before the queue, so that the end of the thread is no failure.
+    _stop: DropGuard,
     lines: SyncSender<Vec<u8>>,
     dropped: Arc<Counter>,
 }
 
 impl Writer {
-    fn start(output: Box<dyn Write + Send>, queue: usize, dropped: &Arc<Counter>) -> io::Result<Self> {
-        let (lines, received) = sync_channel(queue);
-        thread::Builder::new().name("access-log".to_owned()).spawn(move || write_lines(&received, output))?;
-        Ok(Self { lines, dropped: dropped.clone() })
-    }
-
     fn write(&self, line: Vec<u8>) {
         if self.lines.try_send(line).is_err() {
             self.dropped.add();

@@ -167,7 +167,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        settings::Limits,
+        settings::Config,
         telemetry::{Measured, OwnWorkload, TagsId, TcpKey},
     };
 
@@ -182,7 +182,7 @@ mod tests {
 
     #[test]
     fn a_report_has_the_traffic_since_the_last_one() {
-        let telemetry = Telemetry::new(OwnWorkload::default(), &Limits::default(), None).expect("there is no log");
+        let telemetry = Telemetry::new(OwnWorkload::default(), &Config::default()).expect("there is no log");
         let orders = telemetry.peer_labels(orders());
         let count = |status, grpc_status| {
             let key = RequestKey {
@@ -228,7 +228,7 @@ mod tests {
 
     #[test]
     fn connections_are_reported_when_they_open_and_when_they_close() {
-        let telemetry = Telemetry::new(OwnWorkload::default(), &Limits::default(), None).expect("there is no log");
+        let telemetry = Telemetry::new(OwnWorkload::default(), &Config::default()).expect("there is no log");
         let destination = telemetry.peer_labels(orders());
         let (direction, source) = (Direction::Outbound, PeerLabelsId::UNKNOWN);
         let key = TcpKey { direction, source, destination, flags: Flags::default(), tags: TagsId::default() };

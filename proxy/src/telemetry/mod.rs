@@ -36,6 +36,7 @@ use http::HeaderValue;
 use parking_lot::Mutex;
 use prost::Message;
 use proto::{mesh::LoggedRequest, opentelemetry::trace::v1::Span};
+use tasks::Supervisor;
 use tokio::sync::Notify;
 use xds::{LogConfig, LogTarget, PeerLabels, Record, SpanTarget, Workload};
 
@@ -43,7 +44,7 @@ use self::{
     access_log::LogFiles, dns_failures::DnsFailures, edges::LastReported, label_table::LabelTable, metrics::Shard,
     outbox::Outbox, tags::Tags, taps::Taps,
 };
-use crate::settings::{AccessLogTarget, Limits};
+use crate::settings::Config;
 
 pub(crate) use dns_failures::DnsFailure;
 pub(crate) use metrics::{Gauges, Measured, RequestKey, RequestProtocol, TcpKey};
@@ -70,28 +71,32 @@ pub(crate) struct Telemetry {
     pub(crate) dns_failures: DnsFailures,
     last_reported: Mutex<LastReported>,
     pub(crate) problems: Problems,
-    pub(crate) gauges: Gauges,
+    pub(crate) gauges: Arc<Gauges>,
+    /// The state of its tasks is a part of the metrics, of readiness and of the reports.
+    pub(crate) supervisor: Supervisor,
     /// A port of this host refused a connection, perhaps the workload's.
-    pub(crate) refused_locally: Notify,
+    pub(crate) refused_locally: Arc<Notify>,
 }
 
 impl Telemetry {
-    pub(crate) fn new(own: OwnWorkload, limits: &Limits, target: Option<&AccessLogTarget>) -> io::Result<Self> {
+    pub(crate) fn new(own: OwnWorkload, config: &Config) -> io::Result<Self> {
+        let limits = &config.limits;
         Ok(Self {
             own_metadata: peer_metadata::encode(&own.workload),
             own,
             peers: Mutex::new(LabelTable::new(PeerLabels::default(), limits.metric_label_sets_max)),
             tags: Mutex::new(LabelTable::new(Tags::default(), limits.metric_tag_values_max)),
             shards: (0..limits.worker_count()).map(|_| Mutex::default()).collect(),
-            logs: LogFiles::open(target, limits.access_log_queue, limits.access_log_files_max)?,
+            logs: LogFiles::open(config)?,
             taps: Taps::default(),
             logged: Outbox::new(limits.logged_requests_queue, LoggedRequest::encoded_len),
             spans: Outbox::new(limits.spans_queue, |(_, span)| span.encoded_len()),
             dns_failures: DnsFailures::default(),
             last_reported: Mutex::default(),
             problems: Problems::default(),
-            gauges: Gauges::default(),
-            refused_locally: Notify::new(),
+            gauges: Arc::default(),
+            supervisor: config.supervisor.clone(),
+            refused_locally: Arc::default(),
         })
     }
 

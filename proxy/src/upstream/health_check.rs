@@ -8,7 +8,7 @@ use std::{io, sync::Arc, time::Instant};
 use http::uri::Scheme;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
-use tokio_util::task::AbortOnDropHandle;
+use tokio_util::sync::DropGuard;
 use xds::{ActiveCheck, CheckMethod, Transport};
 
 use super::{Endpoint, balancer::HealthChanges, pool::HttpVersion};
@@ -19,7 +19,7 @@ use crate::probe::{self, Failure, Streak};
 pub(super) struct Checker {
     pub(super) settings: Arc<ActiveCheck>,
     verdict: Arc<Mutex<Verdict>>,
-    _task: AbortOnDropHandle<()>,
+    _task: DropGuard,
 }
 
 /// What the checks so far say.
@@ -37,8 +37,13 @@ pub(super) enum Verdict {
 impl Checker {
     pub(super) fn start(settings: Arc<ActiveCheck>, endpoint: Arc<Endpoint>, changes: Arc<HealthChanges>) -> Self {
         let verdict = Arc::new(Mutex::new(Verdict::Pending));
-        let task = tokio::spawn(repeat(settings.clone(), endpoint, verdict.clone(), changes));
-        Self { settings, verdict, _task: AbortOnDropHandle::new(task) }
+        let supervisor = endpoint.telemetry.supervisor.clone();
+        let task = supervisor.spawn_guarded("endpoint-health-check", {
+            let settings = settings.clone();
+            let verdict = verdict.clone();
+            move || repeat(settings.clone(), endpoint.clone(), verdict.clone(), changes.clone())
+        });
+        Self { settings, verdict, _task: task }
     }
 
     pub(super) fn verdict(&self) -> Verdict {

@@ -13,9 +13,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use tasks::Supervisor;
 use tls::Svid;
 use tokio::sync::watch;
-use tokio_util::task::AbortOnDropHandle;
+use tokio_util::sync::DropGuard;
 use tonic::Status;
 
 use super::{caller::Caller, entries::Entry};
@@ -30,6 +31,7 @@ const UNUSED_ATTEMPTS: u32 = 7;
 /// The certificates.
 pub(super) struct Issued {
     servers: Servers,
+    supervisor: Supervisor,
     /// By the name of the entry.
     held: Mutex<BTreeMap<String, Arc<Held>>>,
     /// Told after each change of a certificate.
@@ -40,7 +42,7 @@ pub(super) struct Issued {
 pub(super) struct Held {
     entry: Entry,
     state: Arc<Mutex<State>>,
-    _renewing: AbortOnDropHandle<()>,
+    _renewing: DropGuard,
 }
 
 #[derive(Clone)]
@@ -69,8 +71,8 @@ fn has_expired(svid: &Svid) -> bool {
 }
 
 impl Issued {
-    pub(super) fn new(servers: Servers) -> Self {
-        Self { servers, held: Mutex::default(), changed: watch::Sender::new(()) }
+    pub(super) fn new(servers: Servers, supervisor: Supervisor) -> Self {
+        Self { servers, supervisor, held: Mutex::default(), changed: watch::Sender::new(()) }
     }
 
     pub(super) fn changes(&self) -> watch::Receiver<()> {
@@ -91,7 +93,7 @@ impl Issued {
             selectors: caller.selectors.clone(),
             state: state.clone(),
         };
-        let renewing = AbortOnDropHandle::new(tokio::spawn(renewal.run()));
+        let renewing = self.supervisor.spawn_guarded("program-certificate", move || renewal.clone().run());
         let new = Arc::new(Held { entry: entry.clone(), state, _renewing: renewing });
         held.insert(entry.name.clone(), new.clone());
         new
@@ -109,6 +111,7 @@ impl Issued {
 }
 
 /// Keeps one certificate valid.
+#[derive(Clone)]
 struct Renewal {
     issued: Weak<Issued>,
     servers: Servers,
@@ -149,7 +152,8 @@ impl Renewal {
                 }
             }
             if self.issued.upgrade().is_none_or(|issued| issued.forget_unused(&self.entry.name)) {
-                return;
+                // Dropping the certificate ends this task.
+                return std::future::pending().await;
             }
         }
     }

@@ -23,9 +23,10 @@ use proto::{
     envoy::service::secret::v3::secret_discovery_service_server::SecretDiscoveryServiceServer,
     spiffe::spiffe_workload_api_server::SpiffeWorkloadApiServer,
 };
+use tasks::TaskGroup;
 use tls::Credentials;
 use tokio::time::sleep;
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status, transport::Server};
 
 use self::{
@@ -57,32 +58,37 @@ pub(crate) struct Programs {
 }
 
 impl Programs {
-    /// Opens the socket, if the proxy has one, and serves on it until `stop`.
+    /// Opens the socket, if the proxy has one, and serves on it until `tasks` stop.
     pub(crate) fn open(
         config: &Config,
         own: &Credentials,
         servers: &Servers,
         dir: &StateDir,
         tokens_issued: Arc<Counter>,
-        (tasks, stop): (&TaskTracker, &CancellationToken),
+        tasks: &TaskGroup,
     ) -> Result<Option<Self>, ProxyError> {
         let Some(path) = &config.workload_api else { return Ok(None) };
         let socket = Socket::bind(path, &config.handover)
             .map_err(|source| ProxyError::WorkloadApi { path: path.clone(), source })?;
         let entries = Entries::load(dir.clone()).map_err(cannot("read the state directory"))?;
         tracing::info!(socket = %path.display(), "the workload API is open");
-        let issued = Arc::new(Issued::new(servers.clone()));
+        let issued = Arc::new(Issued::new(servers.clone(), config.supervisor.clone()));
+        let stop = tasks.stop_token();
         let identities = Arc::new(Identities::new(own.clone(), entries.known(), issued, stop.clone()));
         let tokens = Arc::new(Tokens::new(tokens_issued));
         let service = WorkloadApi { identities, tokens: tokens.clone() };
-        tasks.spawn(serve(socket, service, config.limits.workload_api_connections_max, stop.clone()));
+        tasks.spawn_graceful(
+            "workload-api",
+            serve(socket, service, config.limits.workload_api_connections_max, stop.clone()),
+        );
         Ok(Some(Self { entries, tokens, own: own.clone() }))
     }
 
-    /// Follows the server until `stop`.
-    pub(crate) async fn follow(self, links: Links, stop: CancellationToken) {
+    /// Follows the server until `tasks` stop.
+    pub(crate) fn follow(self, links: Links, tasks: &TaskGroup) {
         let Self { entries, tokens, own } = self;
-        tokio::join!(stop.run_until_cancelled(entries.follow(links.clone())), tokens.follow(links, &own, &stop));
+        tasks.spawn("registration-entries", entries.follow(links.clone()));
+        tasks.spawn("jwt-bundle", async move { tokens.follow(links, &own).await });
     }
 }
 

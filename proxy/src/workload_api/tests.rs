@@ -101,7 +101,7 @@ impl Proxy {
 /// The identities of a proxy without registration entries, and without a server.
 fn identities(credentials: &Credentials, folder: &Path) -> (watch::Sender<entries::Known>, Arc<Identities>) {
     let dir = StateDir::open(&folder.join("state"), &crate::Handover::default()).expect("a directory");
-    let issued = Issued::new(Servers::load(&[], credentials, dir).expect("loaded"));
+    let issued = Issued::new(Servers::load(&[], credentials, dir).expect("loaded"), tasks::Supervisor::default());
     let known = watch::Sender::new(Some(Arc::default()));
     let identities =
         Identities::new(credentials.clone(), known.subscribe(), Arc::new(issued), CancellationToken::new());

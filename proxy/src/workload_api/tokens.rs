@@ -21,7 +21,6 @@ use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
-use tokio_util::sync::CancellationToken;
 use tonic::{Status, transport::Channel};
 use types::{SpiffeId, TrustDomain};
 
@@ -55,30 +54,28 @@ impl Tokens {
         self.keys.subscribe()
     }
 
-    /// Keeps the keys up to date until `stop`.
-    pub(super) async fn follow(&self, links: Links, credentials: &Credentials, stop: &CancellationToken) {
+    /// Keeps the keys up to date for ever.
+    pub(super) async fn follow(&self, links: Links, credentials: &Credentials) {
         let mut replaced = credentials.replacements();
         let links = self.links.get_or_init(|| links);
-        let follow = async {
-            loop {
-                let read = self.read(links.clone().next().await.channel).await;
-                let pause = match read {
-                    Ok(keys) => {
-                        self.keys.send_if_modified(|known| known.replace(keys.clone()) != Some(keys));
-                        REFRESH
-                    }
-                    Err(error) => {
-                        tracing::debug!(error = tls::call_error(&error), "cannot read the keys of tokens");
-                        RETRY
-                    }
-                };
-                tokio::select! {
-                    () = sleep(pause) => {}
-                    _ = replaced.changed() => {}
+
+        loop {
+            let read = self.read(links.clone().next().await.channel).await;
+            let pause = match read {
+                Ok(keys) => {
+                    self.keys.send_if_modified(|known| known.replace(keys.clone()) != Some(keys));
+                    REFRESH
                 }
+                Err(error) => {
+                    tracing::debug!(error = tls::call_error(&error), "cannot read the keys of tokens");
+                    RETRY
+                }
+            };
+            tokio::select! {
+                () = sleep(pause) => {}
+                _ = replaced.changed() => {}
             }
-        };
-        stop.run_until_cancelled(follow).await;
+        }
     }
 
     async fn read(&self, channel: Channel) -> Result<JwkSet, Status> {

@@ -22,4 +22,5 @@ mod resources;
 mod routing;
 mod secrets;
 mod streams;
+mod supervision;
 mod telemetry;

@@ -293,6 +293,11 @@ impl Proxy {
         self.task.await.unwrap().unwrap();
     }
 
+    /// Waits until the proxy ends by itself.
+    pub(crate) async fn failure(self) -> proxy::ProxyError {
+        self.task.await.unwrap().unwrap_err()
+    }
+
     pub(crate) async fn metrics(&self) -> String {
         get(self.admin, "/metrics", &[]).await.unwrap().body
     }

@@ -68,6 +68,7 @@ impl Telemetry {
             family(&mut page, name, help, &connections.of(metric), value);
         }
         self.write_gauges(&mut page);
+        self.supervisor.write_metrics(&mut page);
         page.into_text()
     }
 
@@ -151,12 +152,12 @@ mod tests {
 
     use super::*;
     use crate::{
-        settings::Limits,
+        settings::Config,
         telemetry::{Measured, OwnWorkload, PeerLabelsId, RequestKey, TagsId},
     };
 
     fn telemetry() -> Arc<Telemetry> {
-        let telemetry = Telemetry::new(OwnWorkload::default(), &Limits::default(), None).expect("there is no log");
+        let telemetry = Telemetry::new(OwnWorkload::default(), &Config::default()).expect("there is no log");
         let key = RequestKey {
             direction: Direction::Inbound,
             source: PeerLabelsId::UNKNOWN,

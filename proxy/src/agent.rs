@@ -1,0 +1,136 @@
+//! What a proxy does for its workload besides carrying traffic, with our data plane and with Envoy. Istio calls it the agent.
+//!
+//! Owns: the tasks that renew the certificate, keep the connection to the control plane, serve the Workload API, check the
+//!       workload's health and register it.
+//! Out:  the first failure of any task that ends the proxy.
+
+use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
+
+use parking_lot::Mutex;
+use tasks::TaskGroup;
+use tokio::{
+    sync::{Notify, watch},
+    task::JoinHandle,
+    time::timeout,
+};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    error::{ProxyError, cannot},
+    health::HealthChecker,
+    identity::Identity,
+    register::Registration,
+    servers::{Links, Servers, keep_connected},
+    settings::Config,
+    state_dir::StateDir,
+    telemetry::{Gauges, Problems},
+    workload_api::Programs,
+};
+
+/// The agent of one workload.
+pub(crate) struct Agent {
+    config: Config,
+    dir: StateDir,
+    pub(crate) servers: Servers,
+    pub(crate) links: Links,
+    /// The tasks that bring traffic to the workload. They stop first.
+    serving: TaskGroup,
+    /// Yields the revision since when the workload has no entry, or 0.
+    registration: Option<JoinHandle<Option<i64>>>,
+    /// Why a task has given up. It is set before the supervisor learns that the task has ended.
+    cause: Arc<Mutex<Option<ProxyError>>>,
+}
+
+impl Agent {
+    /// Gets the first certificate, unless `stop` comes first, and keeps it valid until `tasks` stop. After `stop` the workload
+    /// leaves the mesh.
+    pub(crate) async fn start(
+        config: &Config,
+        dir: &StateDir,
+        identity: Identity,
+        gauges: Arc<Gauges>,
+        tasks: &TaskGroup,
+        stop: &CancellationToken,
+    ) -> Result<Self, ProxyError> {
+        let credentials = identity.credentials();
+        let servers =
+            Servers::load(&config.servers, &credentials, dir.clone()).map_err(cannot("read the known servers"))?;
+        let programs = Programs::open(config, &credentials, &servers, dir, gauges.tokens_issued.clone(), tasks)?;
+        tokio::select! {
+            biased;
+            ensured = identity.ensure(&servers, &gauges) => ensured?,
+            () = stop.cancelled() => {}
+            failure = config.supervisor.fatal() => return Err(failure.into()),
+        }
+        let links = keep_connected(servers.clone(), tasks);
+        if let Some(programs) = programs {
+            programs.follow(links.clone(), tasks);
+        }
+        let cause = Arc::<Mutex<Option<ProxyError>>>::default();
+        if credentials.svid().is_some() {
+            let servers = servers.clone();
+            let cause = cause.clone();
+            tasks.spawn("certificate-renewal", async move {
+                let Err(error) = identity.renew(&servers, &gauges).await;
+                cause.lock().get_or_insert(error.into());
+            });
+        }
+        let serving = config.supervisor.group(stop.child_token());
+        Ok(Self { config: config.clone(), dir: dir.clone(), servers, links, serving, registration: None, cause })
+    }
+
+    /// Keeps a workload that others call registered while it is healthy and its listeners are `open`. `refused` announces that a
+    /// request found a port of the workload closed.
+    pub(crate) fn register(
+        &mut self,
+        open: watch::Receiver<BTreeSet<SocketAddr>>,
+        problems: Problems,
+        refused: Arc<Notify>,
+    ) -> Result<(), ProxyError> {
+        let instance = self.dir.instance().map_err(cannot("write the state directory"))?;
+        if !self.config.is_called() {
+            return Ok(());
+        }
+        let checker = HealthChecker::new(&self.config, problems.clone());
+        let healthy = checker.healthy();
+        self.serving.spawn("workload-health-check", async move { checker.run(&refused).await });
+        let registration =
+            Registration { config: self.config.clone(), instance, links: self.links.clone(), open, healthy, problems };
+        let registered = registration.run(self.serving.stop_token().clone());
+        let cause = self.cause.clone();
+        self.registration = Some(self.serving.spawn_graceful("registration", async move {
+            registered.await.unwrap_or_else(|refusal| {
+                cause.lock().get_or_insert(ProxyError::Registration(Box::new(refusal)));
+                0
+            })
+        }));
+        Ok(())
+    }
+
+    /// Waits until any task of the proxy has failed that cannot be restarted.
+    pub(crate) async fn failure(&self) -> ProxyError {
+        let failure = self.config.supervisor.fatal().await;
+        self.cause.lock().take().unwrap_or_else(|| failure.into())
+    }
+
+    /// Ends the registration and keeps the workload's entry, for a successor or until it expires.
+    pub(crate) fn abandon(&mut self) {
+        self.registration.take().inspect(JoinHandle::abort);
+        self.serving.stop_token().cancel();
+    }
+
+    /// Leaves the mesh, and waits until no other proxy sends requests here any more. Without a server, the entry expires.
+    pub(crate) async fn leave(&mut self) {
+        self.serving.stop_token().cancel();
+        let Some(mut registration) = self.registration.take() else { return };
+        let left = async {
+            if let Ok(Some(revision @ 1..)) = (&mut registration).await {
+                self.servers.await_proxies(revision).await;
+            }
+        };
+        if timeout(self.config.limits.leave_timeout, left).await.is_err() {
+            registration.abort();
+            tracing::warn!("not all proxies confirmed that the workload left: some may still send requests");
+        }
+    }
+}
