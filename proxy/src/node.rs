@@ -1,11 +1,12 @@
 //! What the proxy tells the server about itself, by Istio's names.
 
-use std::{collections::HashMap, net::IpAddr};
+use std::net::IpAddr;
 
 use proto::{
     envoy::config::core::v3::{Node, node::UserAgentVersionType},
     google::protobuf::{ListValue, Struct, Value, value::Kind},
 };
+use serde_json::{Value as Json, json};
 
 use crate::settings::{Config, InboundPort, Role, TcpOutbound};
 
@@ -20,77 +21,65 @@ pub(crate) fn node(config: &Config, address: IpAddr) -> Node {
     Node {
         id: format!("{role}~{address}~{name}.{namespace}~{namespace}.svc.cluster.local"),
         cluster: format!("{app}.{namespace}"),
-        metadata: Some(metadata(config, address)),
+        metadata: Some(to_struct(&metadata(config, address))),
         user_agent_name: "meshstore-proxy".to_owned(),
         user_agent_version_type: Some(UserAgentVersionType::UserAgentVersion(env!("CARGO_PKG_VERSION").to_owned())),
         ..Node::default()
     }
 }
 
-fn metadata(config: &Config, address: IpAddr) -> Struct {
-    let labels = config.labels.iter().map(|(key, value)| (key.clone(), text(value))).collect();
-    let mut fields = HashMap::from([
-        ("NAME".to_owned(), text(&config.name)),
-        ("NAMESPACE".to_owned(), text(config.namespace.as_str())),
-        ("SERVICE_ACCOUNT".to_owned(), text(config.service_account.as_str())),
-        ("LABELS".to_owned(), object(labels)),
-        ("INSTANCE_IPS".to_owned(), text(&address.to_string())),
-    ]);
+/// The metadata of the node.
+pub(crate) fn metadata(config: &Config, address: IpAddr) -> Json {
+    let mut metadata = json!({
+        "NAME": config.name,
+        "NAMESPACE": config.namespace.as_str(),
+        "SERVICE_ACCOUNT": config.service_account.as_str(),
+        "LABELS": config.labels,
+        "INSTANCE_IPS": address,
+    });
     if let Some(port) = config.http_outbound {
-        fields.insert("HTTP_PROXY_PORT".to_owned(), text(&port.to_string()));
-        // Earlier releases cannot read routes for CONNECT.
-        fields.insert("MESHSTORE_TUNNELS".to_owned(), text("true"));
+        metadata["HTTP_PROXY_PORT"] = port.to_string().into();
+        metadata["MESHSTORE_TUNNELS"] = "true".into();
     }
     if config.envoy.is_none() {
-        fields.insert("MESHSTORE_PRELOADED_HOSTS".to_owned(), text(&config.limits.preloaded_hosts_max.to_string()));
+        metadata["MESHSTORE_PRELOADED_HOSTS"] = config.limits.preloaded_hosts_max.to_string().into();
     }
     if !config.inbound.is_empty() {
-        fields.insert("MESHSTORE_INBOUND".to_owned(), list(config.inbound.iter().map(inbound)));
+        metadata["MESHSTORE_INBOUND"] = config.inbound.iter().map(inbound).collect();
     }
     if !config.tcp_outbound.is_empty() {
-        fields.insert("MESHSTORE_TCP_OUTBOUND".to_owned(), list(config.tcp_outbound.iter().map(tcp_outbound)));
+        metadata["MESHSTORE_TCP_OUTBOUND"] = config.tcp_outbound.iter().map(tcp_outbound).collect();
     }
     if let Some(count) = config.trusted_proxies {
-        let count = Value { kind: Some(Kind::NumberValue(count.into())) };
-        let topology = object(HashMap::from([("numTrustedProxies".to_owned(), count)]));
-        fields.insert("PROXY_CONFIG".to_owned(), object(HashMap::from([("gatewayTopology".to_owned(), topology)])));
+        metadata["PROXY_CONFIG"] = json!({ "gatewayTopology": { "numTrustedProxies": count } });
     }
-    Struct { fields }
+    metadata
 }
 
-fn inbound(port: &InboundPort) -> Value {
-    object(HashMap::from([
-        ("name".to_owned(), text(&port.name)),
-        ("protocol".to_owned(), text(&port.protocol)),
-        ("bind".to_owned(), text(&port.bind.ip().to_string())),
-        ("port".to_owned(), number(port.bind.port())),
-        ("app_port".to_owned(), number(port.app_port)),
-    ]))
+fn inbound(InboundPort { name, protocol, bind, app_port }: &InboundPort) -> Json {
+    json!({ "name": name, "protocol": protocol, "bind": bind.ip(), "port": bind.port(), "app_port": app_port })
 }
 
-fn tcp_outbound(listener: &TcpOutbound) -> Value {
-    object(HashMap::from([
-        ("bind".to_owned(), text(&listener.bind.ip().to_string())),
-        ("port".to_owned(), number(listener.bind.port())),
-        ("host".to_owned(), text(&listener.host)),
-        ("service_port".to_owned(), number(listener.service_port)),
-    ]))
+fn tcp_outbound(TcpOutbound { bind, host, service_port }: &TcpOutbound) -> Json {
+    json!({ "bind": bind.ip(), "port": bind.port(), "host": host, "service_port": service_port })
 }
 
-fn text(text: &str) -> Value {
-    Value { kind: Some(Kind::StringValue(text.to_owned())) }
+/// A JSON object as Envoy's messages have it.
+fn to_struct(object: &Json) -> Struct {
+    let fields = object.as_object().into_iter().flatten();
+    Struct { fields: fields.map(|(name, field)| (name.clone(), to_value(field))).collect() }
 }
 
-fn number(number: u16) -> Value {
-    Value { kind: Some(Kind::NumberValue(number.into())) }
-}
-
-fn object(fields: HashMap<String, Value>) -> Value {
-    Value { kind: Some(Kind::StructValue(Struct { fields })) }
-}
-
-fn list(values: impl Iterator<Item = Value>) -> Value {
-    Value { kind: Some(Kind::ListValue(ListValue { values: values.collect() })) }
+fn to_value(json: &Json) -> Value {
+    let kind = match json {
+        Json::Null => Kind::NullValue(0),
+        Json::Bool(value) => Kind::BoolValue(*value),
+        Json::Number(number) => Kind::NumberValue(number.as_f64().unwrap_or_default()),
+        Json::String(text) => Kind::StringValue(text.clone()),
+        Json::Array(list) => Kind::ListValue(ListValue { values: list.iter().map(to_value).collect() }),
+        Json::Object(_) => Kind::StructValue(to_struct(json)),
+    };
+    Value { kind: Some(kind) }
 }
 
 #[cfg(test)]
@@ -105,7 +94,7 @@ mod tests {
         assert_eq!(node.id, "sidecar~127.0.0.1~reviews-v1.default~default.svc.cluster.local");
         assert_eq!(node.cluster, "reviews.default");
         let fields = node.metadata.expect("metadata").fields;
-        assert_eq!(fields["HTTP_PROXY_PORT"], text("15001"));
+        assert_eq!(fields["HTTP_PROXY_PORT"], to_value(&json!("15001")));
         assert!(!fields.contains_key("MESHSTORE_INBOUND"));
     }
 }

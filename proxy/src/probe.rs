@@ -11,6 +11,7 @@ use hyper::{
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus};
 use xds::{CheckMethod, HttpCheck, grpc};
 
 const USER_AGENT: HeaderValue = HeaderValue::from_static("meshstore-health-check");
@@ -123,27 +124,10 @@ async fn while_connected<T>(connection: impl Future, answer: impl Future<Output 
     }
 }
 
-/// Source: `grpc.health.v1.HealthCheckRequest`.
-#[derive(Clone, PartialEq, prost::Message)]
-struct HealthCheckRequest {
-    #[prost(string, tag = "1")]
-    service: String,
-}
-
-/// Source: `grpc.health.v1.HealthCheckResponse`.
-#[derive(Clone, PartialEq, prost::Message)]
-struct HealthCheckResponse {
-    #[prost(int32, tag = "1")]
-    status: i32,
-}
-
-/// Source: `grpc.health.v1.HealthCheckResponse.ServingStatus.SERVING`.
-const SERVING: i32 = 1;
-
 async fn is_serving(response: Response<Incoming>) -> bool {
     let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX.into()).collect().await;
     let answer = body.ok().and_then(|body| grpc::message::<HealthCheckResponse>(&body.to_bytes()));
-    answer.is_some_and(|answer| answer.status == SERVING)
+    answer.is_some_and(|answer| answer.status() == ServingStatus::Serving)
 }
 
 #[cfg(test)]

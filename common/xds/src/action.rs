@@ -21,7 +21,7 @@ use super::{
     hosts::without_port,
     matcher::{PathMatch, part_regex},
     mirror::Mirror,
-    mutation::Mutations,
+    mutation::{Mutations, take_mutations},
     retry::RetryPolicy,
     wire::{Invalid, duration, enabled, inline, number, reject_unread_fields},
 };
@@ -259,16 +259,11 @@ fn weighted_targets(mut wire: WeightedCluster) -> Result<Targets, Invalid> {
     let (mut targets, mut total) = (Vec::new(), 0_u64);
     for mut cluster in mem::take(&mut wire.clusters) {
         total += u64::from(number(cluster.weight.take()).ok_or(Invalid::Missing("weight"))?);
+        let (request, response) = take_mutations!(cluster);
         let target = Target {
             cluster: mem::take(&mut cluster.name).into(),
-            request: Mutations::compile(
-                mem::take(&mut cluster.request_headers_to_add),
-                mem::take(&mut cluster.request_headers_to_remove),
-            )?,
-            response: Mutations::compile(
-                mem::take(&mut cluster.response_headers_to_add),
-                mem::take(&mut cluster.response_headers_to_remove),
-            )?,
+            request,
+            response,
             host: match cluster.host_rewrite_specifier.take() {
                 None => None,
                 Some(WeightHostRewrite::HostRewriteLiteral(host)) => Some(host_value(&host)?),

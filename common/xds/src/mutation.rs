@@ -13,6 +13,24 @@ use super::{
     wire::{Invalid, header_option},
 };
 
+/// Takes the changes to requests and to responses out of a route table, a virtual host, a route or a weighted cluster. Their
+/// messages have the same fields, but no common type.
+macro_rules! take_mutations {
+    ($wire:ident) => {
+        (
+            Mutations::compile(
+                mem::take(&mut $wire.request_headers_to_add),
+                mem::take(&mut $wire.request_headers_to_remove),
+            )?,
+            Mutations::compile(
+                mem::take(&mut $wire.response_headers_to_add),
+                mem::take(&mut $wire.response_headers_to_remove),
+            )?,
+        )
+    };
+}
+pub(crate) use take_mutations;
+
 /// Removals, then additions in order.
 #[derive(Clone, Debug, Default)]
 pub struct Mutations {

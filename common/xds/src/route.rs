@@ -30,7 +30,7 @@ use super::{
     http_filters::RouteFilters,
     matcher::{HeaderMatch, PathMatch, QueryMatch, RequestView, Share},
     mesh_domains::MeshDomains,
-    mutation::Mutations,
+    mutation::{Mutations, take_mutations},
     wire::{Invalid, Within, flag, metadata_strings, number, reject_unread_fields},
 };
 
@@ -98,15 +98,10 @@ impl RouteTable {
         let virtual_hosts = mem::take(&mut wire.virtual_hosts);
         let hasher = earlier.map_or_else(RandomState::new, |earlier| earlier.by_content.hasher().clone());
         let settings = hasher.hash_one(wire.encode_to_vec());
+        let (request, response) = take_mutations!(wire);
         let outer = Inherited {
-            request: Mutations::compile(
-                mem::take(&mut wire.request_headers_to_add),
-                mem::take(&mut wire.request_headers_to_remove),
-            )?,
-            response: Mutations::compile(
-                mem::take(&mut wire.response_headers_to_add),
-                mem::take(&mut wire.response_headers_to_remove),
-            )?,
+            request,
+            response,
             filters: RouteFilters::compile(mem::take(&mut wire.typed_per_filter_config), &RouteFilters::default())?,
             attempt_count: false,
             direct_body_bytes_max: number(wire.max_direct_response_body_size_bytes.take())
@@ -189,17 +184,10 @@ impl RouteTable {
 
 impl VirtualHost {
     fn compile(mut wire: WireHost, outer: &Inherited) -> Result<Self, Invalid> {
+        let (request, response) = take_mutations!(wire);
         let inherited = Inherited {
-            request: Mutations::compile(
-                mem::take(&mut wire.request_headers_to_add),
-                mem::take(&mut wire.request_headers_to_remove),
-            )?
-            .then(&outer.request),
-            response: Mutations::compile(
-                mem::take(&mut wire.response_headers_to_add),
-                mem::take(&mut wire.response_headers_to_remove),
-            )?
-            .then(&outer.response),
+            request: request.then(&outer.request),
+            response: response.then(&outer.response),
             filters: RouteFilters::compile(mem::take(&mut wire.typed_per_filter_config), &outer.filters)?,
             attempt_count: mem::take(&mut wire.include_request_attempt_count),
             direct_body_bytes_max: outer.direct_body_bytes_max,
@@ -312,19 +300,12 @@ fn compile_route(
         }
         None => return Err(Invalid::Missing("action")),
     };
+    let (request, response) = take_mutations!(wire);
     let route = Route {
         name: mem::take(&mut wire.name).into(),
         action,
-        request: Mutations::compile(
-            mem::take(&mut wire.request_headers_to_add),
-            mem::take(&mut wire.request_headers_to_remove),
-        )?
-        .then(&outer.request),
-        response: Mutations::compile(
-            mem::take(&mut wire.response_headers_to_add),
-            mem::take(&mut wire.response_headers_to_remove),
-        )?
-        .then(&outer.response),
+        request: request.then(&outer.request),
+        response: response.then(&outer.response),
         filters: RouteFilters::compile(mem::take(&mut wire.typed_per_filter_config), &outer.filters)?,
         attempt_count: outer.attempt_count,
     };

@@ -11,6 +11,7 @@ use std::{
     sync::Arc,
 };
 
+use prost::{Message, Name};
 use proto::envoy::{
     config::core::v3::{TransportSocket, config_source::ConfigSourceSpecifier, transport_socket::ConfigType},
     extensions::transport_sockets::{
@@ -162,18 +163,19 @@ impl Peers {
     }
 }
 
-/// Reads an upstream transport socket.
-pub(crate) fn upstream(mut socket: TransportSocket) -> Result<Transport, Invalid> {
-    let Some(ConfigType::TypedConfig(config)) = socket.config_type.take() else {
-        return match socket.name.as_str() {
-            "envoy.transport_sockets.raw_buffer" => Ok(Transport::Plain),
-            name => Err(Invalid::Unsupported(format!("transport socket {name:?}"))),
-        };
-    };
-    if unpack::<RawBuffer>(&config).is_ok() {
-        return Ok(Transport::Plain);
+/// The TLS context of a transport socket. `None` is plain text.
+fn tls_context<M: Message + Default + Name>(socket: TransportSocket) -> Result<Option<M>, Invalid> {
+    match socket.config_type {
+        Some(ConfigType::TypedConfig(config)) if unpack::<RawBuffer>(&config).is_ok() => Ok(None),
+        Some(ConfigType::TypedConfig(config)) => unpack(&config).map(Some),
+        None if socket.name == "envoy.transport_sockets.raw_buffer" => Ok(None),
+        None => Err(Invalid::Unsupported(format!("transport socket {:?}", socket.name))),
     }
-    let mut context: UpstreamTlsContext = unpack(&config)?;
+}
+
+/// Reads an upstream transport socket.
+pub(crate) fn upstream(socket: TransportSocket) -> Result<Transport, Invalid> {
+    let Some(mut context) = tls_context::<UpstreamTlsContext>(socket)? else { return Ok(Transport::Plain) };
     if context.common_tls_context.as_ref().is_some_and(is_web) {
         return web(context).map(Transport::Web);
     }
@@ -264,17 +266,9 @@ fn server_name(name: SubjectAltNameMatcher) -> Result<String, Invalid> {
 
 /// Reads a downstream transport socket. `None` is plain text.
 pub(crate) fn downstream(socket: Option<TransportSocket>) -> Result<Option<DownstreamTls>, Invalid> {
-    let Some(mut socket) = socket else { return Ok(None) };
-    let Some(ConfigType::TypedConfig(config)) = socket.config_type.take() else {
-        return match socket.name.as_str() {
-            "envoy.transport_sockets.raw_buffer" => Ok(None),
-            name => Err(Invalid::Unsupported(format!("transport socket {name:?}"))),
-        };
-    };
-    if unpack::<RawBuffer>(&config).is_ok() {
+    let Some(mut context) = socket.map(tls_context::<DownstreamTlsContext>).transpose()?.flatten() else {
         return Ok(None);
-    }
-    let mut context: DownstreamTlsContext = unpack(&config)?;
+    };
     let mut wire = context.common_tls_context.take().ok_or(Invalid::Missing("common_tls_context"))?;
     let require_client_certificate = flag(context.require_client_certificate.take());
     reject_unread_fields(&context)?;

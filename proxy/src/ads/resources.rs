@@ -15,7 +15,7 @@ use types::names::ROOTS_SECRET;
 use crate::snapshot::{RESOURCE_TYPES, ResourceType};
 
 /// Accepted resources by type URL and name. Clones share them. Requests never take the lock.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct Resources {
     accepted: Arc<Mutex<BTreeMap<&'static str, BTreeMap<String, Versioned>>>>,
     changed: watch::Sender<()>,
@@ -38,12 +38,6 @@ impl NamedResource {
     /// Whether it holds the roots of the mesh, which belong to the proxy's identity.
     pub(crate) fn is_roots(&self) -> bool {
         self.name == ROOTS_SECRET && self.any.type_url == Secret::type_url()
-    }
-}
-
-impl Default for Resources {
-    fn default() -> Self {
-        Self { accepted: Arc::default(), changed: watch::Sender::new(()) }
     }
 }
 

@@ -4,10 +4,7 @@
 
 use std::{net::SocketAddr, path::Path};
 
-use proto::{
-    envoy::config::core::v3::Node,
-    google::protobuf::{self as pb, value::Kind},
-};
+use proto::envoy::config::core::v3::Node;
 use serde_json::{Value, json};
 use types::{SpiffeId, names::ROOTS_SECRET};
 
@@ -23,6 +20,8 @@ const ADMIN_PATHS: [&str; 9] =
 /// What Envoy has to know at its start.
 pub(super) struct Bootstrap<'a> {
     pub(super) node: &'a Node,
+    /// That of the node.
+    pub(super) metadata: Value,
     pub(super) admin: Option<SocketAddr>,
     pub(super) servers: &'a [ServerAddress],
     /// The identity that the servers prove.
@@ -86,7 +85,7 @@ impl Bootstrap<'_> {
     }
 
     fn node(&self) -> Value {
-        let mut metadata = self.node.metadata.as_ref().map_or_else(|| json!({}), object);
+        let mut metadata = self.metadata.clone();
         metadata["MESHSTORE_SECRETS_DIR"] = json!(self.dir);
         json!({ "id": self.node.id, "cluster": self.node.cluster, "metadata": metadata })
     }
@@ -136,19 +135,4 @@ impl Bootstrap<'_> {
 
 fn socket(host: &str, port: u16) -> Value {
     json!({ "socket_address": { "address": host, "port_value": port } })
-}
-
-fn object(object: &pb::Struct) -> Value {
-    object.fields.iter().map(|(name, field)| (name.clone(), value(field))).collect()
-}
-
-fn value(field: &pb::Value) -> Value {
-    match &field.kind {
-        None | Some(Kind::NullValue(_)) => Value::Null,
-        Some(Kind::BoolValue(value)) => json!(value),
-        Some(Kind::NumberValue(value)) => json!(value),
-        Some(Kind::StringValue(value)) => json!(value),
-        Some(Kind::StructValue(fields)) => object(fields),
-        Some(Kind::ListValue(list)) => list.values.iter().map(value).collect(),
-    }
 }

@@ -26,7 +26,7 @@ use crate::{
     agent::Agent,
     error::{ProxyError, cannot},
     identity::Identity,
-    node::node,
+    node::{metadata, node},
     settings::{Config, InboundPort},
     state_dir::StateDir,
     telemetry::Problems,
@@ -50,11 +50,13 @@ pub(crate) async fn run(config: Config, program: &Path, stop: CancellationToken)
         () = stop.cancelled() => return Ok(()),
         error = agent.failure() => return Err(error),
     };
-    let node = node(&config, config.address_towards(link.address));
+    let address = config.address_towards(link.address);
+    let node = node(&config, address);
     let path = dir.path().canonicalize().map_err(cannot("open the state directory"))?;
     let server_id = SpiffeId::server(credentials.trust_domain());
     let bootstrap = Bootstrap {
         node: &node,
+        metadata: metadata(&config, address),
         admin: config.admin,
         servers: &agent.servers.all(),
         server_id: &server_id,

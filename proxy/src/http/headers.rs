@@ -1,6 +1,6 @@
 //! Hop-by-hop headers, and the headers that the proxy sets.
 
-use std::{cell::Cell, fmt::Write, net::IpAddr};
+use std::net::IpAddr;
 
 use http::{
     HeaderMap, HeaderName, HeaderValue,
@@ -155,21 +155,8 @@ pub(crate) fn client_behind_proxies(headers: &HeaderMap) -> Option<IpAddr> {
 
 /// A random UUID of version 4. It identifies a request in logs and is no secret.
 fn request_id() -> HeaderValue {
-    thread_local!(static TEXT: Cell<String> = Cell::new(String::with_capacity(36)));
-    let bits = (rand::random::<u128>() & !(0xf << 76) & !(0x3 << 62)) | (0x4 << 76) | (0x2 << 62);
-    let group = |shift: u32, digits: u32| (bits >> shift) & ((1 << (digits * 4)) - 1);
-    let [first, second, third] = [group(96, 8), group(80, 4), group(64, 4)];
-    let [fourth, fifth] = [group(48, 4), group(0, 12)];
-    TEXT.with(|cell| {
-        let mut text = cell.take();
-        text.clear();
-        let value = match write!(text, "{first:08x}-{second:04x}-{third:04x}-{fourth:04x}-{fifth:012x}") {
-            Ok(()) => HeaderValue::from_str(&text).ok(),
-            Err(_) => None,
-        };
-        cell.set(text);
-        value.unwrap_or(HeaderValue::from_static("00000000-0000-4000-8000-000000000000"))
-    })
+    let id = uuid::Builder::from_random_bytes(rand::random()).into_uuid();
+    HeaderValue::from_str(id.hyphenated().encode_lower(&mut uuid::Uuid::encode_buffer())).expect("a UUID is ASCII")
 }
 
 #[cfg(test)]

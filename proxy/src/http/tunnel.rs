@@ -31,7 +31,8 @@ pub(crate) struct Tunnel {
 impl Tunnel {
     /// Copies bytes between the client and the endpoint, until both have closed.
     pub(crate) async fn join(mut self, connection: &HttpConnection, client: impl ByteStream) {
-        let (limits, meter) = (&connection.shared.limits, Arc::default());
+        let limits = &connection.shared.limits;
+        let meter = tcp::Meter::default();
         let timeouts = self.lease.as_ref().map(Lease::timeouts).unwrap_or_default();
         let drained = async {
             connection.drain.cancelled().await;

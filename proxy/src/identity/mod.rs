@@ -354,10 +354,6 @@ impl Identity {
     async fn attempt(&self, servers: &Servers, key: &KeyPair, proof: Proof<'_>) -> Result<(), IdentityError> {
         let expected = self.id();
         let issued = request(servers, &expected, key, proof).await?;
-        if *issued.svid.id() != expected {
-            let (issued, expected) = (Box::new(issued.svid.id().clone()), Box::new(expected));
-            return Err(IdentityError::OtherIdentity { issued, expected });
-        }
         let not_after = DateTime::from(issued.svid.validity().not_after).rfc3339();
         self.trust.add(issued.root.as_bytes())?;
         self.credentials.replace_svid(&issued.svid)?;

@@ -55,6 +55,12 @@ pub(crate) async fn request(
     let chain = chain.join("\n");
     let pem = format!("{}\n{chain}", key.serialize_pem());
     let svid = Svid::from_pem(chain.as_bytes(), pem.as_bytes())?;
+    if svid.id() != id {
+        return Err(IdentityError::OtherIdentity {
+            issued: Box::new(svid.id().clone()),
+            expected: Box::new(id.clone()),
+        });
+    }
     Ok(Issued { svid, pem, root: root.clone() })
 }
 

@@ -3,27 +3,26 @@
 //! - After one side has closed its half of the connection, the other side can still send.
 //! - A connection without traffic for the idle timeout is closed.
 
-mod metered;
+mod meter;
 mod report;
 
 use std::{net::SocketAddr, sync::Arc};
 
 use futures_util::future::OptionFuture;
-use tokio::io::{AsyncRead, AsyncWrite};
 use xds::{ConnectionInfo, Flags, TcpConfig, TcpTimeouts};
 
-use self::{metered::Metered, report::Report};
+use self::report::Report;
 use crate::{
     downstream::Downstream,
     http1::Wire,
-    io::Io,
+    io::{ByteStream, Io},
     resolve::HostFailure,
     telemetry::PeerLabelsId,
     upstream::{Busy, Cluster, ConnectFailure, Permit, Resource},
     worker::Shared,
 };
 
-pub(crate) use self::metered::Meter;
+pub(crate) use self::meter::Meter;
 
 /// Why a client was not connected to an endpoint.
 #[derive(Debug, thiserror::Error)]
@@ -136,15 +135,14 @@ pub(crate) async fn serve(
 }
 
 /// Copies bytes both ways until both sides have closed, or one of the timeouts is over.
-pub(crate) async fn join<S: AsyncRead + AsyncWrite + Unpin, T: AsyncRead + AsyncWrite + Unpin>(
+pub(crate) async fn join(
     shared: &Shared,
-    client: S,
-    endpoint: T,
+    client: impl ByteStream,
+    endpoint: impl ByteStream,
     timeouts: TcpTimeouts,
-    meter: &Arc<Meter>,
+    meter: &Meter,
 ) {
-    let mut client = Metered::client(client, meter.clone());
-    let mut endpoint = Metered::endpoint(endpoint, meter.clone());
+    let (mut client, mut endpoint) = meter.wrap(client, endpoint);
     tokio::select! {
         copied = tokio::io::copy_bidirectional(&mut client, &mut endpoint) => {
             if let Err(error) = copied {

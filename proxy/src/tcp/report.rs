@@ -2,13 +2,12 @@
 
 use std::{
     net::SocketAddr,
-    sync::Arc,
     time::{Instant, SystemTime},
 };
 
 use xds::{Flags, Record, TcpConfig};
 
-use super::metered::Meter;
+use super::meter::Meter;
 use crate::{
     downstream::Downstream,
     telemetry::{PeerLabelsId, TagsId, TcpKey},
@@ -25,7 +24,7 @@ pub(super) struct Report<'a> {
     started: (SystemTime, Instant),
     pub(super) key: TcpKey,
     pub(super) upstream: Option<SocketAddr>,
-    pub(super) meter: Arc<Meter>,
+    pub(super) meter: Meter,
     is_open: bool,
 }
 
@@ -55,7 +54,7 @@ impl<'a> Report<'a> {
             started,
             key,
             upstream: None,
-            meter: Arc::default(),
+            meter: Meter::default(),
             is_open: false,
         }
     }

@@ -1,20 +1,15 @@
 //! DNS names that do not resolve at the moment.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
+use slab::Slab;
 
 use super::Telemetry;
 
-/// The names that do not resolve now, by the number of their lookup task.
+/// The names that do not resolve now.
 #[derive(Debug, Default)]
-pub(crate) struct DnsFailures(Mutex<Numbered>);
-
-#[derive(Debug, Default)]
-struct Numbered {
-    last: u64,
-    current: BTreeMap<u64, Unresolved>,
-}
+pub(crate) struct DnsFailures(Mutex<Slab<Unresolved>>);
 
 /// A name that does not resolve, as the admin server shows it.
 #[derive(Clone, Debug)]
@@ -26,30 +21,27 @@ pub(crate) struct Unresolved {
 
 impl DnsFailures {
     pub(crate) fn list(&self) -> Vec<Unresolved> {
-        self.0.lock().current.values().cloned().collect()
+        self.0.lock().iter().map(|(_, unresolved)| unresolved.clone()).collect()
     }
 
     pub(super) fn count(&self) -> usize {
-        self.0.lock().current.len()
+        self.0.lock().len()
     }
 }
 
 /// The failures of one name of one cluster. The first failure and the recovery are logged as such.
 pub(crate) struct DnsFailure {
     telemetry: Arc<Telemetry>,
-    number: u64,
     cluster: Arc<str>,
     name: Arc<str>,
-    failing: bool,
+    /// Its entry, while the name does not resolve.
+    key: Option<usize>,
 }
 
 impl Telemetry {
     /// Records the lookups of one name.
     pub(crate) fn dns_failure(self: &Arc<Self>, cluster: &Arc<str>, name: &Arc<str>) -> DnsFailure {
-        let mut failures = self.dns_failures.0.lock();
-        failures.last += 1;
-        let (number, telemetry) = (failures.last, self.clone());
-        DnsFailure { telemetry, number, cluster: cluster.clone(), name: name.clone(), failing: false }
+        DnsFailure { telemetry: self.clone(), cluster: cluster.clone(), name: name.clone(), key: None }
     }
 }
 
@@ -58,34 +50,31 @@ impl DnsFailure {
     pub(crate) fn failed(&mut self, reason: &str) {
         self.telemetry.gauges.dns_failures.add();
         let (cluster, name) = (self.cluster.clone(), self.name.clone());
-        if self.failing {
+        if self.forget() {
             tracing::debug!(%cluster, %name, reason, "DNS name still does not resolve");
         } else {
             tracing::warn!(%cluster, %name, reason, "DNS name does not resolve");
         }
-        self.failing = true;
+
         let unresolved = Unresolved { cluster, name, reason: reason.to_owned() };
-        self.telemetry.dns_failures.0.lock().current.insert(self.number, unresolved);
+        self.key = Some(self.telemetry.dns_failures.0.lock().insert(unresolved));
     }
 
     /// Records a lookup with an address.
     pub(crate) fn recovered(&mut self) {
-        if self.failing {
+        if self.forget() {
             tracing::info!(cluster = %self.cluster, name = %self.name, "DNS name resolves again");
-            self.forget();
         }
     }
 
-    fn forget(&mut self) {
-        self.failing = false;
-        self.telemetry.dns_failures.0.lock().current.remove(&self.number);
+    /// Returns whether the name was failing.
+    fn forget(&mut self) -> bool {
+        self.key.take().map(|key| self.telemetry.dns_failures.0.lock().remove(key)).is_some()
     }
 }
 
 impl Drop for DnsFailure {
     fn drop(&mut self) {
-        if self.failing {
-            self.forget();
-        }
+        self.forget();
     }
 }

@@ -45,17 +45,11 @@ impl Telemetry {
     }
 }
 
-/// The number of a [`PeerLabels`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+/// The number of a [`PeerLabels`]. The default is [`Self::UNKNOWN`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct PeerLabelsId(u32);
 
 impl PeerLabelsId {
     /// Nothing is known about the peer.
     pub(crate) const UNKNOWN: Self = Self(0);
-}
-
-impl Default for PeerLabelsId {
-    fn default() -> Self {
-        Self::UNKNOWN
-    }
 }

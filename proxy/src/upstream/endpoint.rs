@@ -107,16 +107,15 @@ impl Endpoint {
 
     /// The same endpoint at a new address. Its open connections stay in use.
     pub(crate) fn moved(&self, address: SocketAddr, epoch: Instant) -> Self {
-        Self {
+        let new = Self::new(
             address,
-            connector: self.connector.clone(),
-            service: self.service.clone(),
-            workload: self.workload.clone(),
-            active: AtomicU32::new(0),
-            health: Health::new(epoch),
-            pools: self.pools.clone(),
-            telemetry: self.telemetry.clone(),
-        }
+            self.connector.clone(),
+            self.service.clone(),
+            self.workload.clone(),
+            self.telemetry.clone(),
+            epoch,
+        );
+        Self { pools: self.pools.clone(), ..new }
     }
 
     /// The endpoint, as telemetry labels it.

@@ -160,12 +160,7 @@ impl Renewal {
 
     async fn request(&self) -> Result<Svid, IdentityError> {
         let key = new_key()?;
-        let svid = request(&self.servers, &self.entry.identity, &key, Proof::Program(&self.selectors)).await?.svid;
-        if *svid.id() != self.entry.identity {
-            let (issued, expected) = (Box::new(svid.id().clone()), Box::new(self.entry.identity.clone()));
-            return Err(IdentityError::OtherIdentity { issued, expected });
-        }
-        Ok(svid)
+        Ok(request(&self.servers, &self.entry.identity, &key, Proof::Program(&self.selectors)).await?.svid)
     }
 
     fn publish(&self, state: State) {

@@ -21,9 +21,9 @@ pub(crate) trait Handle: Send + Sync {
 /// The layers, outermost first. Their order matters.
 pub(crate) fn stack() -> impl Handle {
     ServiceBuilder::new()
-        .layer(timeout::TimeoutLayer) // covers all attempts together, and the response's body
-        .layer(retry::RetryLayer) // repeats failed attempts
-        .layer(request_limit::RequestLimitLayer) // circuit breaker: refuses at once instead of queueing
-        .layer(timeout::TryTimeoutLayer) // covers one attempt, up to the response's head
+        .layer_fn(timeout::WithTimeout) // covers all attempts together, and the response's body
+        .layer_fn(retry::WithRetry) // repeats failed attempts
+        .layer_fn(request_limit::WithRequestLimit) // circuit breaker: refuses at once instead of queueing
+        .layer(timeout::TryWithTimeout) // covers one attempt, up to the response's head
         .service(balance::Balance) // chooses an endpoint and sends
 }

@@ -1,7 +1,5 @@
 //! The circuit breaker for concurrent requests of a cluster.
 
-use tower::Layer;
-
 use super::Handle;
 use crate::{
     http::{
@@ -11,16 +9,7 @@ use crate::{
     upstream::Resource,
 };
 
-pub(crate) struct RequestLimitLayer;
-
-pub(crate) struct WithRequestLimit<S>(S);
-
-impl<S> Layer<S> for RequestLimitLayer {
-    type Service = WithRequestLimit<S>;
-    fn layer(&self, inner: S) -> WithRequestLimit<S> {
-        WithRequestLimit(inner)
-    }
-}
+pub(crate) struct WithRequestLimit<S>(pub(super) S);
 
 impl<S: Handle> Handle for WithRequestLimit<S> {
     async fn handle(&self, exchange: &mut Exchange) -> Outcome {

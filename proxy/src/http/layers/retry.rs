@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use tower::Layer;
 use xds::{Flags, RetryPolicy};
 
 use super::Handle;
@@ -14,16 +13,7 @@ use crate::{
     upstream::Permit,
 };
 
-pub(crate) struct RetryLayer;
-
-pub(crate) struct WithRetry<S>(S);
-
-impl<S> Layer<S> for RetryLayer {
-    type Service = WithRetry<S>;
-    fn layer(&self, inner: S) -> WithRetry<S> {
-        WithRetry(inner)
-    }
-}
+pub(crate) struct WithRetry<S>(pub(super) S);
 
 impl<S: Handle> Handle for WithRetry<S> {
     async fn handle(&self, exchange: &mut Exchange) -> Outcome {

@@ -1,7 +1,6 @@
 //! Timeouts of the whole request and of one attempt.
 
 use tokio::time::{Instant, timeout, timeout_at};
-use tower::Layer;
 
 use super::Handle;
 use crate::http::{
@@ -9,17 +8,7 @@ use crate::http::{
     reply::Failure,
 };
 
-/// Covers all attempts, the waits between them, and the whole response.
-pub(crate) struct TimeoutLayer;
-
-pub(crate) struct WithTimeout<S>(S);
-
-impl<S> Layer<S> for TimeoutLayer {
-    type Service = WithTimeout<S>;
-    fn layer(&self, inner: S) -> WithTimeout<S> {
-        WithTimeout(inner)
-    }
-}
+pub(crate) struct WithTimeout<S>(pub(super) S);
 
 impl<S: Handle> Handle for WithTimeout<S> {
     async fn handle(&self, exchange: &mut Exchange) -> Outcome {
