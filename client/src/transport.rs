@@ -11,6 +11,8 @@ use crate::{
     error::Failure,
     login::{self, Login, Used},
 };
+use net::{Connector, HttpClient};
+use proto::etcdserverpb::auth_client::AuthClient;
 use std::{
     fmt,
     future::Future,
@@ -23,7 +25,6 @@ use std::{
     time::Duration,
 };
 use tasks::Backoff;
-use tls::Connector;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tonic::{
     Status,
@@ -71,15 +72,8 @@ struct Endpoint {
     name: String,
     calls: Link,
     watches: Link,
-    metrics: Option<MetricsSource>,
-}
-
-/// How to read a server's metrics.
-#[derive(Clone)]
-pub(crate) struct MetricsSource {
-    pub(crate) connector: Connector,
-    pub(crate) uri: Uri,
-    pub(crate) is_tls: bool,
+    /// A client for the server's metrics, and their URL.
+    metrics: Option<(HttpClient, String)>,
 }
 
 impl Transport {
@@ -120,7 +114,10 @@ impl Transport {
     pub(crate) async fn log_in(&self, preferred: &Preferred<'_>, deadline: Instant) -> Result<Option<Used>, Status> {
         let Some(login) = &self.shared.login else { return Ok(None) };
         let deadline = self.attempt_deadline(Retry::Always, deadline);
-        let used = timeout_at(deadline, login.ensure(preferred.calls())).await;
+        let authenticate = |request| async move {
+            AuthClient::new(Link { login: None, ..preferred.calls() }).authenticate(request).await
+        };
+        let used = timeout_at(deadline, login.ensure(authenticate)).await;
         used.unwrap_or_else(|_| Err(Status::unavailable("no response to a login"))).map(Some)
     }
 
@@ -136,8 +133,8 @@ impl Transport {
     }
 
     /// The metrics of the first endpoint. `None` within one process.
-    pub(crate) fn metrics_source(&self) -> Option<MetricsSource> {
-        self.shared.endpoints.first().and_then(|endpoint| endpoint.metrics.clone())
+    pub(crate) fn metrics_source(&self) -> Option<&(HttpClient, String)> {
+        self.shared.endpoints.first().and_then(|endpoint| endpoint.metrics.as_ref())
     }
 
     /// Timeout of a call.
@@ -276,7 +273,6 @@ impl Endpoint {
     fn network(name: &str, config: &Config, login: Option<&Arc<Login>>) -> Result<Self, ClientError> {
         let uri = address(name, config.tls.is_some())?;
         let tls = config.tls.clone().filter(|_| uri.scheme_str() == Some("https"));
-        let is_tls = tls.is_some();
         let connector = tls.map_or_else(Connector::plain, Connector::tls);
         let dialer = Dialer::from(uri.clone())
             .http2_keep_alive_interval(config.keepalive_interval)
@@ -285,7 +281,7 @@ impl Endpoint {
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
         let channel = || dialer.connect_with_connector_lazy(bounded(&connector, config.connect_timeout));
         let connect = || Link { channel: LinkChannel::Network(channel()), login: login.cloned() };
-        let metrics = MetricsSource { connector: connector.clone(), uri, is_tls };
+        let metrics = (HttpClient::new(connector.clone()), format!("{uri}metrics"));
         Ok(Self { name: name.to_owned(), calls: connect(), watches: connect(), metrics: Some(metrics) })
     }
 }
@@ -337,13 +333,6 @@ pub(crate) struct Link {
 enum LinkChannel {
     Network(Channel),
     InProcess(Routes),
-}
-
-impl Link {
-    /// The same channel without the token.
-    pub(crate) fn without_login(self) -> Self {
-        Self { login: None, ..self }
-    }
 }
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;

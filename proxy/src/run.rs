@@ -121,6 +121,7 @@ impl DataPlane {
             telemetry,
             requested_hosts: RequestedHosts::new(resolver.clone(), clusters.clone(), limits.requested_hosts_max),
             credentials,
+            connections: net::ConnectionTable::new("connections-max", limits.client_connections()),
             limits: limits.clone(),
             mirrors: MirrorBudget::new(limits),
             own_id,

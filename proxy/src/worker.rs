@@ -25,6 +25,8 @@ pub(crate) struct Shared {
     pub(crate) awaited_hosts: AwaitedHosts,
     pub(crate) telemetry: Arc<Telemetry>,
     pub(crate) credentials: Credentials,
+    /// Client connections of all listeners.
+    pub(crate) connections: Arc<net::ConnectionTable>,
     pub(crate) limits: Limits,
     pub(crate) mirrors: MirrorBudget,
     /// Hosts outside of the mesh.

@@ -15,9 +15,11 @@ use client::Client;
 use control::{Cipher, CipherError, Control, LabelPolicy, OwnServer, ServerEntry};
 use federation::Federation;
 use futures_util::future::BoxFuture;
+use net::HttpServer;
+use net::Security;
 use observe::DashboardAccess;
 use server::{CONTROL_PLANE_TXN_OPS_MAX, GrpcService, Member, MoreMetrics, workload_ca_keys};
-use tls::{ClientAuth, Credentials, PeerInfo, Security};
+use tls::{ClientAuth, Credentials, PeerInfo};
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep, timeout},
@@ -30,11 +32,11 @@ use tonic::{
 use tracing::{error, info};
 
 use super::{
-    Http2Config, ServerLimits, Settings, bind,
+    ServerLimits, Settings, bind,
     dashboard::DashboardSite,
     dispatch::Services,
     lagging_proxies::{all_proxies, lagging_proxies},
-    trust, workers,
+    trust,
 };
 
 /// Lifetime of the server's certificate. It is renewed after half of it.
@@ -196,21 +198,23 @@ impl MeshPort {
             .add_service(for_callers(have_certificates, observe.spans().server()));
         let tls = tls::server_config(&credentials, ClientAuth::Optional, federation.clients(), tls::H2);
         info!(address = %listener.local_addr()?, trust_domain = %credentials.trust_domain(), "mesh port is open");
-        background.spawn(observe.clone().run());
+        let tasks = tasks::Supervisor::default().group(CancellationToken::new());
+        observe.start(&tasks);
         background.spawn(ca::keep_authorities(Arc::clone(&identity.issuer), custody, lagging_proxies));
         let known = Some(credentials.clone());
         background.spawn(identity.renew(credentials));
         let [grpc, federated] = [routes, federation.routes_for_peers()].map(GrpcService::uncounted).map(Some);
         let services = Services { grpc, http: None, federated };
-        background.spawn(federation.run());
-        let (security, http2) = (Security::Mesh(tls), Http2Config::default());
-        let serving = tokio::spawn(workers::serve(services, listener, security, known, http2, limits, stop.clone()));
+        federation.start(&tasks);
+        let server = HttpServer { credentials: known, ..limits.http_server(Security::Mesh(tls)) };
+        let serving = tokio::spawn(server.serve(services, listener, stop.clone()));
         stop.cancelled().await;
         // This ends all xDS streams, so that the connections can finish.
         control.shutdown().await;
         observe.flush(FLUSH_MAX).await;
+        tasks.shutdown().await;
         background.shutdown().await;
-        serving.await.context("the mesh port panicked")?
+        Ok(serving.await.context("the mesh port panicked")??)
     }
 }
 

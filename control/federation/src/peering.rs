@@ -7,8 +7,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ca::Issuer;
-use control::federation::{FederationView, Peer};
 use futures_util::stream::{self, BoxStream};
 use parking_lot::Mutex;
 use proto::federation::{
@@ -21,7 +19,10 @@ use tonic::{
 };
 use types::{RateLimiter, SpiffeId};
 
-use crate::{Config, confirmation, feed::Feed};
+use crate::{
+    Config, confirmation,
+    feed::{Feed, peer_of},
+};
 
 /// The peers whose calls are counted.
 const COUNTED_MAX: usize = 1024;
@@ -31,7 +32,7 @@ pub(crate) fn routes(config: &Arc<Config>) -> Routes {
         Arc::new(Mutex::new(RateLimiter::new(config.limits.peer_calls_max, Duration::from_mins(1), COUNTED_MAX)));
     let admit = move |request: Request<()>| {
         let caller = control::caller(&request)?;
-        if caller != Issuer::server_id(caller.trust_domain()) {
+        if caller != SpiffeId::server(caller.trust_domain().clone()) {
             return Err(Status::permission_denied(format!("{caller} is no server")));
         }
         let counted = calls.lock().take(&caller, 1, Instant::now());
@@ -39,12 +40,6 @@ pub(crate) fn routes(config: &Arc<Config>) -> Routes {
     };
     Routes::new(InterceptedService::new(PeeringServer::new(Service(config.clone())), admit.clone()))
         .add_service(InterceptedService::new(ca::proof_service(config.issuer.clone()), admit))
-}
-
-/// The peer that `caller` belongs to.
-pub(crate) fn peer_of(view: &FederationView, caller: &SpiffeId) -> Result<Peer, Status> {
-    let peer = view.peer_of(caller.trust_domain().as_str());
-    peer.ok_or_else(|| Status::permission_denied("the other side has removed this cluster from its peers"))
 }
 
 struct Service(Arc<Config>);

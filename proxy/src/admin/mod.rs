@@ -27,7 +27,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use types::prometheus::Page;
 
 use self::web_pages::is_from_web_page;
-use crate::{ads::Resources, handover::Handover, listener::OpenConnections, telemetry::SharedFlag, worker::Shared};
+use crate::{ads::Resources, handover::Handover, telemetry::SharedFlag, worker::Shared};
 
 const CONNECTIONS_MAX: usize = 64;
 /// Time for a request's head to arrive, also for the next one on a connection.
@@ -58,7 +58,8 @@ impl Admin {
 
     /// Serves until `stop`.
     pub(crate) async fn run(self, state: AdminState, stop: CancellationToken) {
-        let (state, open, tasks) = (Arc::new(state), OpenConnections::new(CONNECTIONS_MAX), TaskTracker::new());
+        let (state, open, tasks) =
+            (Arc::new(state), net::ConnectionTable::new("admin port", CONNECTIONS_MAX), TaskTracker::new());
         while let Some(accepted) = stop.run_until_cancelled(self.0.accept()).await {
             let (stream, peer) = match accepted {
                 Ok(accepted) => accepted,

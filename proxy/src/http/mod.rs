@@ -26,4 +26,4 @@ mod rewrite;
 mod tunnel;
 
 pub(crate) use ask::ask;
-pub(crate) use connection::{Activity, HttpConnection};
+pub(crate) use connection::HttpConnection;

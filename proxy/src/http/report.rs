@@ -6,7 +6,7 @@ use http::{Extensions, HeaderMap, Method, Request, StatusCode, Uri, Version, hea
 use xds::{Audited, DryRun, Flags, HttpRecord, Record, is_grpc};
 
 use super::{
-    connection::{Active, HttpConnection},
+    connection::HttpConnection,
     exchange::AttemptStats,
     headers::{X_REQUEST_ID, client_at_edge, client_behind_proxies},
 };
@@ -32,7 +32,7 @@ pub(crate) struct Report {
     bytes_tunnelled: u64,
     meter: Option<Arc<Meter>>,
     complete: bool,
-    _active: Active,
+    _active: net::Active,
     /// Only if a log, a trace or somebody who watches needs it.
     record: Option<Box<Record>>,
     trace: Option<Box<Trace>>,
@@ -40,7 +40,7 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    pub(crate) fn begin<B>(connection: &Arc<HttpConnection>, request: &Request<B>, active: Active) -> Self {
+    pub(crate) fn begin<B>(connection: &Arc<HttpConnection>, request: &Request<B>, active: net::Active) -> Self {
         let mut report = Self {
             connection: connection.clone(),
             started: Instant::now(),

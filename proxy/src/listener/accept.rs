@@ -3,7 +3,8 @@
 use std::{io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
-use tls::{LivePeer, Revocable};
+use net::{Revocable, Slot};
+use tls::LivePeer;
 use tokio::{
     net::{TcpListener, TcpStream},
     time::{sleep, timeout},
@@ -16,10 +17,9 @@ use xds::{
 };
 
 use super::{
-    Generation, OpenConnections,
+    Generation,
     captured::{self, Carries},
     detect::detect,
-    open_connections::Place,
     proxy_protocol,
     serve::Admitted,
 };
@@ -32,7 +32,7 @@ const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
 pub(crate) struct Accept {
     pub(crate) shared: Arc<Shared>,
     pub(crate) worker: usize,
-    pub(crate) table: Arc<OpenConnections>,
+
     pub(crate) current: Arc<ArcSwap<Generation>>,
     pub(crate) connections: TaskTracker,
     /// Cancelled when the listener accepts no more connections.
@@ -64,7 +64,7 @@ impl Accept {
         let this = Arc::new(self);
         while let Some(accepted) = this.closed.run_until_cancelled(accept(&listener)).await {
             let Some((stream, address)) = accepted else { continue };
-            let Some((place, lost)) = this.table.enter(address.ip()) else {
+            let Some((place, lost)) = this.shared.connections.enter(address.ip()) else {
                 tracing::debug!(peer = %address, "connection refused: all others serve requests");
                 continue;
             };
@@ -82,7 +82,7 @@ impl Accept {
         }
     }
 
-    async fn serve(&self, mut stream: TcpStream, mut address: SocketAddr, place: &Place) -> Result<(), Rejected> {
+    async fn serve(&self, mut stream: TcpStream, mut address: SocketAddr, place: &Slot) -> Result<(), Rejected> {
         stream.set_nodelay(true)?;
         let local = stream.local_addr()?;
         let generation = self.current.load_full();

@@ -14,7 +14,6 @@ mod accept;
 mod captured;
 mod current_secret;
 mod detect;
-mod open_connections;
 mod proxy_protocol;
 mod serve;
 mod tls_acceptor;
@@ -43,8 +42,6 @@ use crate::{
     telemetry::Part,
     worker::{Shared, Workers},
 };
-
-pub(crate) use self::open_connections::OpenConnections;
 
 /// Connections that the kernel queues for one worker.
 const BACKLOG: i32 = 1_024;
@@ -88,8 +85,7 @@ struct FailedListener {
 /// All listeners.
 pub(crate) struct Listeners {
     shared: Arc<Shared>,
-    /// Client connections of all listeners.
-    connections: Arc<OpenConnections>,
+
     /// Only if the workload is captured.
     captured: Option<Arc<Captured>>,
     handover: Handover,
@@ -104,7 +100,7 @@ impl Listeners {
     pub(crate) fn new(shared: Arc<Shared>, captured: Option<Arc<Captured>>, config: &Config) -> Self {
         Self {
             shared,
-            connections: OpenConnections::new(config.limits.client_connections()),
+
             captured,
             handover: config.handover.clone(),
             outbound: config.outbound_listener(),
@@ -145,7 +141,7 @@ impl Listeners {
                         self.failed.remove(&config.name);
                         self.open.insert(config.name.clone(), listener);
                     }
-                    Err(error) => self.note_failure(config, tls::listen_error(&error), now),
+                    Err(error) => self.note_failure(config, net::listen_error(&error), now),
                 },
             }
         }
@@ -198,7 +194,7 @@ impl Listeners {
             let accept = accept::Accept {
                 shared: self.shared.clone(),
                 worker: index,
-                table: self.connections.clone(),
+
                 current: listener.current.clone(),
                 connections: if is_lasting { TaskTracker::new() } else { worker.connections.clone() },
                 closed: listener.stop.clone(),

@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use xds::{ClientStart, FilterChain, HttpConfig, TcpConfig, TerminalFilter};
 
-use super::{accept::Accept, open_connections::Place};
+use super::accept::Accept;
 use crate::{
     downstream::Downstream,
     http::HttpConnection,
@@ -25,7 +25,7 @@ const LAST_REQUEST: Duration = Duration::from_secs(1);
 /// A connection that has passed its chain's filters.
 pub(super) struct Admitted<'a> {
     pub(super) listener: &'a Accept,
-    pub(super) place: &'a Place,
+    pub(super) place: &'a net::Slot,
     pub(super) start: ClientStart,
     pub(super) downstream: Downstream,
     pub(super) chain: Arc<FilterChain>,

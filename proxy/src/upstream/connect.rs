@@ -2,8 +2,8 @@
 
 use std::{io, pin::pin, time::Duration};
 
+use net::Revocable;
 use socket2::{SockRef, TcpKeepalive};
-use tls::Revocable;
 use tokio::{net::TcpStream, time::timeout};
 use types::SpiffeId;
 use xds::{Keepalive, Transport};

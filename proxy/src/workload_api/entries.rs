@@ -55,7 +55,7 @@ impl Entries {
         loop {
             let link = links.next().await;
             if let Some(Err(status)) = link.lost.run_until_cancelled(self.receive(&link)).await {
-                tracing::debug!(error = tls::call_error(&status), "the stream of registration entries ended");
+                tracing::debug!(error = net::call_error(&status), "the stream of registration entries ended");
             }
             link.lost.cancel();
         }

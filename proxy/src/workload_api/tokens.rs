@@ -58,7 +58,6 @@ impl Tokens {
     pub(super) async fn follow(&self, links: Links, credentials: &Credentials) {
         let mut replaced = credentials.replacements();
         let links = self.links.get_or_init(|| links);
-
         loop {
             let read = self.read(links.clone().next().await.channel).await;
             let pause = match read {
@@ -67,13 +66,13 @@ impl Tokens {
                     REFRESH
                 }
                 Err(error) => {
-                    tracing::debug!(error = tls::call_error(&error), "cannot read the keys of tokens");
+                    tracing::debug!(error = net::call_error(&error), "cannot read the keys of tokens");
                     RETRY
                 }
             };
             tokio::select! {
                 () = sleep(pause) => {}
-                _ = replaced.changed() => {}
+                () = replaced.changed() => {}
             }
         }
     }

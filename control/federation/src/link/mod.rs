@@ -16,14 +16,19 @@ use client::{ClientError, Comparison, Op, Txn};
 use control::federation::{Learned, Peer};
 use parking_lot::Mutex;
 use proto::federation::Gateway;
+use tasks::Backoff;
 use tls::TrustBundle;
 use tokio::{sync::watch, time::sleep};
 use tonic::transport::Channel;
 use tracing::{debug, error, warn};
 use types::RateLimiter;
 
-use crate::{Config, TXN_OPS_MAX, dial, ledger::KnownLedger, status::Record, supervisor::RETRY};
+use crate::{Config, TXN_OPS_MAX, dial, ledger::KnownLedger, status::Record};
 
+/// The delays after a failure of the store.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(2));
+/// The shortest wait for the budget of writes.
+const BUDGET_WAIT_MIN: Duration = Duration::from_millis(500);
 /// The shortest time between two checks of a growing ledger.
 const AUDIT_PAUSE: Duration = Duration::from_secs(5);
 /// A ledger of unchanged size is checked after this time, since its content may have changed.
@@ -55,10 +60,13 @@ struct Link<'a> {
 /// Runs the link until it is dropped. `has_lock`: the condition of all its writes.
 pub(crate) async fn run(config: Arc<Config>, peer: Peer, has_lock: Comparison) {
     let budget = Mutex::new(RateLimiter::new(config.limits.peer_written_bytes_max, Duration::from_hours(1), 1));
+    let mut backoff = RETRY;
     loop {
+        let started = Instant::now();
         let Err(error) = Box::pin(run_once(&config, &peer, &has_lock, &budget)).await;
         warn!(peer = peer.name(), %error, "cannot store what another cluster has sent");
-        sleep(RETRY).await;
+        backoff.reset_if_stable(started.elapsed());
+        backoff.sleep().await;
     }
 }
 
@@ -68,7 +76,7 @@ async fn run_once(
     has_lock: &Comparison,
     budget: &Mutex<RateLimiter<()>>,
 ) -> Result<Infallible, LinkError> {
-    let learned = peer.read_learned(&config.store).await?;
+    let learned = control::federation::read_learned(peer, &config.store).await?;
     let link = Link {
         config,
         peer,
@@ -81,11 +89,11 @@ async fn run_once(
     };
     if learned.trust.digest.is_empty() {
         // It precedes all other keys, since it is the sign that a removed peer has left something behind.
-        link.write(&[peer.put_learned(learned)]).await?;
+        link.write(&[control::federation::put_learned(peer, learned)]).await?;
     }
     let put_record = |record| Op::put(Record::key(peer.name()), serde_json::json!(record).to_string());
     tokio::select! {
-        failed = link.keep_stored(link.learned.subscribe(), |learned| peer.put_learned(learned)) => failed,
+        failed = link.keep_stored(link.learned.subscribe(), |learned| control::federation::put_learned(peer, learned)) => failed,
         failed = link.keep_stored(link.record.subscribe(), put_record) => failed,
         failed = updates::follow(&link) => failed,
         never = gateways::keep_probing(&link) => Ok(never),
@@ -115,7 +123,7 @@ impl Link<'_> {
         for ops in ops.chunks(TXN_OPS_MAX) {
             let bytes = |op: &Op| if let Op::Put(put) = op { put.key.len() + put.value.len() } else { 0 };
             self.spend(ops.iter().map(bytes).sum::<usize>() as u64).await;
-            let txn = Txn::new().when(self.has_lock.clone()).when(self.peer.is_unchanged());
+            let txn = Txn::new().when(self.has_lock.clone()).when(control::federation::is_unchanged(self.peer));
             let txn = ops.iter().cloned().fold(txn, Txn::then);
             if !self.config.store.txn(txn).await?.succeeded {
                 return Err(LinkError::Replaced);
@@ -130,7 +138,7 @@ impl Link<'_> {
             || self.budget.lock().take(&(), bytes.min(self.config.limits.peer_written_bytes_max), Instant::now());
         while let Err(wait) = take() {
             warn!(peer = self.peer.name(), "updates of another cluster wait for the limit peer-written-bytes-max");
-            sleep(wait.max(RETRY)).await;
+            sleep(wait.max(BUDGET_WAIT_MIN)).await;
         }
     }
 

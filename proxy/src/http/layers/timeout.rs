@@ -8,6 +8,7 @@ use crate::http::{
     reply::Failure,
 };
 
+/// Covers all attempts, the waits between them, and the whole response.
 pub(crate) struct WithTimeout<S>(pub(super) S);
 
 impl<S: Handle> Handle for WithTimeout<S> {
@@ -23,16 +24,7 @@ impl<S: Handle> Handle for WithTimeout<S> {
 }
 
 /// Covers one attempt, up to the response's head.
-pub(crate) struct TryTimeoutLayer;
-
-pub(crate) struct WithTryTimeout<S>(S);
-
-impl<S> Layer<S> for TryTimeoutLayer {
-    type Service = WithTryTimeout<S>;
-    fn layer(&self, inner: S) -> WithTryTimeout<S> {
-        WithTryTimeout(inner)
-    }
-}
+pub(crate) struct WithTryTimeout<S>(pub(super) S);
 
 impl<S: Handle> Handle for WithTryTimeout<S> {
     async fn handle(&self, exchange: &mut Exchange) -> Outcome {
