@@ -111,12 +111,17 @@ pub fn check_expression(text: &str) -> Result<(), CheckError> {
     if text.trim().is_empty() || text.len() > BYTES_MAX {
         return Err(CheckError::new(format!("an expression must have 1 to {BYTES_MAX} bytes"), ""));
     }
+    let compile = |environment: Env| {
+        environment.compile(text).map_err(|errors| {
+            let first = errors.errors.first();
+            let reason = first.map(|error| format!(": {} at character {}", error.msg, error.pos.1)).unwrap_or_default();
+            CheckError::new(format!("{text:?} is not valid CEL{reason}"), "")
+        })
+    };
+    // The reader's macros have rules of their own, such as that `has` takes a field.
+    compile(Env::stdlib())?;
     // Without macros, `exists` and the like are functions, which an Envoy does not have.
-    let program = Env::default().with_optional_support(false).compile(text).map_err(|errors| {
-        let first = errors.errors.first();
-        let reason = first.map(|error| format!(": {} at character {}", error.msg, error.pos.1)).unwrap_or_default();
-        CheckError::new(format!("{text:?} is not valid CEL{reason}"), "")
-    })?;
+    let program = compile(Env::default().with_optional_support(false))?;
     let references = program.references();
     let mut roots: Vec<_> = expression::roots().collect();
     roots.sort_unstable();
@@ -166,7 +171,9 @@ mod tests {
     fn expressions_use_what_every_proxy_has() {
         for (text, wrong) in [
             ("response.code >= 400", ""),
-            ("has(request.headers['x-debug']) && !request.path.startsWith('/health')", ""),
+            ("has(request.headers.debug) && !request.path.startsWith('/health')", ""),
+            ("'x-debug' in request.headers", ""),
+            ("has(request.headers['x-debug'])", "is not valid CEL: invalid argument to has()"),
             ("request.method in ['GET', 'HEAD'] ? 'read' : 'write'", ""),
             ("request.duration > duration('1s')", ""),
             ("connection.mtls || source.address.matches('^10[.]')", ""),
