@@ -6,16 +6,16 @@
 use std::{io, sync::Arc, thread, time::Duration};
 
 use arc_swap::ArcSwap;
+use tasks::{Supervisor, TaskGroup};
 use tls::Credentials;
 use tokio::{runtime, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    ads::{AwaitedHosts, Snapshot},
-    capture::Captured,
-    http::MirrorBudget,
-    resolve::RequestedHosts,
+    body::MirrorBudget,
+    resolve::{HostFailure, RequestedHosts},
     settings::Limits,
+    snapshot::{AwaitedHosts, Snapshot, host_of_authority},
     telemetry::Telemetry,
 };
 
@@ -33,8 +33,35 @@ pub(crate) struct Shared {
     pub(crate) requested_hosts: RequestedHosts,
     /// This proxy's SPIFFE ID.
     pub(crate) own_id: String,
-    /// The program's network, if it has one of its own.
-    pub(crate) captured: Option<Arc<Captured>>,
+}
+
+impl Shared {
+    /// A snapshot that has all that the mesh knows about the host of `authority`, which is in lower case and may have a port.
+    /// The first call of a host waits for the server.
+    ///
+    /// # Errors
+    /// The host may be of the mesh, and no server has answered in time.
+    pub(crate) async fn load_host(&self, authority: &str) -> Result<Arc<Snapshot>, HostFailure> {
+        let snapshot = self.snapshot.load_full();
+        if !snapshot.lacks(authority) {
+            return Ok(snapshot);
+        }
+        // Boxed, so that the future of every request does not grow by it.
+        let loaded = Box::pin(timeout(self.limits.host_load_timeout, self.await_host(authority))).await;
+        loaded.map_err(|_| HostFailure::NotLoaded(host_of_authority(authority).to_owned()))
+    }
+
+    async fn await_host(&self, authority: &str) -> Arc<Snapshot> {
+        loop {
+            let replaced = self.awaited_hosts.snapshot_replaced.notified();
+            let snapshot = self.snapshot.load_full();
+            if !snapshot.lacks(authority) {
+                return snapshot;
+            }
+            self.awaited_hosts.add(host_of_authority(authority), self.limits.loaded_hosts_max);
+            replaced.await;
+        }
+    }
 }
 
 /// A thread and its runtime.
@@ -52,9 +79,10 @@ pub(crate) struct Workers {
 }
 
 impl Workers {
-    pub(crate) fn start(count: usize) -> io::Result<Self> {
+    pub(crate) fn start(count: usize, supervisor: &Supervisor) -> io::Result<Self> {
         let stop = CancellationToken::new();
-        let all = (0..count).map(|index| Worker::start(index, stop.clone())).collect::<io::Result<_>>()?;
+        let threads = supervisor.group(stop.clone());
+        let all = (0..count).map(|index| Worker::start(index, &threads)).collect::<io::Result<_>>()?;
         Ok(Self { all, stop })
     }
 
@@ -76,10 +104,9 @@ impl Workers {
     pub(crate) async fn stop(mut self) {
         self.stop.cancel();
         let threads: Vec<_> = self.all.iter_mut().filter_map(|worker| worker.thread.take()).collect();
-        let joined = tokio::task::spawn_blocking(move || threads.into_iter().all(|thread| thread.join().is_ok())).await;
-        if !joined.unwrap_or(false) {
-            tracing::error!("a worker thread panicked");
-        }
+        // The supervisor has recorded a panic.
+        let _joined =
+            tokio::task::spawn_blocking(move || threads.into_iter().try_for_each(thread::JoinHandle::join)).await;
     }
 }
 
@@ -90,12 +117,12 @@ impl Drop for Workers {
 }
 
 impl Worker {
-    fn start(index: usize, stop: CancellationToken) -> io::Result<Self> {
+    fn start(index: usize, threads: &TaskGroup) -> io::Result<Self> {
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
-        let thread = thread::Builder::new()
-            .name(format!("proxy-{index}"))
-            .spawn(move || runtime.block_on(stop.cancelled_owned()))?;
+        let stop = threads.stop_token().clone();
+        let thread = thread::Builder::new().name(format!("proxy-{index}"));
+        let thread = threads.spawn_thread("worker", thread, move || runtime.block_on(stop.cancelled_owned()))?;
         Ok(Self { runtime: handle, connections: TaskTracker::new(), thread: Some(thread) })
     }
 }

@@ -1,4 +1,4 @@
-//! The xDS client: gets the configuration from the server and makes it serve.
+//! The ADS client: gets the configuration from the server and makes it serve.
 //!
 //! Owns: the delta ADS stream, the accepted resources, the current snapshot, and the copy on disk.
 //! In:   resources from the server, or from disk at start.
@@ -10,36 +10,30 @@
 //! - Without the server, the last accepted configuration serves, also after a restart.
 
 mod disk;
-mod node;
-mod on_demand;
 mod resources;
 mod session;
-mod snapshot;
-mod types;
 
 use std::{collections::BTreeSet, net::SocketAddr, pin::pin, sync::Arc, time::Instant};
 
 use proto::google::protobuf::Any;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use xds::{Invalid, MESH_ROOTS, MeshRoots, unpack};
+use types::names::ROOTS_SECRET;
+use xds::{Invalid, MeshRoots, unpack};
 
 use crate::{
     identity::Trust,
     listener::Listeners,
     servers::Links,
     settings::Config,
+    snapshot::{Refused, ResourceType, SnapshotBuilder},
     state_dir::StateDir,
     telemetry::{Part, SharedFlag},
     worker::{Shared, Workers},
 };
 
 pub(crate) use disk::keep_on_disk;
-pub(crate) use node::node;
-pub(crate) use on_demand::AwaitedHosts;
 pub(crate) use resources::{NamedResource, Resources};
-pub(crate) use snapshot::{Refused, Snapshot, SnapshotBuilder};
-pub(crate) use types::{RESOURCE_TYPES, ResourceType};
 
 /// The xDS client. Nothing else changes the serving configuration.
 pub(crate) struct Client {
@@ -62,23 +56,22 @@ impl Client {
     pub(crate) fn new(
         config: Config,
         builder: SnapshotBuilder,
+        listeners: Listeners,
         workers: Arc<Workers>,
         shared: Arc<Shared>,
         trust: Trust,
         ready: Arc<SharedFlag>,
     ) -> Self {
-        let (listeners, resources) = (Listeners::new(shared.clone(), &config), Resources::default());
-        let open = watch::Sender::default();
         Self {
             config,
             builder,
-            resources,
+            resources: Resources::default(),
             listeners,
             workers,
             shared,
             trust,
             ready,
-            open,
+            open: watch::Sender::default(),
             apply_again: None,
             was_unserved: false,
         }
@@ -176,7 +169,7 @@ impl Client {
         self.shared.snapshot.store(built.snapshot);
         self.shared.awaited_hosts.snapshot_replaced.notify_waiters();
         let unused = |port| format!("no Service uses inbound port {port}: check its selector, --labels and --inbound");
-        let unserved: Vec<_> = self.builder.unserved_ports().collect();
+        let unserved: Vec<_> = self.builder.unserved_ports().map(|port| port.to_string()).collect();
         // A Service that the server creates comes with the registration.
         if !unserved.is_empty() && !self.config.asks_for_service() && !std::mem::replace(&mut self.was_unserved, true) {
             tracing::warn!(
@@ -202,10 +195,10 @@ impl Client {
     }
 }
 
-/// Takes over the secret [`MESH_ROOTS`], and saves it.
+/// Takes over the secret [`ROOTS_SECRET`], and saves it.
 pub(crate) fn accept_roots(trust: &Trust, any: &Any) -> Result<(), Invalid> {
     let MeshRoots { roots, revocations } = MeshRoots::compile(unpack(any)?)?;
-    trust.replace(&roots, &revocations).map_err(|error| Invalid::bad(MESH_ROOTS, error))
+    trust.replace(&roots, &revocations).map_err(|error| Invalid::bad(ROOTS_SECRET, error))
 }
 
 /// Sleeps until `time`, or for ever without one.

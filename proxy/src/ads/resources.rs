@@ -10,12 +10,12 @@ use prost::Name;
 use proto::{envoy::extensions::transport_sockets::tls::v3::Secret, google::protobuf::Any};
 use serde_json::{Value, json};
 use tokio::sync::watch;
-use xds::MESH_ROOTS;
+use types::names::ROOTS_SECRET;
 
-use super::{RESOURCE_TYPES, ResourceType};
+use crate::snapshot::{RESOURCE_TYPES, ResourceType};
 
 /// Accepted resources by type URL and name. Clones share them. Requests never take the lock.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct Resources {
     accepted: Arc<Mutex<BTreeMap<&'static str, BTreeMap<String, Versioned>>>>,
     changed: watch::Sender<()>,
@@ -37,13 +37,7 @@ pub(crate) struct NamedResource {
 impl NamedResource {
     /// Whether it holds the roots of the mesh, which belong to the proxy's identity.
     pub(crate) fn is_roots(&self) -> bool {
-        self.name == MESH_ROOTS && self.any.type_url == Secret::type_url()
-    }
-}
-
-impl Default for Resources {
-    fn default() -> Self {
-        Self { accepted: Arc::default(), changed: watch::Sender::new(()) }
+        self.name == ROOTS_SECRET && self.any.type_url == Secret::type_url()
     }
 }
 

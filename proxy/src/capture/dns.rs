@@ -21,7 +21,6 @@ use tokio::{
     sync::Semaphore,
     time::timeout,
 };
-use tokio_util::sync::CancellationToken;
 use types::Namespace;
 
 use super::Captured;
@@ -50,11 +49,10 @@ struct DnsServer {
     servers: Vec<SocketAddr>,
 }
 
-/// Answers the questions of a program that has a network of its own, until `stop`. `resolver`: that of the host.
-pub(crate) async fn serve_dns(shared: Arc<Shared>, namespace: Namespace, resolver: Resolver, stop: CancellationToken) {
-    let Some(network) = shared.captured.clone() else { return };
+/// Answers the questions of a program that has a network of its own, unless a socket fails. `resolver`: that of the host.
+pub(crate) async fn serve_dns(shared: Arc<Shared>, network: Arc<Captured>, namespace: Namespace, resolver: Resolver) {
     let server = DnsServer { shared, network, namespace, servers: resolver.servers() };
-    if let Some(Err(error)) = stop.run_until_cancelled(server.run()).await {
+    if let Err(error) = server.run().await {
         tracing::error!(%error, "the program's DNS server has ended");
     }
 }
@@ -158,12 +156,10 @@ impl DnsServer {
     /// The host of the mesh that a name means for this program.
     fn host(&self, name: &str) -> Option<String> {
         let snapshot = self.shared.snapshot.load();
-        let host_of = |cluster: &Arc<str>| cluster.strip_prefix("outbound|")?.rsplit('|').next().map(str::to_owned);
-        let mut hosts: Vec<_> =
-            snapshot.clusters.keys().filter_map(host_of).filter(|host| host.contains(name)).collect();
+        let mut hosts: Vec<_> = snapshot.hosts().filter(|host| host.contains(name)).collect();
         hosts.sort_unstable();
         let names = names(name, self.namespace.as_str());
-        names.into_iter().find(|name| hosts.binary_search(name).is_ok())
+        names.into_iter().find(|name| hosts.binary_search(&name.as_str()).is_ok())
     }
 
     /// The answer of the first of the host's DNS servers that gives one.

@@ -4,19 +4,14 @@
 
 use std::{net::SocketAddr, path::Path};
 
-use proto::{
-    envoy::config::core::v3::Node,
-    google::protobuf::{self as pb, value::Kind},
-};
+use proto::envoy::config::core::v3::Node;
 use serde_json::{Value, json};
-use types::SpiffeId;
+use types::{SpiffeId, names::ROOTS_SECRET};
 
-use crate::{identity, servers::ServerAddress};
+use crate::{identity, settings::ServerAddress};
 
 /// The secret with the certificate, as the mesh's configuration names it.
 const CERTIFICATE: &str = "default";
-/// The secret with the trusted roots.
-const ROOTS: &str = "ROOTCA";
 
 /// The paths of the admin port that only read. By the others, any program or web page on this host could stop Envoy.
 const ADMIN_PATHS: [&str; 9] =
@@ -25,6 +20,8 @@ const ADMIN_PATHS: [&str; 9] =
 /// What Envoy has to know at its start.
 pub(super) struct Bootstrap<'a> {
     pub(super) node: &'a Node,
+    /// That of the node.
+    pub(super) metadata: Value,
     pub(super) admin: Option<SocketAddr>,
     pub(super) servers: &'a [ServerAddress],
     /// The identity that the servers prove.
@@ -59,7 +56,7 @@ impl Bootstrap<'_> {
         [
             ("envoy.json".to_owned(), self.bootstrap()),
             secret(CERTIFICATE, "tls_certificate", certificate),
-            secret(ROOTS, "validation_context", trust),
+            secret(ROOTS_SECRET, "validation_context", trust),
         ]
     }
 
@@ -88,7 +85,7 @@ impl Bootstrap<'_> {
     }
 
     fn node(&self) -> Value {
-        let mut metadata = self.node.metadata.as_ref().map_or_else(|| json!({}), object);
+        let mut metadata = self.metadata.clone();
         metadata["MESHSTORE_SECRETS_DIR"] = json!(self.dir);
         json!({ "id": self.node.id, "cluster": self.node.cluster, "metadata": metadata })
     }
@@ -121,7 +118,7 @@ impl Bootstrap<'_> {
                         "tls_certificate_sds_secret_configs": [self.secret(CERTIFICATE)],
                         "combined_validation_context": {
                             "default_validation_context": { "match_typed_subject_alt_names": names },
-                            "validation_context_sds_secret_config": self.secret(ROOTS),
+                            "validation_context_sds_secret_config": self.secret(ROOTS_SECRET),
                         },
                     },
                 },
@@ -138,19 +135,4 @@ impl Bootstrap<'_> {
 
 fn socket(host: &str, port: u16) -> Value {
     json!({ "socket_address": { "address": host, "port_value": port } })
-}
-
-fn object(object: &pb::Struct) -> Value {
-    object.fields.iter().map(|(name, field)| (name.clone(), value(field))).collect()
-}
-
-fn value(field: &pb::Value) -> Value {
-    match &field.kind {
-        None | Some(Kind::NullValue(_)) => Value::Null,
-        Some(Kind::BoolValue(value)) => json!(value),
-        Some(Kind::NumberValue(value)) => json!(value),
-        Some(Kind::StringValue(value)) => json!(value),
-        Some(Kind::StructValue(fields)) => object(fields),
-        Some(Kind::ListValue(list)) => list.values.iter().map(value).collect(),
-    }
 }

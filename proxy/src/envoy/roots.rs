@@ -16,9 +16,8 @@ use proto::{
     google::rpc,
 };
 use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
 use tonic::Status;
-use xds::MESH_ROOTS;
+use types::names::ROOTS_SECRET;
 
 use crate::{
     ads,
@@ -29,14 +28,11 @@ use crate::{
 /// Requests that wait to be sent. There is one for each response.
 const REQUESTS_QUEUE: usize = 4;
 
-/// Keeps the roots up to date until `stop`.
-pub(super) async fn follow(node: Node, trust: Trust, mut links: Links, stop: CancellationToken) {
-    while let Some(link) = stop.run_until_cancelled(links.next()).await {
-        let ended = tokio::select! {
-            () = stop.cancelled() => return,
-            () = link.lost.cancelled() => continue,
-            ended = receive(&node, &trust, &link) => ended,
-        };
+/// Keeps the roots up to date for ever.
+pub(super) async fn follow(node: Node, trust: Trust, mut links: Links) {
+    loop {
+        let link = links.next().await;
+        let Some(ended) = link.lost.run_until_cancelled(receive(&node, &trust, &link)).await else { continue };
         if let (Err(status), false) = (ended, link.has_expired()) {
             tracing::warn!(
                 error = net::call_error(&status),
@@ -52,7 +48,7 @@ async fn receive(node: &Node, trust: &Trust, link: &Link) -> Result<(), Status> 
     let first = DeltaDiscoveryRequest {
         node: Some(node.clone()),
         type_url: Secret::type_url(),
-        resource_names_subscribe: vec![MESH_ROOTS.to_owned()],
+        resource_names_subscribe: vec![ROOTS_SECRET.to_owned()],
         ..DeltaDiscoveryRequest::default()
     };
     let stuck = |_| Status::unavailable("the server does not read the proxy's requests");

@@ -4,28 +4,35 @@ use std::{sync::Arc, time::Instant};
 
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header, request::Parts};
 use http_body::Body;
+use types::names::BLOCK_ALL_ROUTE;
 use xds::{
     Action, Direct, Flags, Forward, GrpcWebCall, Malformed, Redirect, RequestRules, RequestView, Route, Routes, Target,
     is_grpc, normalize,
 };
 
 use super::{
-    body::{ClientBody, Meter, RequestBody, ResponseBody, Upload},
     connection::HttpConnection,
     exchange::{AttemptStats, Exchange, Outcome},
     filters, grpc_web,
     headers::{
-        client_at_edge, client_behind_proxies, join_cookies, mark_upgrade, set_forwarded, strip_hop_by_hop,
-        strip_internal, upgrade,
+        client_at_edge, client_behind_proxies, join_cookies, set_forwarded, strip_hop_by_hop, strip_internal, upgrade,
     },
     http2,
     layers::{self, Handle},
     mirror,
     reply::{Failure, direct_reply, plain},
     report::Report,
+    response_body::ResponseBody,
     rewrite::{Rewrite, rewrite_response},
 };
-use crate::{ads::Snapshot, capture, telemetry::peer_metadata, upstream::Cluster};
+use crate::{
+    body::{ClientBody, Meter, RequestBody, Upload},
+    capture,
+    snapshot::Snapshot,
+    telemetry::peer_metadata,
+    upstream::Cluster,
+    websocket::mark_upgrade,
+};
 
 const UPSTREAM_TIME: &str = "x-envoy-upstream-service-time";
 
@@ -206,7 +213,7 @@ async fn act(
 
 /// The body of a direct response. Istio's route for hosts that may not be reached has none: it gets a text.
 fn answer_text(route: &Route, direct: &Direct, head: &Parts) -> bytes::Bytes {
-    if !direct.body.is_empty() || &*route.name != "block_all" {
+    if !direct.body.is_empty() || &*route.name != BLOCK_ALL_ROUTE {
         return direct.body.clone();
     }
     let host = head.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();

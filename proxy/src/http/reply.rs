@@ -1,11 +1,13 @@
 //! Responses from the proxy itself, with Envoy's texts.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use xds::{Answer, Flags};
 
-use super::body::{BodyFault, ResponseBody};
-use crate::{resolve::HostFailure, upstream::ConnectFailure};
+use super::response_body::ResponseBody;
+use crate::{body::BodyFault, resolve::HostFailure, upstream::ConnectFailure};
 
 /// In a response from a sidecar: its workload did not get the request, because its port is closed.
 pub(crate) const WORKLOAD_CLOSED: HeaderName = HeaderName::from_static("x-meshstore-workload-closed");
@@ -18,7 +20,7 @@ pub(crate) enum Failure {
     NoCluster(StatusCode),
     NoHealthy,
     Overflow,
-    Connect(ConnectFailure),
+    Connect(Arc<ConnectFailure>),
     /// The connection closed before the request was sent.
     Unsent,
     RefusedStream,
@@ -81,7 +83,9 @@ impl Failure {
             Self::NoCluster(status) => (*status, Bytes::new()),
             Self::NoHealthy => unavailable("no healthy upstream".to_owned()),
             Self::Overflow => unavailable(format!("{RESET}overflow")),
-            Self::Connect(ConnectFailure::Timeout) => unavailable(format!("{RESET}connection timeout")),
+            Self::Connect(failure) if matches!(**failure, ConnectFailure::Timeout) => {
+                unavailable(format!("{RESET}connection timeout"))
+            }
             Self::Connect(_) => unavailable(format!("{RESET}remote connection failure")),
             Self::Unsent | Self::Reset => unavailable(format!("{RESET}connection termination")),
             Self::RefusedStream => unavailable(format!("{RESET}remote refused stream reset")),
@@ -108,7 +112,7 @@ impl Failure {
             None => plain(status, text),
         };
         match self {
-            Self::Connect(ConnectFailure::ClosedHere(_)) => {
+            Self::Connect(failure) if matches!(**failure, ConnectFailure::ClosedHere(_)) => {
                 response.headers_mut().insert(WORKLOAD_CLOSED, HeaderValue::from_static("1"));
             }
             Self::Filter(answer) => replace(response.headers_mut(), &answer.headers, grpc.is_some()),

@@ -17,25 +17,20 @@ mod schedule;
 mod trust;
 
 use std::{
+    convert::Infallible,
     io,
     path::PathBuf,
     time::{Duration, Instant, SystemTime},
 };
 
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
-use tls::{Credentials, CredentialsError, Svid};
+use tasks::Backoff;
+use tls::{Credentials, CredentialsError, Svid, Validity};
 use tokio_rustls::rustls::pki_types::CertificateDer;
-use tokio_util::sync::CancellationToken;
 use tonic::Code;
 use types::{DateTime, SpiffeId};
 
-pub use self::host::host_credentials;
 use self::request::Issued;
-pub(crate) use self::{
-    request::{Proof, request},
-    schedule::Schedule,
-    trust::{REVOCATIONS_FILE, ROOTS_FILE, Trust},
-};
 use crate::{
     servers::{Servers, ServersUnreachable},
     settings::Config,
@@ -43,12 +38,21 @@ use crate::{
     telemetry::Gauges,
 };
 
+pub use self::host::host_credentials;
+pub(crate) use self::{
+    request::{Proof, request},
+    schedule::Schedule,
+    trust::{REVOCATIONS_FILE, ROOTS_FILE, Trust},
+};
+
 /// Key and chain, PEM, in one file so that they change together.
 pub(crate) const IDENTITY_FILE: &str = "identity.pem";
 /// The key of the first certificate, PEM, until that has arrived.
 const FIRST_KEY_FILE: &str = "first.key";
-/// First and longest wait between attempts.
-pub(crate) const BACK_OFF: (Duration, Duration) = (Duration::from_millis(500), Duration::from_mins(1));
+/// The longest wait between attempts.
+const WAIT_MAX: Duration = Duration::from_mins(1);
+/// The waits between attempts.
+pub(crate) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), WAIT_MAX);
 /// Within this time, all workloads replace the certificates of an earlier authority.
 const REPLACEMENT: Duration = Duration::from_secs(10);
 
@@ -186,32 +190,24 @@ impl Identity {
         self.config.spiffe_id(&self.credentials.trust_domain())
     }
 
-    /// Requests the first certificate unless there is one, and repeats that until it succeeds or until `stop`.
+    /// Requests the first certificate unless there is one, and repeats that until it succeeds.
     ///
     /// # Errors
     /// [`IdentityError`] if no further attempt can succeed.
-    pub(crate) async fn ensure(
-        &self,
-        servers: &Servers,
-        gauges: &Gauges,
-        stop: &CancellationToken,
-    ) -> Result<(), IdentityError> {
+    pub(crate) async fn ensure(&self, servers: &Servers, gauges: &Gauges) -> Result<(), IdentityError> {
         if self.credentials.svid().is_some() {
             return Ok(());
         }
         if let Some(host) = &self.config.host {
             let servers = Servers::load(&servers.all(), host, self.dir.clone())?;
-            return self.obtain(&servers, &new_key()?, Proof::Program(&[]), gauges, stop).await;
+            return self.obtain(&servers, &new_key()?, Proof::Program(&[]), gauges).await;
         }
         let Some(token) = &self.config.token else {
             return Err(IdentityError::NoToken { dir: self.dir.path().to_owned(), id: Box::new(self.id()) });
         };
         let key = self.first_key()?;
-        self.obtain(servers, &key, Proof::Token(token), gauges, stop).await?;
-        if self.credentials.svid().is_some() {
-            self.dir.remove(FIRST_KEY_FILE)?;
-        }
-        Ok(())
+        self.obtain(servers, &key, Proof::Token(token), gauges).await?;
+        Ok(self.dir.remove(FIRST_KEY_FILE)?)
     }
 
     /// The key for the first certificate. It survives a restart, since the server issues a token's certificate for one key.
@@ -225,26 +221,18 @@ impl Identity {
         Ok(key)
     }
 
-    /// Renews the certificate at half of its lifetime, and when another authority issues, until `stop`.
+    /// Renews the certificate at half of its lifetime, and when another authority issues.
     ///
     /// # Errors
     /// [`IdentityError`] if the certificate was revoked, and the join token brings no other.
-    pub(crate) async fn renew(
-        self,
-        servers: &Servers,
-        gauges: &Gauges,
-        stop: CancellationToken,
-    ) -> Result<(), IdentityError> {
-        let Some(svid) = self.credentials.svid() else { return Ok(()) };
-        let mut schedule = Schedule::saved(svid.validity(), SystemTime::now());
+    pub(crate) async fn renew(self, servers: &Servers, gauges: &Gauges) -> Result<Infallible, IdentityError> {
+        let mut schedule = Schedule::saved(self.validity()?, SystemTime::now());
         let (mut was_told, mut replaced_for) = (false, None);
         loop {
             tokio::select! {
-                () = stop.cancelled() => return Ok(()),
                 () = self.revoked() => {
-                    self.join_again(servers, gauges, &stop).await?;
-                    let Some(svid) = self.credentials.svid() else { return Ok(()) };
-                    schedule = Schedule::saved(svid.validity(), SystemTime::now());
+                    self.join_again(servers, gauges).await?;
+                    schedule = Schedule::saved(self.validity()?, SystemTime::now());
                     continue;
                 }
                 () = schedule.due() => {}
@@ -254,30 +242,30 @@ impl Identity {
             let expired = self.credentials.svid().is_none_or(|svid| svid.validity().not_after <= SystemTime::now());
             let proof = self.config.token.as_ref().filter(|_| expired).map_or(Proof::Certificate, Proof::Token);
             let renewed = match new_key() {
-                Ok(key) => self.obtain(servers, &key, proof, gauges, &stop).await,
+                Ok(key) => self.obtain(servers, &key, proof, gauges).await,
                 Err(error) => Err(error.into()),
             };
-            if stop.is_cancelled() {
-                return Ok(());
-            }
+
             if let Err(error) = renewed {
                 if self.credentials.is_revoked() {
                     continue;
                 }
                 tracing::error!(%error, "cannot renew the certificate");
-                if stop.run_until_cancelled(tokio::time::sleep(BACK_OFF.1)).await.is_none() {
-                    return Ok(());
-                }
+                tokio::time::sleep(WAIT_MAX).await;
                 continue;
             }
-            let Some(svid) = self.credentials.svid() else { return Ok(()) };
-            schedule = Schedule::arrived(svid.validity(), SystemTime::now(), Instant::now(), Some(&schedule));
+            schedule = Schedule::arrived(self.validity()?, SystemTime::now(), Instant::now(), Some(&schedule));
             if schedule.is_clock_ahead() && !std::mem::replace(&mut was_told, true) {
                 tracing::warn!(
                     "this host's clock is hours ahead of the mesh's: check its time zone and its time server"
                 );
             }
         }
+    }
+
+    /// That of the certificate. Only a revocation takes the certificate away.
+    fn validity(&self) -> Result<Validity, IdentityError> {
+        self.credentials.svid().map(|svid| svid.validity()).ok_or(IdentityError::Revoked)
     }
 
     /// Waits until another authority issues than that of this certificate, and then for a random time, so that not all workloads
@@ -302,12 +290,7 @@ impl Identity {
     }
 
     /// Replaces the revoked certificate. That takes a new join token.
-    async fn join_again(
-        &self,
-        servers: &Servers,
-        gauges: &Gauges,
-        stop: &CancellationToken,
-    ) -> Result<(), IdentityError> {
+    async fn join_again(&self, servers: &Servers, gauges: &Gauges) -> Result<(), IdentityError> {
         tracing::error!("the certificate of this proxy was revoked, so that it needs a new join token");
         // The servers refuse a connection on which it is shown.
         self.credentials.forget_svid();
@@ -316,7 +299,7 @@ impl Identity {
             // The host would get another certificate at once, and the revocation would have no effect.
             return Err(IdentityError::Revoked);
         }
-        self.ensure(servers, gauges, stop).await
+        self.ensure(servers, gauges).await
     }
 
     /// The root of the authority that issues now, if another one has issued this certificate. The mesh sends this root first.
@@ -325,7 +308,7 @@ impl Identity {
         bundle.roots().first().filter(|root| !svid.is_issued_under(root)).cloned()
     }
 
-    /// Requests a certificate until there is one, or until `stop`.
+    /// Requests a certificate until there is one.
     ///
     /// # Errors
     /// [`IdentityError`] if the token or the host is refused.
@@ -335,12 +318,10 @@ impl Identity {
         key: &KeyPair,
         proof: Proof<'_>,
         gauges: &Gauges,
-        stop: &CancellationToken,
     ) -> Result<(), IdentityError> {
-        let mut wait = BACK_OFF.0;
+        let mut backoff = BACKOFF;
         loop {
-            let Some(result) = stop.run_until_cancelled(self.attempt(servers, key, proof)).await else { return Ok(()) };
-            let Err(error) = result else {
+            let Err(error) = self.attempt(servers, key, proof).await else {
                 gauges.certificates_issued.add();
                 return Ok(());
             };
@@ -361,21 +342,13 @@ impl Identity {
                 return Err(error);
             }
             tracing::warn!(%error, "no certificate, trying again");
-            let jittered = wait.mul_f64(0.5 + rand::random::<f64>() / 2.0);
-            if stop.run_until_cancelled(tokio::time::sleep(jittered)).await.is_none() {
-                return Ok(());
-            }
-            wait = (wait * 2).min(BACK_OFF.1);
+            backoff.sleep().await;
         }
     }
 
     async fn attempt(&self, servers: &Servers, key: &KeyPair, proof: Proof<'_>) -> Result<(), IdentityError> {
         let expected = self.id();
         let issued = request(servers, &expected, key, proof).await?;
-        if *issued.svid.id() != expected {
-            let (issued, expected) = (Box::new(issued.svid.id().clone()), Box::new(expected));
-            return Err(IdentityError::OtherIdentity { issued, expected });
-        }
         let not_after = DateTime::from(issued.svid.validity().not_after).rfc3339();
         self.trust.add(issued.root.as_bytes())?;
         self.credentials.replace_svid(&issued.svid)?;

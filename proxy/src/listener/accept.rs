@@ -23,12 +23,7 @@ use super::{
     proxy_protocol,
     serve::Admitted,
 };
-use crate::{
-    capture::Captured,
-    http::{self, Downstream},
-    upstream::Io,
-    worker::Shared,
-};
+use crate::{capture::Captured, downstream::Downstream, http, io::Io, worker::Shared};
 
 /// Wait after an accept that failed, for example for want of file descriptors.
 const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
@@ -37,6 +32,7 @@ const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
 pub(crate) struct Accept {
     pub(crate) shared: Arc<Shared>,
     pub(crate) worker: usize,
+
     pub(crate) current: Arc<ArcSwap<Generation>>,
     pub(crate) connections: TaskTracker,
     /// Cancelled when the listener accepts no more connections.

@@ -1,7 +1,7 @@
 //! Accepts connections.
 //!
 //! Owns: the listening sockets of every worker, and the configuration that new connections get.
-//! In:   the configured listeners, from `xds`.
+//! In:   the configured listeners, from `ads`.
 //! Out:  connections, to `http` and `tcp`.
 //!
 //! - A port that cannot be opened is tried again, less and less often. The failure is logged once and reported.
@@ -28,6 +28,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use socket2::{Domain, Socket, Type};
+use tasks::Backoff;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -35,6 +36,7 @@ use xds::{DownstreamTls, ListenerConfig};
 
 use self::tls_acceptor::tls_acceptor;
 use crate::{
+    capture::Captured,
     handover::Handover,
     settings::Config,
     telemetry::Part,
@@ -46,7 +48,7 @@ const BACKLOG: i32 = 1_024;
 /// With its address, the name under which the sockets of a listener are handed over.
 const HANDOVER_PREFIX: &str = "listener ";
 /// First and longest wait before the next attempt to open a port.
-const BIND_RETRY: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
+const BIND_RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
 
 /// One version of a listener's configuration, ready for use.
 pub(crate) struct Generation {
@@ -76,13 +78,16 @@ struct OpenListener {
 struct FailedListener {
     address: SocketAddr,
     reason: String,
-    wait: Duration,
+    backoff: Backoff,
     next: Instant,
 }
 
 /// All listeners.
 pub(crate) struct Listeners {
     shared: Arc<Shared>,
+
+    /// Only if the workload is captured.
+    captured: Option<Arc<Captured>>,
     handover: Handover,
     /// The listener of the workload's outgoing connections.
     outbound: Option<SocketAddr>,
@@ -92,10 +97,17 @@ pub(crate) struct Listeners {
 }
 
 impl Listeners {
-    pub(crate) fn new(shared: Arc<Shared>, config: &Config) -> Self {
-        let (handover, outbound, has_program) =
-            (config.handover.clone(), config.outbound_listener(), config.program.is_some());
-        Self { shared, handover, outbound, has_program, open: HashMap::new(), failed: HashMap::new() }
+    pub(crate) fn new(shared: Arc<Shared>, captured: Option<Arc<Captured>>, config: &Config) -> Self {
+        Self {
+            shared,
+
+            captured,
+            handover: config.handover.clone(),
+            outbound: config.outbound_listener(),
+            has_program: config.program.is_some(),
+            open: HashMap::new(),
+            failed: HashMap::new(),
+        }
     }
 
     /// Opens, updates and closes sockets until they match the configured listeners. If a port could not be opened,
@@ -150,14 +162,15 @@ impl Listeners {
         if before.is_none_or(|before| before.reason != reason) {
             tracing::error!(listener = %config.name, %address, reason, "cannot listen, will try again");
         }
-        let wait = before.map_or(BIND_RETRY.0, |before| (before.wait * 2).min(BIND_RETRY.1));
-        self.failed.insert(config.name.clone(), FailedListener { address, reason, wait, next: now + wait });
+        let mut backoff = before.map_or(BIND_RETRY, |before| before.backoff.clone());
+        let next = now + backoff.next_delay();
+        self.failed.insert(config.name.clone(), FailedListener { address, reason, backoff, next });
     }
 
     fn open(&self, workers: &Workers, config: &Arc<ListenerConfig>) -> io::Result<OpenListener> {
         let is_outbound = self.outbound == Some(config.address);
         let is_lasting = is_outbound && self.has_program;
-        let captured = self.shared.captured.as_ref().filter(|_| is_outbound);
+        let captured = self.captured.as_ref().filter(|_| is_outbound);
         let sockets = match captured {
             Some(captured) => captured.listeners()?,
             None => {
@@ -176,16 +189,19 @@ impl Listeners {
             stop: CancellationToken::new(),
             is_lasting,
         };
+        let loops = self.shared.telemetry.supervisor.group(listener.stop.clone());
         for (index, worker, socket) in sockets {
             let accept = accept::Accept {
                 shared: self.shared.clone(),
                 worker: index,
+
                 current: listener.current.clone(),
                 connections: if is_lasting { TaskTracker::new() } else { worker.connections.clone() },
                 closed: listener.stop.clone(),
                 captured: captured.cloned(),
             };
-            worker.runtime.spawn(accept.run(socket));
+            let _entered = worker.runtime.enter();
+            loops.spawn_graceful("accept", accept.run(socket));
         }
         Ok(listener)
     }

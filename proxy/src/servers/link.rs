@@ -11,14 +11,15 @@ use std::{
 };
 
 use proto::mesh::{ServersRequest, workloads_client::WorkloadsClient};
-use tokio::{sync::watch, time::sleep};
+use tasks::{Backoff, TaskGroup};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use tonic::{Code, Status, transport::Channel};
+use tonic::{Status, transport::Channel};
 
 use super::{Connection, Servers};
 
 /// First and longest wait between attempts.
-const BACK_OFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 /// After a connection of this length, the next attempt does not wait.
 const STABLE: Duration = Duration::from_secs(2);
 /// How often a lasting failure is logged.
@@ -59,16 +60,16 @@ impl Links {
     }
 }
 
-/// Returns the connection, and the task that keeps it until `stop`.
-pub(crate) fn keep_connected(servers: Servers, stop: CancellationToken) -> (Links, impl Future<Output = ()> + Send) {
+/// Keeps a connection to one of the servers until `tasks` stop.
+pub(crate) fn keep_connected(servers: Servers, tasks: &TaskGroup) -> Links {
     let (publish, links) = watch::channel(None);
-    (Links(links), async move {
-        stop.run_until_cancelled(keep(&servers, &publish)).await;
-    })
+    tasks.spawn("control-plane-connection", async move { keep(&servers, &publish).await });
+    Links(links)
 }
 
 async fn keep(servers: &Servers, publish: &watch::Sender<Option<Link>>) {
-    let (mut wait, mut reported) = (BACK_OFF.0, None::<Instant>);
+    let mut backoff = BACKOFF;
+    let mut reported = None::<Instant>;
     loop {
         let started = Instant::now();
         match servers.connect().await {
@@ -84,11 +85,10 @@ async fn keep(servers: &Servers, publish: &watch::Sender<Option<Link>>) {
             }
         }
         if reported.is_none() && started.elapsed() > STABLE {
-            wait = BACK_OFF.0;
-            continue;
+            backoff.reset();
+        } else {
+            backoff.sleep().await;
         }
-        sleep(wait.mul_f64(0.5 + rand::random::<f64>() / 2.0)).await;
-        wait = (wait * 2).min(BACK_OFF.1);
     }
 }
 
@@ -117,8 +117,6 @@ async fn follow(servers: &Servers, connection: &Connection) -> Status {
     let opened = WorkloadsClient::new(connection.channel.clone()).servers(ServersRequest {}).await;
     let mut responses = match opened {
         Ok(response) => response.into_inner(),
-        // A member of release 0.2 does not know the others. The end of another stream tells that it is gone.
-        Err(status) if status.code() == Code::Unimplemented => std::future::pending().await,
         Err(status) => return status,
     };
     loop {

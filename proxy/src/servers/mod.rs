@@ -9,7 +9,6 @@
 //! - The member whose connection failed last is tried last.
 //! - A host name is resolved again for each attempt.
 
-mod address;
 mod link;
 
 use std::{
@@ -27,11 +26,11 @@ use rand::seq::SliceRandom;
 use tls::{Credentials, Expect};
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
+use types::SpiffeId;
 
-pub use address::ServerAddress;
+use crate::{settings::ServerAddress, state_dir::StateDir};
+
 pub(crate) use link::{Link, Links, keep_connected};
-
-use crate::{settings::server_id, state_dir::StateDir};
 
 /// The addresses of all members, one in each line.
 const FILE: &str = "servers";
@@ -83,7 +82,7 @@ impl Servers {
     pub(crate) fn load(configured: &[ServerAddress], credentials: &Credentials, dir: StateDir) -> io::Result<Self> {
         let saved = dir.read(FILE)?.unwrap_or_default();
         let learned = String::from_utf8_lossy(&saved).lines().filter_map(|line| line.parse().ok()).collect();
-        let expect = Expect::OneOf(vec![server_id(&credentials.trust_domain())]);
+        let expect = Expect::OneOf(vec![SpiffeId::server(credentials.trust_domain())]);
         Ok(Self(Arc::new(Inner {
             configured: configured.to_vec(),
             known: Mutex::new(Known { learned, failed: None }),

@@ -30,7 +30,7 @@ struct Totals {
 
 impl Telemetry {
     /// The edges with traffic since the last call.
-    pub(super) fn traffic_since_last(&self) -> Vec<ReportedEdge> {
+    pub(crate) fn traffic_since_last(&self) -> Vec<ReportedEdge> {
         let totals = self.edge_totals();
         let mut last = self.last_reported.lock();
         let changed = totals.iter().filter(|(ends, now)| last.0.get(ends) != Some(now));
@@ -41,6 +41,12 @@ impl Telemetry {
         let edges = edges.collect();
         last.0 = totals;
         edges
+    }
+
+    /// The names of the proxy's own workload.
+    pub(crate) fn own_party(&self) -> Party {
+        let own = &self.own;
+        party(&PeerLabels { workload: own.workload.clone(), principal: own.principal.clone(), ..PeerLabels::default() })
     }
 
     fn edge_totals(&self) -> HashMap<Ends, Totals> {
@@ -161,7 +167,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        settings::Limits,
+        settings::Config,
         telemetry::{Measured, OwnWorkload, TagsId, TcpKey},
     };
 
@@ -176,7 +182,7 @@ mod tests {
 
     #[test]
     fn a_report_has_the_traffic_since_the_last_one() {
-        let telemetry = Telemetry::new(OwnWorkload::default(), &Limits::default(), None).expect("there is no log");
+        let telemetry = Telemetry::new(OwnWorkload::default(), &Config::default()).expect("there is no log");
         let orders = telemetry.peer_labels(orders());
         let count = |status, grpc_status| {
             let key = RequestKey {
@@ -222,7 +228,7 @@ mod tests {
 
     #[test]
     fn connections_are_reported_when_they_open_and_when_they_close() {
-        let telemetry = Telemetry::new(OwnWorkload::default(), &Limits::default(), None).expect("there is no log");
+        let telemetry = Telemetry::new(OwnWorkload::default(), &Config::default()).expect("there is no log");
         let destination = telemetry.peer_labels(orders());
         let (direction, source) = (Direction::Outbound, PeerLabelsId::UNKNOWN);
         let key = TcpKey { direction, source, destination, flags: Flags::default(), tags: TagsId::default() };

@@ -1,6 +1,6 @@
-//! Metrics, access logs, traces, admin server, and reports to the server.
+//! Metrics, access logs and traces.
 //!
-//! Owns: counters, their labels, log lines, spans, and the admin server.
+//! Owns: counters, their labels, log lines, and spans.
 //! In:   one record for each request and connection, from the worker that served it.
 //! Out:  Istio's metrics in Prometheus' text format and log lines; to the server a report a second, spans, and the requests
 //!       that are logged or watched there.
@@ -11,7 +11,6 @@
 //! - A request that is neither logged nor watched nor traced is only counted.
 
 mod access_log;
-mod admin;
 mod dns_failures;
 mod edges;
 mod label_table;
@@ -20,12 +19,10 @@ mod outbox;
 mod peer_labels;
 pub(crate) mod peer_metadata;
 mod problems;
-mod reports;
 mod requests;
 mod tags;
 mod taps;
 mod trace;
-mod web_pages;
 
 use std::{
     io,
@@ -39,6 +36,7 @@ use http::HeaderValue;
 use parking_lot::Mutex;
 use prost::Message;
 use proto::{mesh::LoggedRequest, opentelemetry::trace::v1::Span};
+use tasks::Supervisor;
 use tokio::sync::Notify;
 use xds::{LogConfig, LogTarget, PeerLabels, Record, SpanTarget, Workload};
 
@@ -46,14 +44,12 @@ use self::{
     access_log::LogFiles, dns_failures::DnsFailures, edges::LastReported, label_table::LabelTable, metrics::Shard,
     outbox::Outbox, tags::Tags, taps::Taps,
 };
-use crate::settings::{AccessLogTarget, Limits};
+use crate::settings::Config;
 
-pub(crate) use admin::{Admin, AdminState};
 pub(crate) use dns_failures::DnsFailure;
 pub(crate) use metrics::{Gauges, Measured, RequestKey, RequestProtocol, TcpKey};
 pub(crate) use peer_labels::{OwnWorkload, PeerLabelsId};
 pub(crate) use problems::{Part, Problems};
-pub(crate) use reports::Reporter;
 pub(crate) use tags::TagsId;
 pub(crate) use trace::{SentSpans, Trace, trace_of};
 
@@ -71,31 +67,36 @@ pub(crate) struct Telemetry {
     logged: Outbox<LoggedRequest>,
     /// For the member.
     spans: Outbox<(Arc<SpanTarget>, Span)>,
-    dns_failures: DnsFailures,
+
+    pub(crate) dns_failures: DnsFailures,
     last_reported: Mutex<LastReported>,
     pub(crate) problems: Problems,
-    pub(crate) gauges: Gauges,
+    pub(crate) gauges: Arc<Gauges>,
+    /// The state of its tasks is a part of the metrics, of readiness and of the reports.
+    pub(crate) supervisor: Supervisor,
     /// A port of this host refused a connection, perhaps the workload's.
-    pub(crate) refused_locally: Notify,
+    pub(crate) refused_locally: Arc<Notify>,
 }
 
 impl Telemetry {
-    pub(crate) fn new(own: OwnWorkload, limits: &Limits, target: Option<&AccessLogTarget>) -> io::Result<Self> {
+    pub(crate) fn new(own: OwnWorkload, config: &Config) -> io::Result<Self> {
+        let limits = &config.limits;
         Ok(Self {
             own_metadata: peer_metadata::encode(&own.workload),
             own,
             peers: Mutex::new(LabelTable::new(PeerLabels::default(), limits.metric_label_sets_max)),
             tags: Mutex::new(LabelTable::new(Tags::default(), limits.metric_tag_values_max)),
             shards: (0..limits.worker_count()).map(|_| Mutex::default()).collect(),
-            logs: LogFiles::open(target, limits.access_log_queue, limits.access_log_files_max)?,
+            logs: LogFiles::open(config)?,
             taps: Taps::default(),
             logged: Outbox::new(limits.logged_requests_queue, LoggedRequest::encoded_len),
             spans: Outbox::new(limits.spans_queue, |(_, span)| span.encoded_len()),
             dns_failures: DnsFailures::default(),
             last_reported: Mutex::default(),
             problems: Problems::default(),
-            gauges: Gauges::default(),
-            refused_locally: Notify::new(),
+            gauges: Arc::default(),
+            supervisor: config.supervisor.clone(),
+            refused_locally: Arc::default(),
         })
     }
 

@@ -7,12 +7,12 @@ use std::{
 
 use futures_util::{Stream, stream};
 use proto::mesh::{LoggedRequest, LoggedRequests, Party, TapOrder, observe_client::ObserveClient};
-use tonic::{Code, Request, Status, metadata::MetadataValue};
+use tonic::{Request, Status, metadata::MetadataValue};
 use xds::{Direction, HttpRecord, PeerLabels, Record};
 
 use super::{Telemetry, edges::party};
 use crate::{
-    ads::node,
+    node::node,
     servers::{Link, Links},
     settings::Config,
 };
@@ -22,7 +22,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 impl Telemetry {
     /// Sends requests to the member that the proxy is connected to, and learns from it which ones are watched.
-    pub(super) async fn send_requests(self: &Arc<Self>, config: &Config, mut links: Links) {
+    pub(crate) async fn send_requests(self: &Arc<Self>, config: &Config, mut links: Links) {
         loop {
             let link = links.next().await;
             let node = node(config, config.address_towards(link.address)).id;
@@ -35,15 +35,8 @@ impl Telemetry {
 
     async fn send_to(self: &Arc<Self>, link: &Link, node: &str) {
         loop {
-            match self.exchange(link, node).await {
-                Err(status) if status.code() == Code::Unimplemented => {
-                    tracing::debug!("the server is of an older release and takes no single requests");
-                    std::future::pending::<()>().await;
-                }
-                Err(status) => {
-                    tracing::debug!(error = net::call_error(&status), "sending requests to the server ended");
-                }
-                Ok(()) => {}
+            if let Err(status) = self.exchange(link, node).await {
+                tracing::debug!(error = net::call_error(&status), "sending requests to the server ended");
             }
             tokio::time::sleep(PAUSE).await;
         }

@@ -13,20 +13,25 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use tasks::Supervisor;
 use tls::Svid;
-use tokio::{sync::watch, time::sleep};
-use tokio_util::task::AbortOnDropHandle;
+use tokio::sync::watch;
+use tokio_util::sync::DropGuard;
 use tonic::Status;
 
 use super::{caller::Caller, entries::Entry};
 use crate::{
-    identity::{BACK_OFF, IdentityError, Proof, Schedule, new_key, request},
+    identity::{BACKOFF, IdentityError, Proof, Schedule, new_key, request},
     servers::Servers,
 };
+
+/// Attempts to get a certificate that no program waits for any more. They take about a minute.
+const UNUSED_ATTEMPTS: u32 = 7;
 
 /// The certificates.
 pub(super) struct Issued {
     servers: Servers,
+    supervisor: Supervisor,
     /// By the name of the entry.
     held: Mutex<BTreeMap<String, Arc<Held>>>,
     /// Told after each change of a certificate.
@@ -37,7 +42,7 @@ pub(super) struct Issued {
 pub(super) struct Held {
     entry: Entry,
     state: Arc<Mutex<State>>,
-    _renewing: AbortOnDropHandle<()>,
+    _renewing: DropGuard,
 }
 
 #[derive(Clone)]
@@ -66,8 +71,8 @@ fn has_expired(svid: &Svid) -> bool {
 }
 
 impl Issued {
-    pub(super) fn new(servers: Servers) -> Self {
-        Self { servers, held: Mutex::default(), changed: watch::Sender::new(()) }
+    pub(super) fn new(servers: Servers, supervisor: Supervisor) -> Self {
+        Self { servers, supervisor, held: Mutex::default(), changed: watch::Sender::new(()) }
     }
 
     pub(super) fn changes(&self) -> watch::Receiver<()> {
@@ -88,7 +93,7 @@ impl Issued {
             selectors: caller.selectors.clone(),
             state: state.clone(),
         };
-        let renewing = AbortOnDropHandle::new(tokio::spawn(renewal.run()));
+        let renewing = self.supervisor.spawn_guarded("program-certificate", move || renewal.clone().run());
         let new = Arc::new(Held { entry: entry.clone(), state, _renewing: renewing });
         held.insert(entry.name.clone(), new.clone());
         new
@@ -106,6 +111,7 @@ impl Issued {
 }
 
 /// Keeps one certificate valid.
+#[derive(Clone)]
 struct Renewal {
     issued: Weak<Issued>,
     servers: Servers,
@@ -116,7 +122,9 @@ struct Renewal {
 
 impl Renewal {
     async fn run(self) {
-        let (mut schedule, mut wait) = (None::<Schedule>, BACK_OFF.0);
+        let mut schedule = None::<Schedule>;
+        let mut backoff = BACKOFF;
+        let mut failures = 0_u32;
         loop {
             match self.request().await {
                 Ok(svid) => {
@@ -125,36 +133,34 @@ impl Renewal {
                     let next = Schedule::arrived(validity, now, Instant::now(), schedule.as_ref());
                     self.publish(State::Ready(svid));
                     next.due().await;
-                    (schedule, wait) = (Some(next), BACK_OFF.0);
+                    schedule = Some(next);
+                    failures = 0;
+                    backoff.reset();
                 }
                 Err(error) => {
                     tracing::warn!(%error, entry = self.entry.name, "no certificate for a program, trying again");
                     let is_valid = matches!(&*self.state.lock(), State::Ready(svid) if !has_expired(svid));
                     // The first member asked may not know a new entry yet.
-                    if !is_valid && wait > BACK_OFF.0 {
+                    if !is_valid && failures > 0 {
                         self.publish(State::Failed(Status::unavailable(error.to_string())));
                     }
-                    sleep(wait.mul_f64(0.5 + rand::random::<f64>() / 2.0)).await;
-                    wait = (wait * 2).min(BACK_OFF.1);
-                    if wait < BACK_OFF.1 {
+                    backoff.sleep().await;
+                    failures = failures.saturating_add(1);
+                    if failures < UNUSED_ATTEMPTS {
                         continue;
                     }
                 }
             }
             if self.issued.upgrade().is_none_or(|issued| issued.forget_unused(&self.entry.name)) {
-                return;
+                // Dropping the certificate ends this task.
+                return std::future::pending().await;
             }
         }
     }
 
     async fn request(&self) -> Result<Svid, IdentityError> {
         let key = new_key()?;
-        let svid = request(&self.servers, &self.entry.identity, &key, Proof::Program(&self.selectors)).await?.svid;
-        if *svid.id() != self.entry.identity {
-            let (issued, expected) = (Box::new(svid.id().clone()), Box::new(self.entry.identity.clone()));
-            return Err(IdentityError::OtherIdentity { issued, expected });
-        }
-        Ok(svid)
+        Ok(request(&self.servers, &self.entry.identity, &key, Proof::Program(&self.selectors)).await?.svid)
     }
 
     fn publish(&self, state: State) {

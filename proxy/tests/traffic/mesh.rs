@@ -293,6 +293,11 @@ impl Proxy {
         self.task.await.unwrap().unwrap();
     }
 
+    /// Waits until the proxy ends by itself.
+    pub(crate) async fn failure(self) -> proxy::ProxyError {
+        self.task.await.unwrap().unwrap_err()
+    }
+
     pub(crate) async fn metrics(&self) -> String {
         get(self.admin, "/metrics", &[]).await.unwrap().body
     }
@@ -480,7 +485,8 @@ impl Workloads for Face {
         &self,
         _: Request<RegistrationEntriesRequest>,
     ) -> Result<Response<Self::RegistrationEntriesStream>, Status> {
-        Err(Status::unimplemented("no program has an identity here"))
+        let none = futures_util::stream::iter([Ok(RegistrationEntriesResponse::default())]);
+        Ok(Response::new(Box::pin(none.chain(futures_util::stream::pending()))))
     }
 
     type ProbesStream = Pin<Box<dyn Stream<Item = Result<ProbesResponse, Status>> + Send>>;

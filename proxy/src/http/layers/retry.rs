@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use tower::Layer;
 use xds::{Flags, RetryPolicy};
 
 use super::Handle;
@@ -14,16 +13,7 @@ use crate::{
     upstream::Permit,
 };
 
-pub(crate) struct RetryLayer;
-
-pub(crate) struct WithRetry<S>(S);
-
-impl<S> Layer<S> for RetryLayer {
-    type Service = WithRetry<S>;
-    fn layer(&self, inner: S) -> WithRetry<S> {
-        WithRetry(inner)
-    }
-}
+pub(crate) struct WithRetry<S>(pub(super) S);
 
 impl<S: Handle> Handle for WithRetry<S> {
     async fn handle(&self, exchange: &mut Exchange) -> Outcome {
@@ -61,7 +51,7 @@ impl<S: Handle> Handle for WithRetry<S> {
     }
 }
 
-/// A random wait up to `bound`.
+/// A random wait up to `bound`. This is Envoy's full jitter, which route policies promise; `tasks::Backoff` waits half at least.
 fn jittered(bound: Duration) -> Duration {
     bound.mul_f64(rand::random())
 }

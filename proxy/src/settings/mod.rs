@@ -1,19 +1,27 @@
 //! The settings of a proxy. `Default` is the only place that holds default values.
 
+mod health_check;
+mod server_address;
+
 use std::{
     collections::BTreeMap,
     fmt, fs, io,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener as StdListener, UdpSocket as StdUdpSocket},
+    os::fd::OwnedFd,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 
+use tasks::Supervisor;
 use tls::Credentials;
+use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use types::{Namespace, ServiceAccount, SpiffeId, TrustDomain};
 
-use crate::{capture::Capture, handover::Handover, health::HealthCheck, servers::ServerAddress};
+use crate::handover::Handover;
+
+pub use self::{health_check::HealthCheck, server_address::ServerAddress};
 
 /// The kind of proxy. It decides which configuration the server sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,6 +116,21 @@ pub struct Program {
     pub ended: CancellationToken,
 }
 
+/// Asks for a TCP socket that was made in the program's network.
+pub type SocketRequest = oneshot::Sender<OwnedFd>;
+
+/// The sockets by which a proxy serves a captured program. They do not block.
+#[derive(Debug)]
+pub struct Capture {
+    /// Listeners to which the kernel redirects the program's outgoing connections. Their port is
+    /// [`Config::http_outbound`].
+    pub connections: Vec<StdListener>,
+    /// The sockets of the program's DNS server.
+    pub dns: (StdUdpSocket, StdListener),
+    /// Gives sockets for connections to a program that has a network of its own.
+    pub sockets: Option<mpsc::Sender<SocketRequest>>,
+}
+
 /// The settings of one proxy.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -149,6 +172,9 @@ pub struct Config {
     pub program: Option<Program>,
     /// The proxy cancels it as soon as it serves.
     pub ready: CancellationToken,
+    /// Watches the proxy's long-running tasks. The caller may add its own: they count for `/ready` and the metrics, and a fatal
+    /// failure stops the proxy. Default a new one.
+    pub supervisor: Supervisor,
     /// The files of a predecessor, and those for a successor. Default none.
     pub handover: Handover,
     /// For a gateway: how many proxies, such as a load balancer, are in front of it and tell the client's address in
@@ -192,6 +218,7 @@ impl Default for Config {
             capture: None,
             program: None,
             ready: CancellationToken::new(),
+            supervisor: Supervisor::default(),
             handover: Handover::default(),
             trusted_proxies: None,
             state_dir: PathBuf::from("meshstore-proxy"),
@@ -207,7 +234,7 @@ impl Default for Config {
 
 impl Config {
     /// With this label, the server creates a missing Service for an `app` that has the name of its service account.
-    pub const CREATE_SERVICE: &str = "meshstore.io/create-service";
+    pub const CREATE_SERVICE: &str = types::names::CREATE_SERVICE_LABEL;
 
     pub(crate) fn asks_for_service(&self) -> bool {
         self.labels.contains_key(Self::CREATE_SERVICE)
@@ -243,15 +270,6 @@ impl Config {
         let found = self.address.or_else(inbound).or_else(|| net::own_address(server).ok());
         found.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
     }
-}
-
-/// The SPIFFE ID that the server must prove.
-pub(crate) fn server_id(trust_domain: &TrustDomain) -> SpiffeId {
-    SpiffeId::new(
-        trust_domain.clone(),
-        Namespace::parse("meshstore-system").expect("a valid namespace"),
-        ServiceAccount::parse("server").expect("a valid service account"),
-    )
 }
 
 types::limits! {
@@ -414,6 +432,5 @@ mod tests {
         let trust_domain = TrustDomain::parse("cluster.local").expect("valid");
         let own = Config::default().spiffe_id(&trust_domain);
         assert_eq!(own.to_string(), "spiffe://cluster.local/ns/default/sa/default");
-        assert_eq!(server_id(&trust_domain).to_string(), "spiffe://cluster.local/ns/meshstore-system/sa/server");
     }
 }

@@ -1,8 +1,10 @@
 //! The admin server: readiness, metrics, configuration and certificates, for operators and Prometheus.
 //!
 //! - It changes nothing, and shows neither keys nor tokens.
-//! - Web pages get no answer: see [`web_pages`](super::web_pages).
+//! - Web pages get no answer: see [`web_pages`].
 //! - Idle connections do not keep others waiting.
+
+mod web_pages;
 
 use std::{
     io,
@@ -22,9 +24,10 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use types::prometheus::Page;
 
-use super::{SharedFlag, metrics::TextFormat, web_pages::is_from_web_page};
-use crate::{ads::Resources, handover::Handover, worker::Shared};
+use self::web_pages::is_from_web_page;
+use crate::{ads::Resources, handover::Handover, telemetry::SharedFlag, worker::Shared};
 
 const CONNECTIONS_MAX: usize = 64;
 /// Time for a request's head to arrive, also for the next one on a connection.
@@ -107,8 +110,7 @@ impl AdminState {
             return text(StatusCode::METHOD_NOT_ALLOWED, "text/plain", "only GET is supported\n");
         }
         match request.uri().path() {
-            "/ready" if self.ready.get() => text(StatusCode::OK, "text/plain", "LIVE\n"),
-            "/ready" => text(StatusCode::SERVICE_UNAVAILABLE, "text/plain", "PRE_INITIALIZING\n"),
+            "/ready" => self.readiness(),
             "/metrics" | "/stats/prometheus" => self.metrics(request.headers()),
             "/config_dump" => json_reply(&self.config_dump()),
             "/certs" => json_reply(&self.certs()),
@@ -116,20 +118,28 @@ impl AdminState {
         }
     }
 
-    /// Prometheus asks for `OpenMetrics`. Programs that do not say what they accept get it, too, as from earlier releases.
+    /// Not ready before the configuration serves, while the proxy stops, and while one of its tasks is down.
+    fn readiness(&self) -> Reply {
+        let down = self.shared.telemetry.supervisor.down();
+        let reason = match (down.is_empty(), self.ready.get()) {
+            (true, true) => return text(StatusCode::OK, "text/plain", "LIVE\n"),
+            (true, false) => "PRE_INITIALIZING\n".to_owned(),
+            (false, _) => format!("tasks are down: {}\n", down.join(", ")),
+        };
+        text(StatusCode::SERVICE_UNAVAILABLE, "text/plain", reason)
+    }
+
+    /// Prometheus asks for `OpenMetrics`. Programs that do not say what they accept get it, too.
     fn metrics(&self, headers: &HeaderMap) -> Reply {
         let is_open = |accepted: &HeaderValue| {
             memchr::memmem::find(accepted.as_bytes(), b"application/openmetrics-text").is_some()
         };
-        let (format, kind) = if headers.get(ACCEPT).is_none_or(is_open) {
-            (TextFormat::OpenMetrics, "application/openmetrics-text; version=1.0.0; charset=utf-8")
+        let (page, kind) = if headers.get(ACCEPT).is_none_or(is_open) {
+            (Page::open_metrics(), "application/openmetrics-text; version=1.0.0; charset=utf-8")
         } else {
-            (TextFormat::Prometheus, "text/plain; version=0.0.4; charset=utf-8")
+            (Page::default(), "text/plain; version=0.0.4; charset=utf-8")
         };
-        match self.shared.telemetry.render(format) {
-            Ok(metrics) => text(StatusCode::OK, kind, metrics),
-            Err(_) => text(StatusCode::INTERNAL_SERVER_ERROR, "text/plain", "cannot format the metrics\n"),
-        }
+        text(StatusCode::OK, kind, self.shared.telemetry.render(page))
     }
 
     fn config_dump(&self) -> Value {

@@ -5,6 +5,9 @@
 //!   does a listener for its route tables and secrets. A cluster that a serving route table or listener names stays
 //!   until they are replaced, even if it was removed.
 
+mod on_demand;
+mod resource_type;
+
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     sync::Arc,
@@ -13,18 +16,21 @@ use std::{
 
 use proto::{envoy::config::endpoint::v3::ClusterLoadAssignment, google::protobuf::Any};
 use tokio::sync::Notify;
+use types::names::{ClusterName, ROOTS_SECRET};
 use xds::{
-    ClusterConfig, Discovery, EndpointConfig, Invalid, ListenerConfig, MESH_ROOTS, RouteTable, Secret, SecretContent,
-    endpoints, unpack,
+    ClusterConfig, Discovery, EndpointConfig, Invalid, ListenerConfig, RouteTable, Secret, SecretContent, endpoints,
+    unpack,
 };
 
-use super::{
-    ResourceType,
-    on_demand::{LoadedHosts, SubscribedHosts, host_of_table},
-};
+use self::on_demand::{LoadedHosts, SubscribedHosts};
 use crate::{
     resolve::Names,
     upstream::{Cluster, ClusterBuilder},
+};
+
+pub(crate) use self::{
+    on_demand::{AwaitedHosts, host_of_authority, host_of_table},
+    resource_type::{RESOURCE_TYPES, ResourceType},
 };
 
 /// What connections and requests use.
@@ -34,7 +40,14 @@ pub(crate) struct Snapshot {
     pub(crate) routes: HashMap<Arc<str>, Arc<RouteTable>>,
     pub(crate) secrets: HashMap<Arc<str>, SecretContent>,
     /// `None` if the proxy has all hosts that it can call.
-    pub(super) loaded: Option<LoadedHosts>,
+    loaded: Option<LoadedHosts>,
+}
+
+impl Snapshot {
+    /// The hosts of all outbound clusters. A host with several ports or subsets occurs several times.
+    pub(crate) fn hosts(&self) -> impl Iterator<Item = &str> {
+        self.clusters.keys().filter_map(|name| ClusterName::parse(name)?.host())
+    }
 }
 
 /// Accepted resources of one type by name, and when each was accepted.
@@ -57,12 +70,12 @@ pub(crate) struct SnapshotBuilder {
     names: Names,
     /// How long one resource waits for another.
     warming: Duration,
-    pub(super) clusters: Accepted<ClusterConfig>,
-    pub(super) endpoints: BTreeMap<Arc<str>, Arc<Vec<EndpointConfig>>>,
-    pub(super) routes: Accepted<RouteTable>,
-    pub(super) listeners: Accepted<ListenerConfig>,
-    pub(super) secrets: HashMap<Arc<str>, SecretContent>,
-    pub(super) hosts: SubscribedHosts,
+    clusters: Accepted<ClusterConfig>,
+    endpoints: BTreeMap<Arc<str>, Arc<Vec<EndpointConfig>>>,
+    routes: Accepted<RouteTable>,
+    listeners: Accepted<ListenerConfig>,
+    secrets: HashMap<Arc<str>, SecretContent>,
+    pub(crate) hosts: SubscribedHosts,
     /// The last snapshot and its listeners.
     current: Arc<Snapshot>,
     current_listeners: BTreeMap<Arc<str>, Arc<ListenerConfig>>,
@@ -111,7 +124,7 @@ impl SnapshotBuilder {
         (resource_type.remove)(self, name);
     }
 
-    pub(super) fn accept_cluster(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), Refused> {
+    fn accept_cluster(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), Refused> {
         let config = ClusterConfig::compile(unpack(any)?)?;
         same_name(name, &config.name)?;
         self.given_up.remove(&config.name);
@@ -120,25 +133,25 @@ impl SnapshotBuilder {
     }
 
     /// The inbound ports of the workload that no Service uses.
-    pub(crate) fn unserved_ports(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn unserved_ports(&self) -> impl Iterator<Item = u16> {
         self.clusters.values().filter_map(|(config, _)| config.unserved_port())
     }
 
-    pub(super) fn accept_endpoints(&mut self, name: &str, any: &Any, _now: Instant) -> Result<(), Refused> {
+    fn accept_endpoints(&mut self, name: &str, any: &Any, _now: Instant) -> Result<(), Refused> {
         let wire: ClusterLoadAssignment = unpack(any)?;
         same_name(name, &wire.cluster_name)?;
         self.endpoints.insert(name.into(), Arc::new(endpoints(wire)?));
         Ok(())
     }
 
-    pub(super) fn accept_listener(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), Refused> {
+    fn accept_listener(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), Refused> {
         let config = ListenerConfig::compile(unpack(any)?)?;
         same_name(name, &config.name)?;
         self.listeners.insert(config.name.clone(), (Arc::new(config), now));
         Ok(())
     }
 
-    pub(super) fn accept_routes(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), Refused> {
+    fn accept_routes(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), Refused> {
         let earlier = self.routes.get(name).map(|(table, _)| &**table);
         let mut table = RouteTable::compile(unpack(any)?, earlier)?;
         same_name(name, &table.name)?;
@@ -151,7 +164,7 @@ impl SnapshotBuilder {
         if refused.is_empty() { Ok(()) } else { Err(Refused::Parts(refused)) }
     }
 
-    pub(super) fn accept_secret(&mut self, name: &str, any: &Any, _now: Instant) -> Result<(), Refused> {
+    fn accept_secret(&mut self, name: &str, any: &Any, _now: Instant) -> Result<(), Refused> {
         let secret = Secret::compile(unpack(any)?)?;
         same_name(name, &secret.name)?;
         self.secrets.insert(secret.name, secret.content);
@@ -159,7 +172,7 @@ impl SnapshotBuilder {
     }
 
     /// The load assignments that accepted clusters refer to.
-    pub(super) fn endpoint_names(&self) -> HashSet<Arc<str>> {
+    fn endpoint_names(&self) -> HashSet<Arc<str>> {
         let name = |config: &ClusterConfig| match &config.discovery {
             Discovery::Eds(name) => Some(name.clone()),
             Discovery::Static(_) | Discovery::Dns(_) | Discovery::Requested(_) => None,
@@ -168,20 +181,20 @@ impl SnapshotBuilder {
     }
 
     /// The route tables that accepted listeners refer to, and those of the hosts that the workload calls.
-    pub(super) fn route_names(&self) -> HashSet<Arc<str>> {
+    fn route_names(&self) -> HashSet<Arc<str>> {
         self.listeners.values().flat_map(|(config, _)| config.route_names()).chain(self.hosts.tables()).collect()
     }
 
     /// Ends the subscriptions to hosts whose routes have not arrived.
-    pub(super) fn forget_unanswered_hosts(&mut self) {
+    pub(crate) fn forget_unanswered_hosts(&mut self) {
         self.hosts.retain(|table| self.routes.contains_key(table));
     }
 
     /// The roots of the mesh, and the secrets that accepted listeners and clusters refer to.
-    pub(super) fn secret_names(&self) -> HashSet<Arc<str>> {
+    fn secret_names(&self) -> HashSet<Arc<str>> {
         let referred = self.listeners.values().flat_map(|(config, _)| config.secret_names());
         let of_clusters = self.clusters.values().flat_map(|(config, _)| config.secret_names().cloned());
-        referred.chain(of_clusters).chain([MESH_ROOTS.into()]).collect()
+        referred.chain(of_clusters).chain([ROOTS_SECRET.into()]).collect()
     }
 
     /// Notified when DNS has found other endpoints. Build again then.
