@@ -4,13 +4,12 @@
 //!
 //! - All processes are this same binary. The demo uses only public command lines, the public API, and the files of
 //!   `examples/`.
-//! - No child process outlives the demo, however it ends: see [`exit_with_parent`].
+//! - No child process outlives the demo, however it ends: see [`tasks::exit_with_parent`].
 
 mod admin_client;
 mod apps;
 mod bookinfo;
 mod examples;
-pub(crate) mod exit_with_parent;
 mod http;
 mod light_traffic;
 mod processes;

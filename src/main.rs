@@ -11,7 +11,6 @@ mod host_capture;
 mod member;
 mod open_files;
 mod run;
-mod systemd;
 mod upgrade;
 
 use std::process::ExitCode;
@@ -19,6 +18,6 @@ use std::process::ExitCode;
 #[tokio::main]
 async fn main() -> ExitCode {
     open_files::allow_as_many_as_possible();
-    demo::exit_with_parent::watch();
+    tasks::exit_with_parent::watch();
     cli::run().await
 }

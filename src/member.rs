@@ -32,8 +32,8 @@ use std::{
 use anyhow::{Context, anyhow, bail};
 use dashboard::DashboardSite;
 use dispatch::Services;
-use sd_notify::NotifyState;
 use server::{GrpcService, HttpAccess, HttpEndpoints, Member, PeerPort, member_ca_keys};
+use tasks::systemd::{self, NotifyState};
 use tls::{Policy, Security, web::ServerFiles};
 use tokio::{
     task::{AbortHandle, JoinSet},
@@ -175,14 +175,14 @@ pub(crate) async fn run(settings: Settings, stop: CancellationToken) -> anyhow::
     } else {
         info!("mesh port is closed: to run a mesh, stop this server and run 'meshstore cluster bootstrap'");
     }
-    crate::systemd::notify(NotifyState::Ready);
+    systemd::notify(NotifyState::Ready);
     let outcome = tokio::select! {
         () = stop.cancelled() => Ok(()),
         failure = member.fatal() => Err(failure.into()),
         ended = listeners.join_next() => listener_failed(ended),
     };
     // New connections are refused and streams end. Other requests are finished, as long as the store runs.
-    crate::systemd::notify(NotifyState::Stopping);
+    systemd::notify(NotifyState::Stopping);
     stop.cancel();
     member.end_streams();
     let peers = peer_listeners.len();

@@ -15,18 +15,17 @@ use std::{
 use anyhow::{Context, bail};
 use proxy::{Handover, NamedFiles};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
-use sd_notify::NotifyState;
+use tasks::{
+    exit_with_parent,
+    systemd::{self, NotifyState},
+};
 use tokio::{
     process::{Child, Command},
     signal::unix::{Signal, SignalKind, signal},
     time::timeout,
 };
 
-use crate::{
-    demo::exit_with_parent,
-    fd_passing::{FILES_MAX, receive, send},
-    systemd,
-};
+use crate::fd_passing::{FILES_MAX, receive, send};
 
 /// With this variable, standard input leads to a predecessor.
 const VARIABLE: &str = "MESHSTORE_UPGRADE";

@@ -16,9 +16,8 @@ use std::{
 
 use anyhow::{Context, bail};
 use rustix::process::{Pid, Signal, kill_process};
+use tasks::exit_with_parent;
 use tokio::process::{Child, ChildStdin, Command};
-
-use super::exit_with_parent;
 
 /// Longest orderly stop.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);

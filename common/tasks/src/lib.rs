@@ -2,12 +2,15 @@
 //!
 //! Owns: the [`Supervisor`] of a process, which knows each task by name.
 //! Out:  the first fatal [`TaskFailure`], the tasks that are down for `/health`, and metrics.
+//!       The state of the whole process goes to [`systemd`].
 //!
 //! - A task that panics or returns early is restarted, or ends the process. It never just disappears.
 //! - Tasks of one connection or one request are not supervised: their owner closes what they served.
 
 mod backoff;
+pub mod exit_with_parent;
 mod supervisor;
+pub mod systemd;
 
 pub use backoff::Backoff;
 pub use supervisor::{Supervisor, TaskFailure, TaskGroup};

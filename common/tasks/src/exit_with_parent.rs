@@ -1,4 +1,4 @@
-//! Stops a child process of the demo when its parent ends, even by SIGKILL.
+//! Stops a child process when its parent ends, even by SIGKILL.
 //!
 //! The parent holds a pipe to the child's standard input and never writes to it. When the parent ends, the kernel closes
 //! the pipe. The child reads the end of the file, and sends itself SIGTERM for an orderly stop.
@@ -10,14 +10,14 @@ use std::{io::Read, thread, time::Duration};
 use rustix::process::{Signal, getpid, kill_process};
 
 /// The environment variable that turns this on.
-pub(crate) const VARIABLE: &str = "MESHSTORE_EXIT_WITH_PARENT";
+pub const VARIABLE: &str = "MESHSTORE_EXIT_WITH_PARENT";
 /// Its only value: the pipe is standard input.
-pub(crate) const STDIN: &str = "stdin";
+pub const STDIN: &str = "stdin";
 /// Longest orderly stop after the parent has ended. Then the process exits at once.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Watches the parent from a thread, if the environment asks for it. `main` calls this first.
-pub(crate) fn watch() {
+pub fn watch() {
     if std::env::var(VARIABLE).is_ok_and(|value| value == STDIN) {
         thread::spawn(wait_for_parent_exit);
     }

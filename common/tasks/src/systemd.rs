@@ -1,9 +1,9 @@
 //! What a process tells systemd, if that has started it in a unit of `Type=notify`.
 
-use sd_notify::NotifyState;
+pub use sd_notify::NotifyState;
 
 /// Reports the state. Without systemd it does nothing.
-pub(crate) fn notify(state: NotifyState<'_>) {
+pub fn notify(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
         tracing::warn!(%error, "cannot notify systemd");
     }
