@@ -30,7 +30,8 @@ mod server;
 mod signals;
 mod token;
 
-use crate::{demo, run::Part};
+use crate::demo;
+use capture::Part;
 use clap::{
     CommandFactory, FromArgMatches, Parser,
     error::{ContextKind, ContextValue, ErrorKind},

@@ -9,7 +9,8 @@ use super::{
     signals,
     token::label,
 };
-use crate::{allocator, host_capture::Rules, upgrade::Upgrades};
+use crate::allocator;
+use capture::{Rules, Upgrades};
 use control::federation::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, GATEWAY_PORT_NAME};
 use proxy::{AccessLogTarget, Config, HealthCheck, InboundPort, JoinToken, Role, ServerAddress, TcpOutbound};
 use std::{

@@ -1,12 +1,8 @@
 //! `run`: a program in the mesh, unchanged.
 
-mod own_port;
 mod service;
 
-use self::{
-    own_port::OwnPort,
-    service::{Port, default_ports, service_ports},
-};
+use self::service::{Port, default_ports, service_ports};
 use super::{
     failure::{Exit, Failure, chain},
     host::{self, HostDir, JoinedHost},
@@ -16,10 +12,8 @@ use super::{
     proxy::{ask_for_service, by_token},
     token::label,
 };
-use crate::{
-    allocator,
-    run::{self, Network},
-};
+use crate::allocator;
+use capture::{Network, OwnPort};
 use proxy::{Config, HealthCheck, InboundPort, JoinToken, Limits, ServerAddress};
 use rand::RngExt;
 use std::{
@@ -166,7 +160,7 @@ impl Args {
             ..admission
         };
         let variables = if is_apart { Vec::new() } else { proxy_variables(http_outbound) };
-        let status = Box::pin(host::renewing(host, run::run(config, &self.command, network, &variables))).await;
+        let status = Box::pin(host::renewing(host, capture::run(config, &self.command, network, &variables))).await;
         match status.map_err(|error| Failure::new(Exit::Error, chain(error.as_ref())))? {
             Some(status) if status.success() => Ok(()),
             // As in a shell.

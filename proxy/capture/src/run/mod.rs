@@ -24,15 +24,13 @@ use rustix::process::Signal;
 use tokio::{process::Child, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::keeper::{PROGRAMS, feed};
+pub use self::network::Network;
 use self::signals::Signals;
-pub(crate) use self::{
-    keeper::{PROGRAMS, feed},
-    network::Network,
-};
 
 /// The processes that `meshstore run` starts besides the program.
 #[derive(Debug, clap::Subcommand)]
-pub(crate) enum Part {
+pub enum Part {
     /// Keeps the network of a program
     Keeper(keeper::Args),
     /// Becomes the program
@@ -40,7 +38,8 @@ pub(crate) enum Part {
 }
 
 impl Part {
-    pub(crate) fn run(self) -> anyhow::Result<()> {
+    /// Does the work of this process.
+    pub fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Keeper(args) => keeper::run(&args),
             Self::Program(args) => Err(program::run(&args)),
@@ -53,7 +52,7 @@ impl Part {
 ///
 /// # Errors
 /// The proxy or the program cannot run, or the proxy has ended before the program.
-pub(crate) async fn run(
+pub async fn run(
     mut config: Config,
     command: &[OsString],
     mut network: Option<Network>,

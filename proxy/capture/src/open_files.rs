@@ -9,7 +9,7 @@ static INITIAL: OnceLock<Option<u64>> = OnceLock::new();
 
 /// Raises the number to what the system allows. Many systems start a program with 1024, for the sake of programs that use
 /// `select`, and let it ask for more.
-pub(crate) fn allow_as_many_as_possible() {
+pub fn allow_as_many_as_possible() {
     let limit = getrlimit(Resource::Nofile);
     INITIAL.get_or_init(|| limit.current);
     // If it fails, the old limit goes on.

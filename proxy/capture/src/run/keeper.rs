@@ -49,7 +49,7 @@ const RULES: &str = "table inet meshstore {
 
 /// What the network needs to know.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub struct Args {
     /// The program's namespace in the mesh
     #[arg(long)]
     namespace: String,

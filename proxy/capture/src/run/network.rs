@@ -36,7 +36,7 @@ const OUTSIDE_V6: &str = "[2001:db8::1]:9";
 
 /// A network without a link to the outside. Its keeper removes it when this process ends.
 #[derive(Debug)]
-pub(crate) struct Network {
+pub struct Network {
     keeper: Child,
     /// The other end of the keeper's standard input.
     socket: Arc<OwnedFd>,
@@ -52,7 +52,7 @@ impl Network {
     ///
     /// # Errors
     /// Why this system cannot do it, and what would help.
-    pub(crate) async fn open(namespace: &Namespace, workers: usize) -> anyhow::Result<Self> {
+    pub async fn open(namespace: &Namespace, workers: usize) -> anyhow::Result<Self> {
         if rustix::process::geteuid().is_root()
             && let Ok(network) = Self::start(namespace, workers, false).await
         {
@@ -94,15 +94,15 @@ impl Network {
     }
 
     /// The sockets for the proxy.
-    pub(crate) fn capture(&self) -> Arc<Capture> {
+    pub fn capture(&self) -> Arc<Capture> {
         self.capture.clone()
     }
 
     /// The port in the network where the proxy gets the program's connections.
-    pub(crate) const PORT: u16 = keeper::PORT;
+    pub const PORT: u16 = keeper::PORT;
 
     /// A folder in memory, which only this process has. It ends with the process.
-    pub(crate) fn folder(&self) -> PathBuf {
+    pub fn folder(&self) -> PathBuf {
         PathBuf::from(format!("/proc/self/fd/{}/proxy", self.folder.as_raw_fd()))
     }
 

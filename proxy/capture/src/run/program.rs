@@ -11,7 +11,7 @@ use crate::open_files;
 
 /// Becomes the program, in the network where this process is.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub struct Args {
     /// The program's folder
     #[arg(long)]
     folder: Option<PathBuf>,

@@ -13,15 +13,16 @@ use std::{
 const ATTEMPTS: usize = 16;
 
 /// A port that the proxy of this process will open. Until the end of the process, no other command takes it.
-pub(super) struct OwnPort {
-    pub(super) number: u16,
+pub struct OwnPort {
+    /// The port.
+    pub number: u16,
     /// Its name says so. The system removes it with the process.
     _reservation: UnixListener,
 }
 
 impl OwnPort {
     /// The wanted port if it is free, or else any free one.
-    pub(super) fn find(bind: Ipv4Addr, wanted: Option<u16>) -> io::Result<Self> {
+    pub fn find(bind: Ipv4Addr, wanted: Option<u16>) -> io::Result<Self> {
         let candidates = wanted.into_iter().chain([0; ATTEMPTS]);
         let mut last = io::ErrorKind::AddrInUse.into();
         for port in candidates {

@@ -32,7 +32,7 @@ struct Outbound {
 }
 
 /// The rules that lead a service's connections to its proxy.
-pub(crate) struct Rules {
+pub struct Rules {
     table: String,
     /// A command of `nft`, in one line.
     command: String,
@@ -43,7 +43,7 @@ impl Rules {
     ///
     /// # Errors
     /// The user is unknown, a port is taken, or the system would not accept the rules.
-    pub(crate) fn prepare(config: &mut Config, ports: &[u16], user: Option<&str>) -> anyhow::Result<Self> {
+    pub fn prepare(config: &mut Config, ports: &[u16], user: Option<&str>) -> anyhow::Result<Self> {
         let inbound: Vec<_> = ports.iter().map(|port| (*port, inbound_port(config, *port))).collect();
         let outbound = user.map(|user| open_outbound(config, user)).transpose()?;
         let chains = chains(&inbound, outbound.as_ref());
@@ -55,7 +55,7 @@ impl Rules {
     }
 
     /// Redirects the connections for as long as the returned pipe is open. Blocks for some milliseconds.
-    pub(crate) fn install(&self) -> io::Result<ChildStdin> {
+    pub fn install(&self) -> io::Result<ChildStdin> {
         let (answers, output) = io::pipe()?;
         // In a process group of its own, Ctrl-C does not reach it.
         let mut nft = Command::new("nft")

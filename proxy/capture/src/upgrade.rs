@@ -36,8 +36,9 @@ const READY: &str = "ready";
 const READY_DEADLINE: Duration = Duration::from_secs(30);
 
 /// This process between its predecessor and its successor.
-pub(crate) struct Upgrades {
-    pub(crate) handover: Handover,
+pub struct Upgrades {
+    /// The open files of the proxy, by name.
+    pub handover: Handover,
     has_predecessor: bool,
     /// Found at the start: once the file is replaced, the system no longer tells its path.
     binary: PathBuf,
@@ -46,7 +47,7 @@ pub(crate) struct Upgrades {
 
 impl Upgrades {
     /// Takes the files of the predecessor, if there is one.
-    pub(crate) fn open() -> anyhow::Result<Self> {
+    pub fn open() -> anyhow::Result<Self> {
         let has_predecessor = env::var_os(VARIABLE).is_some();
         let inherited = if has_predecessor { inherit()? } else { NamedFiles::new() };
         // The command's own path may be a link that leads to the next release later.
@@ -57,14 +58,14 @@ impl Upgrades {
     }
 
     /// Answers each signal with the reason why this proxy cannot be replaced.
-    pub(crate) async fn refuse(mut self, reason: &str) {
+    pub async fn refuse(mut self, reason: &str) {
         while self.requests.recv().await.is_some() {
             tracing::error!(reason, "no upgrade: restart the proxy instead");
         }
     }
 
     /// Announces that the proxy serves. Then follows the signal, until it is replaced.
-    pub(crate) async fn run(mut self) {
+    pub async fn run(mut self) {
         if !self.has_predecessor {
             systemd::notify(NotifyState::Ready);
         } else if let Err(error) = send(io::stdin(), READY, &[]) {
