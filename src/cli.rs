@@ -30,7 +30,7 @@ mod server;
 mod signals;
 mod token;
 
-use crate::demo;
+use crate::browser;
 use capture::Part;
 use clap::{
     CommandFactory, FromArgMatches, Parser,
@@ -169,7 +169,7 @@ fn print_parse_error(error: &clap::Error) -> ExitCode {
 
 async fn execute(cli: Cli) -> Result<(), Failure> {
     match cli.command {
-        Command::Demo(arguments) => demo::run(arguments).await.map_err(failed),
+        Command::Demo(arguments) => Ok(demo::run(arguments, browser::open).await?),
         Command::Server(arguments) => Box::pin(arguments.run()).await,
         Command::Run(arguments) => Box::pin(arguments.run()).await,
         Command::Invite(arguments) => arguments.run().await,
@@ -185,11 +185,6 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
         Command::Version => print_version(),
         Command::Completion { shell } => print_completion(shell),
     }
-}
-
-/// The failure for an error of a crate, with all its causes.
-fn failed(error: anyhow::Error) -> Failure {
-    error.into()
 }
 
 fn print_version() -> Result<(), Failure> {

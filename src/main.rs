@@ -4,7 +4,6 @@ mod allocator;
 mod bootstrap;
 mod browser;
 mod cli;
-mod demo;
 mod host_address;
 mod member;
 

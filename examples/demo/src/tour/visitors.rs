@@ -12,7 +12,7 @@ use anyhow::{Context, ensure};
 use futures_util::{StreamExt, stream};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 
-use crate::demo::http::{Call, Client, HttpError, HttpResponse};
+use crate::http::{Call, Client, HttpError, HttpResponse};
 
 /// Concurrent visits.
 const AT_ONCE: usize = 8;

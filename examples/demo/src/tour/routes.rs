@@ -9,7 +9,7 @@ use super::{
     report::Row,
     visitors::{Session, Stars, Visitors},
 };
-use crate::demo::{
+use crate::{
     apps::{App, Version},
     bookinfo::Bookinfo,
     examples::{self, Example},

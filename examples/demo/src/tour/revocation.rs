@@ -21,7 +21,7 @@ use super::{
     traffic::during,
     visitors::{Visitors, Visits},
 };
-use crate::demo::{
+use crate::{
     apps::{App, Version},
     bookinfo::Bookinfo,
     terminal::milliseconds,

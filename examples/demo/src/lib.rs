@@ -33,7 +33,6 @@ use anyhow::{Context, bail};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::{bookinfo::Bookinfo, terminal::Terminal};
-use crate::browser;
 
 /// Runs a demo mesh on this machine: a server, a gateway, and Istio's Bookinfo services with their sidecars
 #[derive(Debug, clap::Args)]
@@ -44,7 +43,7 @@ use crate::browser;
   meshstore demo --tour --port 0
   meshstore demo --clusters 2"
 )]
-pub(crate) struct Args {
+pub struct Args {
     #[command(subcommand)]
     part: Option<Part>,
     /// Port of the web page on 127.0.0.1; 0 for any free port
@@ -65,6 +64,9 @@ pub(crate) struct Args {
     /// New or empty folder for data, credentials and logs, which is kept [default: a temporary folder]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
+    /// Shows the dashboard, unless `--no-open` is given.
+    #[arg(skip)]
+    open: Option<fn(&str)>,
 }
 
 /// Processes that the demo starts.
@@ -75,14 +77,14 @@ enum Part {
     App(apps::Args),
 }
 
-/// Runs the demo, or one of its apps.
+/// Runs the demo, or one of its apps. `open` shows a URL in a browser.
 ///
 /// # Errors
 /// If a process did not start or ended by itself, or a step of the tour failed.
-pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
+pub async fn run(args: Args, open: fn(&str)) -> anyhow::Result<()> {
     match args.part {
         Some(Part::App(app)) => apps::run(app).await,
-        None => demo(args).await,
+        None => demo(Args { open: Some(open).filter(|_| !args.no_open), ..args }).await,
     }
 }
 
@@ -120,8 +122,8 @@ async fn show(bookinfo: &mut Bookinfo, terminal: Terminal, args: &Args) -> anyho
     }
     print_dashboard(bookinfo, terminal, !args.no_visitors);
     print_suggestions(bookinfo, terminal);
-    if !args.no_open {
-        browser::open(&dashboard_url(bookinfo));
+    if let Some(open) = args.open {
+        open(&dashboard_url(bookinfo));
     }
     let page = bookinfo.topology.page;
     let visitors =

@@ -12,7 +12,7 @@ use anyhow::{Context, anyhow};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use serde_json::Value;
 
-use crate::demo::{
+use crate::{
     http::{Call, Client, HttpResponse},
     topology::Pod,
 };

@@ -5,7 +5,7 @@ use super::{
     traffic::during,
     visitors::{Visitors, Visits},
 };
-use crate::demo::{
+use crate::{
     apps::App,
     bookinfo::{Bookinfo, eventually},
     topology::WORKLOADS,

@@ -8,7 +8,7 @@ use super::{
     traffic::{Visited, during},
     visitors::{Visitors, Visits},
 };
-use crate::demo::{bookinfo::Bookinfo, examples, terminal::milliseconds};
+use crate::{bookinfo::Bookinfo, examples, terminal::milliseconds};
 
 /// Measurements of the restart.
 #[derive(Clone, Copy, Debug)]

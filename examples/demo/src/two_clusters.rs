@@ -15,7 +15,6 @@ use super::{
     terminal::Terminal,
     tour,
 };
-use crate::browser;
 
 const EAST: &str = "east";
 pub(super) const WEST: &str = "west";
@@ -46,8 +45,8 @@ async fn show(east: &mut Bookinfo, west: &mut Bookinfo, terminal: Terminal, args
         return Ok(());
     }
     print_suggestions([(EAST, east), (WEST, west)], terminal);
-    if !args.no_open {
-        browser::open(&dashboard_url(east));
+    if let Some(open) = args.open {
+        open(&dashboard_url(east));
     }
     tokio::select! {
         ended = light_traffic::visit(east.topology.page), if !args.no_visitors => ended,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use comfy_table::{Cell, Color, ContentArrangement, Table, presets::UTF8_BORDERS_ONLY};
 
-use crate::demo::terminal::{Terminal, milliseconds};
+use crate::terminal::{Terminal, milliseconds};
 
 /// The result of a step.
 #[derive(Clone, Debug)]

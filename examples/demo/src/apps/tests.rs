@@ -7,7 +7,7 @@ use http::{HeaderMap, HeaderValue, Uri, header};
 use serde_json::Value;
 
 use super::*;
-use crate::demo::http::{Call, Client, HttpResponse};
+use crate::http::{Call, Client, HttpResponse};
 
 /// Routes requests by `Host`, and records host and user of each.
 #[derive(Debug)]

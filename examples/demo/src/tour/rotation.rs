@@ -7,7 +7,7 @@ use super::{
     traffic::during,
     visitors::{Visitors, Visits},
 };
-use crate::demo::{bookinfo::Bookinfo, terminal::milliseconds};
+use crate::{bookinfo::Bookinfo, terminal::milliseconds};
 
 /// All workloads get certificates of another authority, and then the earlier root is trusted no more. No visit may fail meanwhile.
 pub(super) async fn under_traffic(bookinfo: &mut Bookinfo, visitors: &Visitors) -> anyhow::Result<Row> {

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, time::Duration};
 use http::{HeaderMap, StatusCode};
 use serde_json::Value;
 
-use crate::demo::http::{Call, Client, HttpError};
+use crate::http::{Call, Client, HttpError};
 
 /// The port of every Bookinfo service.
 const SERVICE_PORT: u16 = 9080;

@@ -9,7 +9,7 @@ use super::{
     metrics::{self, Sample},
     report::Row,
 };
-use crate::demo::{
+use crate::{
     apps::App,
     bookinfo::Bookinfo,
     http::{Call, Client, HttpError},

@@ -24,7 +24,7 @@ use tokio_rustls::{
 };
 
 use super::report::Row;
-use crate::demo::{
+use crate::{
     bookinfo::{Bookinfo, eventually},
     http::{Call, Client},
 };

@@ -3,7 +3,7 @@
 use http::StatusCode;
 
 use super::{propagation::Probe, report::Row};
-use crate::demo::{
+use crate::{
     apps::{App, Version},
     bookinfo::Bookinfo,
     http::Client,
