@@ -10,10 +10,6 @@
 
 #[path = "../../tests/end_to_end/attacks/caller.rs"]
 mod caller;
-#[allow(dead_code, unused_imports, reason = "the tests' own harness, of which this uses a part")]
-#[expect(clippy::unwrap_used, clippy::panic, clippy::print_stderr, reason = "a harness fails by panicking")]
-#[path = "../../tests/harness/mod.rs"]
-mod harness;
 mod workload;
 
 use std::time::{Duration, Instant};

@@ -3,6 +3,7 @@
 use std::{fs, time::Duration};
 
 use futures_util::{StreamExt, stream};
+use harness::Mesh;
 use proto::{
     envoy::{
         config::core::v3::Node,
@@ -20,8 +21,6 @@ use tonic::{
     Request,
     transport::{Channel, Endpoint},
 };
-
-use crate::harness::Mesh;
 
 /// Names in a message of 4 MB, which gRPC servers accept by default.
 const NAMES: usize = 40_000;

@@ -10,14 +10,12 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
+use harness::{Process, free_port, peer_certificates};
 use proto::etcdserverpb::{MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
-use crate::{
-    client::Client,
-    harness::{Process, free_port, peer_certificates},
-};
+use crate::client::Client;
 
 /// Members of a cluster.
 pub(crate) const MEMBERS: usize = 3;

@@ -19,10 +19,6 @@ mod client;
 mod cluster;
 #[path = "../store/grpc.rs"]
 mod grpc;
-#[allow(dead_code, unused_imports, reason = "the tests' own harness, of which this uses a part")]
-#[expect(clippy::unwrap_used, clippy::panic, clippy::print_stderr, reason = "a harness fails by panicking")]
-#[path = "../../tests/harness/mod.rs"]
-mod harness;
 
 use std::time::Duration;
 

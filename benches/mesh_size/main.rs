@@ -10,10 +10,6 @@
 #![expect(clippy::print_stdout, reason = "a benchmark prints what it measured")]
 #![expect(clippy::unwrap_used, reason = "the tests' harness fails by panicking")]
 
-#[allow(dead_code, unused_imports, reason = "the tests' own harness, of which this uses a part")]
-#[expect(clippy::panic, clippy::print_stderr, reason = "a harness fails by panicking")]
-#[path = "../../tests/harness/mod.rs"]
-mod harness;
 #[path = "../../tests/end_to_end/envoy/identity.rs"]
 mod identity;
 #[expect(dead_code, reason = "the tests use the rest")]
@@ -44,7 +40,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 #[derive(Debug, Parser)]
 struct Args {
     /// The meshstore binary to measure.
-    #[arg(long, default_value = harness::MESHSTORE)]
+    #[arg(long, default_value = harness::meshstore())]
     binary: PathBuf,
     /// Services of each mesh.
     #[arg(long, value_delimiter = ',', default_value = "100,1000,10000")]

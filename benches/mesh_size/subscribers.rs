@@ -6,6 +6,7 @@ use std::{
 };
 
 use anyhow::Context;
+use harness::Mesh;
 use prost::Name;
 use proto::{
     envoy::{
@@ -25,7 +26,7 @@ use tokio::{sync::mpsc, task::JoinSet, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::{CALLED, harness::Mesh, identity::obtain};
+use crate::{CALLED, identity::obtain};
 
 /// The service account of all subscribers.
 pub(crate) const ACCOUNT: &str = "subscriber";

@@ -16,10 +16,6 @@
 mod end_to_end {
     pub(crate) mod envoy;
 }
-#[allow(dead_code, unused_imports, reason = "the tests' own harness, of which this uses a part")]
-#[expect(clippy::unwrap_used, clippy::panic, clippy::print_stderr, reason = "a harness fails by panicking")]
-#[path = "../../tests/harness/mod.rs"]
-mod harness;
 
 use std::{
     net::SocketAddr,

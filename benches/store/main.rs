@@ -22,10 +22,6 @@ mod client;
 mod cluster;
 mod echo;
 mod grpc;
-#[allow(dead_code, unused_imports, reason = "the tests' own harness, of which this uses a part")]
-#[expect(clippy::unwrap_used, clippy::panic, clippy::print_stderr, reason = "a harness fails by panicking")]
-#[path = "../../tests/harness/mod.rs"]
-mod harness;
 mod server;
 mod threads;
 mod watchers;

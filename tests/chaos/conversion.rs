@@ -4,9 +4,8 @@ use client::{
     Client, ClientError, Comparison, Delete, DeleteResponse, Event as ClientEvent, Get, GetResponse, Op, OpResponse,
     Put, PutResponse, Txn,
 };
+use history::{Answer, Change, Compare, Event, KeyValue, Keys, Outcome, Request, Response, Target};
 use types::{KeyRange, LeaseId, Revision};
-
-use crate::history::{Answer, Change, Compare, Event, KeyValue, Keys, Outcome, Request, Response, Target};
 
 /// Sends a request and returns its outcome.
 pub(crate) async fn send(client: &Client, request: &Request) -> Outcome {

@@ -3,12 +3,9 @@
 use std::time::Duration;
 
 use client::Get;
+use harness::{eventually, quick_or_long};
 
-use crate::{
-    harness::{eventually, quick_or_long},
-    run::Run,
-    strace::SyncFault,
-};
+use crate::{run::Run, strace::SyncFault};
 
 /// Much longer than an election takes.
 const STALL: Duration = Duration::from_secs(30);

@@ -3,13 +3,10 @@
 use std::{fs::File, io::Write, path::Path};
 
 use client::{AlarmKind, Client, Config, Get, Put};
+use harness::{Server, eventually, free_port};
+use history::Outcome;
 
-use crate::{
-    harness::{Server, eventually, free_port},
-    history::Outcome,
-    run::Run,
-    volume::Volume,
-};
+use crate::{run::Run, volume::Volume};
 
 const DISK_BYTES: u64 = 400 << 20;
 

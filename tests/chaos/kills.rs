@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
+use harness::{eventually, quick_or_long};
 use rand::RngExt;
 
 use crate::{
-    harness::{eventually, quick_or_long},
     run::{Run, random_pause},
     strace::{self, has_strace},
 };

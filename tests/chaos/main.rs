@@ -25,11 +25,6 @@
 mod conversion;
 mod disk_errors;
 mod full_disk;
-#[path = "../harness/mod.rs"]
-#[expect(dead_code, unused_imports, reason = "other test programs use the rest")]
-mod harness;
-#[path = "../history/mod.rs"]
-mod history;
 mod kills;
 mod membership;
 mod network;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use harness::{eventually, quick_or_long};
 use rand::RngExt;
 
 use crate::{
-    harness::{eventually, quick_or_long},
     network::block,
     run::{Run, random_pause},
     strace::SyncFault,

@@ -5,10 +5,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use harness::{Namespaces, commands::run, quick_or_long};
 use rand::{RngExt, rngs::Xoshiro256PlusPlus};
 
 use crate::{
-    harness::{Namespaces, commands::run, quick_or_long},
     network::{block, break_connections},
     run::{Run, random_pause},
 };

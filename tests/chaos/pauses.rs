@@ -1,6 +1,8 @@
 //! Members that are paused and continue without noticing it.
 
-use crate::{harness::quick_or_long, run::Run};
+use harness::quick_or_long;
+
+use crate::run::Run;
 
 /// A leader that was paused for longer than an election must not answer a linearizable read with its old data. Clients
 /// have reads waiting at it while a new leader acknowledges writes.

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use harness::quick_or_long;
 use rand::RngExt;
 
 use crate::{
-    harness::quick_or_long,
     run::{Run, random_pause},
     volume::Volume,
 };

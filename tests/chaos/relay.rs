@@ -174,7 +174,7 @@ mod tests {
         let net = Network::new();
         net.set_process(0, Some(std::process::id()));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let listen = crate::harness::free_port();
+        let listen = harness::free_port();
         let relay = Relay::start(Arc::clone(&net), 1, listen, listener.local_addr().unwrap()).await.unwrap();
         let near = TcpStream::connect(listen).await.unwrap();
         let (far, _) = listener.accept().await.unwrap();

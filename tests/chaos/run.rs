@@ -16,6 +16,8 @@ use std::{
 
 use client::{Client, StatusResponse};
 use futures_util::future::join_all;
+use harness::{Cluster, Namespaces, certificates::peer_certificates_for, eventually, free_port, listening};
+use history::{History, Outcome, Recorder, Report, Request};
 use rand::{SeedableRng, rngs::Xoshiro256PlusPlus};
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -23,8 +25,6 @@ use tokio::task::JoinHandle;
 
 use crate::{
     conversion,
-    harness::{Cluster, Namespaces, certificates::peer_certificates_for, eventually, free_port, listening},
-    history::{self, History, Outcome, Recorder, Report, Request},
     network::Network,
     relay::Relay,
     watchers::Watchers,

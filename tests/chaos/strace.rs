@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use crate::harness::{
+use harness::{
     Requirement,
     commands::{or_skip, run},
     eventually, skip,

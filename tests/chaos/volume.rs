@@ -5,12 +5,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use tempfile::TempDir;
-
-use crate::harness::{
+use harness::{
     Requirement,
     commands::{or_skip, run},
 };
+use tempfile::TempDir;
 
 /// A mounted file system, unmounted when dropped.
 pub(crate) struct Volume {

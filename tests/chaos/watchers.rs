@@ -11,6 +11,8 @@ use std::{
 
 use client::{Client, Config, WatchOptions};
 use futures_util::StreamExt;
+use harness::eventually;
+use history::{Filter, Keys, Notification, Recorder, WatchSpec};
 use proto::etcdserverpb::{
     WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse, watch_client::WatchClient,
     watch_create_request::FilterType, watch_request::RequestUnion,
@@ -24,11 +26,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Endpoint;
 use types::{KeyRange, Revision};
 
-use crate::{
-    conversion,
-    harness::eventually,
-    history::{Filter, Keys, Notification, Recorder, WatchSpec},
-};
+use crate::conversion;
 
 /// Time before a broken watch is opened again.
 const PAUSE: Duration = Duration::from_millis(50);

@@ -10,14 +10,12 @@ use std::{
 };
 
 use client::{Client, Config};
+use harness::eventually;
+use history::{Answer, Compare, Keys, Outcome, Recorder, Request, Target};
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use tokio::task::JoinSet;
 
-use crate::{
-    conversion,
-    harness::eventually,
-    history::{Answer, Compare, Keys, Outcome, Recorder, Request, Target},
-};
+use crate::conversion;
 
 /// Few keys, so that clients conflict.
 const KEYS: usize = 12;

@@ -12,6 +12,7 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream};
+use harness::{Mesh, Server, eventually, free_port};
 use proto::etcdserverpb::{
     PutRequest, WatchCreateRequest, WatchRequest, kv_client::KvClient, watch_client::WatchClient,
     watch_request::RequestUnion,
@@ -22,7 +23,6 @@ use tokio::{net::TcpStream, time::timeout};
 use tonic::transport::Endpoint;
 
 use self::caller::{Caller, memory};
-use crate::harness::{Mesh, Server, eventually, free_port};
 
 /// The most memory that an attack may cost a server.
 const RISE_MAX_BYTES: u64 = 256 << 20;

@@ -14,6 +14,7 @@ mod tls_client;
 use std::{collections::BTreeMap, env, fs, net::SocketAddr, path::Path};
 
 use futures_util::{StreamExt, stream};
+use harness::{Mesh, eventually, free_port};
 
 use self::{
     backends::Backends,
@@ -21,10 +22,7 @@ use self::{
     exchange::exchange,
     outcome::Outcome,
 };
-use crate::{
-    envoy::{headers::start_proxy, program},
-    harness::{Mesh, eventually, free_port},
-};
+use crate::envoy::{headers::start_proxy, program};
 
 /// Cases that run at the same time.
 const PARALLEL: usize = 16;

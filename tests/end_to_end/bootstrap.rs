@@ -1,12 +1,11 @@
 //! `cluster bootstrap` on a store that has been used already.
 
 use client::{Client, Config, Put};
-
-use crate::harness::{MESHSTORE, Server};
+use harness::{Server, meshstore};
 
 async fn bootstrap(data: &str, folder: &str) -> (bool, String) {
     let words = ["cluster", "bootstrap", "--data-dir", data, "--credentials-dir", folder];
-    let output = tokio::process::Command::new(MESHSTORE).args(words).output().await.unwrap();
+    let output = tokio::process::Command::new(meshstore()).args(words).output().await.unwrap();
     (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
 

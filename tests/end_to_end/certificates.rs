@@ -4,10 +4,9 @@ mod kills;
 
 use std::{os::unix::fs::PermissionsExt, path::Path};
 
+use harness::{Mesh, eventually};
 use serde_json::Value;
 use tokio::process::Command;
-
-use crate::harness::{Mesh, eventually};
 
 async fn identity(mesh: &Mesh, words: &[&str]) -> String {
     mesh.command("identity", words).await.unwrap()
@@ -43,7 +42,7 @@ async fn an_outsider_can_verify_that_a_certificate_is_recorded() {
     // Without a server.
     let offline = ["--mesh-endpoint", "127.0.0.1:1", "--trust-bundle", &roots, "--proof", &proof];
     let verify = async |certificate: &str| {
-        let mut command = Command::new(crate::harness::MESHSTORE);
+        let mut command = Command::new(harness::meshstore());
         let output = command.args(["identity", "verify", certificate]).args(offline).output().await.unwrap();
         (output.status.success(), String::from_utf8(output.stderr).unwrap())
     };

@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use crate::harness::{MESHSTORE, Server};
+use harness::{Server, meshstore};
 
 const ETCDCTL: &str = "MESHSTORE_TEST_ETCDCTL";
 /// Most output lines that a test has not read yet.
@@ -65,7 +65,7 @@ impl Pair {
     }
 
     fn own(&self) -> Command {
-        let mut command = Command::new(MESHSTORE);
+        let mut command = Command::new(meshstore());
         command.env("ETCDCTL_ENDPOINTS", self.ours.endpoint());
         command
     }
@@ -456,7 +456,7 @@ async fn watches_are_started_by_lines_of_input() {
 async fn both_command_lines_respect_the_same_lock() {
     let server = Server::start().await;
     let own = || {
-        let mut command = Command::new(MESHSTORE);
+        let mut command = Command::new(meshstore());
         command.env("ETCDCTL_ENDPOINTS", server.endpoint());
         command
     };
@@ -484,7 +484,7 @@ async fn both_command_lines_respect_the_same_lock() {
 async fn election_observers_see_the_leader() {
     let server = Server::start().await;
     let own = || {
-        let mut command = Command::new(MESHSTORE);
+        let mut command = Command::new(meshstore());
         command.env("ETCDCTL_ENDPOINTS", server.endpoint());
         command
     };

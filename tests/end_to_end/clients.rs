@@ -4,7 +4,7 @@ mod in_rust;
 
 use std::{env, path::PathBuf, process::Command};
 
-use crate::harness::Server;
+use harness::Server;
 
 #[tokio::test]
 async fn aetcd_works() {

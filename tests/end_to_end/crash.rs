@@ -10,8 +10,7 @@ use std::{
 };
 
 use client::{Client, Config, Get, Put};
-
-use crate::harness::{Server, eventually, quick_or_long};
+use harness::{Server, eventually, quick_or_long};
 
 const WRITERS: usize = 64;
 /// Acknowledged puts before each kill, and after the last one.

@@ -2,15 +2,13 @@
 
 use std::net::SocketAddr;
 
+use harness::{Mesh, eventually};
 use http::{Method, Request, header};
 use http_body_util::{BodyExt, Full};
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 use serde_json::{Value, json};
 
-use crate::{
-    envoy::get,
-    harness::{Mesh, eventually},
-};
+use crate::envoy::get;
 
 /// An answer: status, cookie and body.
 struct Answer {

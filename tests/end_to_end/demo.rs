@@ -7,9 +7,8 @@ use std::{
     time::Duration,
 };
 
+use harness::{Process, eventually, meshstore};
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::harness::{MESHSTORE, Process, eventually};
 
 /// Longest duration of the tour. It takes a minute or two on two cores.
 const TOUR_DEADLINE: Duration = Duration::from_mins(10);
@@ -27,7 +26,7 @@ async fn one_cluster_fails_over_to_another_without_a_failed_request() {
 }
 
 async fn tour(clusters: &str) {
-    let mut command = tokio::process::Command::new(MESHSTORE);
+    let mut command = tokio::process::Command::new(meshstore());
     command
         .args(["demo", "--tour", "--no-open", "--port", "0", "--clusters", clusters])
         .stdin(Stdio::null())
@@ -65,7 +64,7 @@ impl Demo {
         let folder = tempfile::tempdir().unwrap();
         let files = folder.path().join("files");
         let arguments = ["demo", "--no-open", "--port", "0", "--dir", files.to_str().unwrap()];
-        let process = Process::start("demo", MESHSTORE, arguments, folder.path());
+        let process = Process::start("demo", meshstore(), arguments, folder.path());
         eventually("the page", || async { process.log().contains("/productpage\n").then_some(()) }).await;
         let children = children_of(process.id());
         assert_eq!(children.len(), CHILDREN, "{}", process.log());
@@ -102,8 +101,8 @@ fn stat(id: u32) -> Option<(String, u32)> {
 /// Tests the mechanism with the smallest child process.
 #[test]
 fn a_child_stops_when_its_parent_closes_the_pipe() {
-    let listen = crate::harness::free_port().to_string();
-    let mut child = Command::new(MESHSTORE)
+    let listen = harness::free_port().to_string();
+    let mut child = Command::new(meshstore())
         .args(["demo", "app", "ratings", "--pod", "ratings-v1", "--outbound", "127.0.0.1:1", "--listen", &listen])
         .env("MESHSTORE_EXIT_WITH_PARENT", "stdin")
         .stdin(Stdio::piped())

@@ -22,6 +22,7 @@ mod watches;
 
 use std::{collections::BTreeMap, env, path::PathBuf, process::Command};
 
+use harness::{quick_or_long, tools};
 use proto::etcdserverpb as pb;
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 
@@ -31,7 +32,6 @@ use self::{
     peer::{Answer, Peer},
     users::{About, Caller},
 };
-use crate::harness::{quick_or_long, tools};
 
 /// Operations in a quick run: three sequences, one of them with users and roles.
 const OPERATIONS_QUICK: usize = 9_000;

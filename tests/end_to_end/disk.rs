@@ -8,8 +8,7 @@ use std::{
 };
 
 use client::{Client, Config, Get, Put};
-
-use crate::harness::{MESHSTORE, Requirement, Server, eventually, free_port, skip};
+use harness::{Requirement, Server, eventually, free_port, meshstore, skip};
 
 /// Makes all syncs of a process fail, until this is dropped.
 struct FailingSyncs(Child);
@@ -92,7 +91,7 @@ async fn a_failed_sync_stops_the_member_and_loses_no_acknowledged_write() {
 /// The error of a server that must not start on this data directory with these flags.
 async fn refusal(data: &Path, flags: &[&str]) -> String {
     let url = format!("http://{}", free_port());
-    let mut server = tokio::process::Command::new(MESHSTORE);
+    let mut server = tokio::process::Command::new(meshstore());
     server.args(["server", "--listen-client-urls", &url, "--listen-mesh-addr", &free_port().to_string()]);
     let output = server.arg("--data-dir").arg(data).args(flags).kill_on_drop(true).output().await.unwrap();
     assert!(!output.status.success());

@@ -19,7 +19,7 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
 use self::bootstrap::Bootstrap;
 pub(crate) use self::{bootstrap::Protocol, identity::obtain};
-use crate::harness::{Mesh, Process, eventually, free_port, tools};
+use harness::{Mesh, Process, eventually, free_port, tools};
 
 /// Envoy's identity.
 const ACCOUNT: &str = "bookinfo-reviews";

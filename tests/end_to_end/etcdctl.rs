@@ -9,7 +9,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use crate::harness::{Server, eventually};
+use harness::{Server, eventually};
 
 /// The output of a call.
 #[derive(Debug, PartialEq, Eq)]

@@ -2,9 +2,8 @@
 
 use std::{fs, process::Command};
 
+use harness::{Mesh, meshstore};
 use serde_json::Value;
-
-use crate::harness::{MESHSTORE, Mesh};
 
 fn service(metadata: &str, port: u16) -> String {
     format!(
@@ -55,7 +54,7 @@ fn analyze_needs_no_server() {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, route("web")).unwrap();
     let analyze = |flags: &[&str]| {
-        Command::new(MESHSTORE).args(["mesh", "analyze"]).arg(file.path()).args(flags).output().unwrap()
+        Command::new(meshstore()).args(["mesh", "analyze"]).arg(file.path()).args(flags).output().unwrap()
     };
     let output = analyze(&["-o", "json"]);
     let messages: Value = serde_json::from_slice(&output.stdout).unwrap();

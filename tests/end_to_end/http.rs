@@ -8,6 +8,7 @@ mod tls;
 use std::{future::poll_fn, time::Duration};
 
 use bytes::Bytes;
+use harness::{Server, free_port};
 use http::{HeaderMap, Method, Request, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
@@ -21,8 +22,6 @@ use tokio::{
     net::TcpStream,
     time::timeout,
 };
-
-use crate::harness::{Server, free_port};
 
 /// Longest wait for an answer.
 const TIMEOUT: Duration = Duration::from_secs(20);

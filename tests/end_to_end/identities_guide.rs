@@ -2,9 +2,8 @@
 
 use std::path::Path;
 
+use harness::{Mesh, meshstore};
 use tokio::process::Command;
-
-use crate::harness::{MESHSTORE, Mesh};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_commands_for_identities_work_as_documented() {
@@ -13,7 +12,7 @@ async fn the_commands_for_identities_work_as_documented() {
     let guide = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/identities.md")).unwrap();
     let commands: Vec<_> = guide.split("```sh\n").skip(1).map(|block| block.split("```").next().unwrap()).collect();
     assert!(commands.len() > 5, "{commands:?}");
-    let programs = Path::new(MESHSTORE).parent().unwrap().display().to_string();
+    let programs = Path::new(meshstore()).parent().unwrap().display().to_string();
     for command in commands {
         let output = Command::new("sh")
             .args(["-e", "-c", command])
@@ -33,7 +32,7 @@ async fn the_commands_for_identities_work_as_documented() {
     let refused = mesh.command("identity", &["issue", "default/batch", "--out", &folder]).await.unwrap_err();
     assert!(refused.contains("somebody may have its key"), "{refused}");
     let other = ["bootstrap", "--data-dir", &mesh.path("other"), "--credentials-dir", &mesh.path("credentials")];
-    let output = Command::new(MESHSTORE).arg("cluster").args(other).output().await.unwrap();
+    let output = Command::new(meshstore()).arg("cluster").args(other).output().await.unwrap();
     let refused = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && refused.contains("credentials of another mesh, cluster.local"), "{refused}");
 }

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::harness::{MESHSTORE, Mesh, Process, eventually, free_port};
+use harness::{Mesh, Process, eventually, free_port, meshstore};
 
 /// A sidecar that registers an app on a port of its own.
 struct Sidecar {
@@ -34,7 +34,7 @@ impl Sidecar {
         let words = ["proxy", "sidecar"].map(str::to_owned).into_iter().chain(own);
         let words = words.chain(flags.iter().map(|flag| (*flag).to_owned()));
         let folder = PathBuf::from(mesh.path(""));
-        Self { process: Process::start(log, MESHSTORE, words, &folder), _app: app }
+        Self { process: Process::start(log, meshstore(), words, &folder), _app: app }
     }
 
     /// Waits until its log has this text.

@@ -3,9 +3,9 @@
 mod setup;
 
 use futures_util::future::join_all;
+use harness::{Mesh, eventually};
 
 use self::setup::{Sidecar, backend, get, route, services, workloads};
-use crate::harness::{Mesh, eventually};
 
 /// More than a proxy gets without asking.
 const SERVICES: usize = 60;

@@ -27,9 +27,6 @@ mod envoy;
 mod etcdctl;
 mod federation;
 mod files;
-#[path = "../harness/mod.rs"]
-#[expect(dead_code, reason = "other test programs use the rest")]
-mod harness;
 mod hosts;
 mod http;
 mod identities_guide;

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use harness::Server;
 use proto::etcdserverpb::{
     PutRequest, RangeRequest, RequestOp, SnapshotRequest, TxnRequest,
     kv_client::KvClient,
@@ -10,8 +11,6 @@ use proto::etcdserverpb::{
     request_op::Request,
 };
 use tonic::transport::{Channel, Endpoint};
-
-use crate::harness::Server;
 
 const KEYS: usize = 16 << 10;
 const VALUE_BYTES: usize = 16 << 10;

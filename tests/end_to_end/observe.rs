@@ -2,12 +2,10 @@
 
 use std::{net::TcpListener, path::Path};
 
+use harness::{Cluster, Mesh, Process, eventually, free_port, meshstore};
 use serde_json::Value;
 
-use crate::{
-    envoy::get,
-    harness::{Cluster, MESHSTORE, Mesh, Process, eventually, free_port},
-};
+use crate::envoy::get;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_graph_shows_who_calls_whom() {
@@ -83,7 +81,7 @@ async fn each_member_answers_for_the_whole_cluster() {
         let flags = ["--server", &endpoint, "--trust-bundle", &roots, "--token-file", &token, "--state-dir", &state];
         let more = ["--name", name, "--service-account", name, "--admin", &admin];
         let words = ["proxy", "gateway"].iter().chain(&flags).chain(&more);
-        gateways.push(Process::start(name, MESHSTORE, words, Path::new(&cluster.path(""))));
+        gateways.push(Process::start(name, meshstore(), words, Path::new(&cluster.path(""))));
     }
     let names = |answer: &Value, list: &str, with_problem: bool| {
         let all = answer[list].as_array().unwrap().iter();
@@ -136,7 +134,7 @@ fn start_gateway(mesh: &Mesh) -> Process {
         ("--admin", &admin),
     ];
     let flags = flags.into_iter().flat_map(|(flag, value)| [flag, value]);
-    Process::start("ingress", MESHSTORE, ["proxy", "gateway"].into_iter().chain(flags), Path::new(&mesh.path("")))
+    Process::start("ingress", meshstore(), ["proxy", "gateway"].into_iter().chain(flags), Path::new(&mesh.path("")))
 }
 
 fn gateway(port: u16) -> String {

@@ -9,9 +9,8 @@ mod nothing_drops;
 mod protocols;
 mod stopped;
 
+use harness::eventually;
 use host::{Host, USERS};
-
-use crate::harness::eventually;
 
 /// The first commands of `docs/run.md`, in their order: server, `reviews`, `shop`.
 fn guide() -> [String; 3] {

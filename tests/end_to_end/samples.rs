@@ -2,15 +2,13 @@
 
 use std::{fs, net::SocketAddr, path::Path};
 
+use harness::{Mesh, eventually, free_port};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::{TcpListener, TcpStream},
 };
 
-use crate::{
-    envoy::headers::start_proxy,
-    harness::{Mesh, eventually, free_port},
-};
+use crate::envoy::headers::start_proxy;
 
 const EXAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples");
 

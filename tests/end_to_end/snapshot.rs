@@ -13,14 +13,14 @@ use std::{
     time::{Duration, Instant},
 };
 
+use harness::{Process, eventually, free_port, meshstore};
 use serde_json::Value;
 use tempfile::TempDir;
 
 use self::{
-    programs::{Store, meshstore, program, run},
+    programs::{Store, program, run},
     state::{State, work},
 };
-use crate::harness::{Process, eventually, free_port};
 
 /// Writes to a store before it is moved.
 const WRITES: usize = 400;

@@ -8,10 +8,9 @@ mod tap;
 
 use std::net::SocketAddr;
 
-use crate::{
-    envoy::get,
-    harness::{Mesh, eventually},
-};
+use harness::{Mesh, eventually};
+
+use crate::envoy::get;
 
 /// A resource that members send telemetry to.
 fn backend(name: &str, spec: &str) -> String {

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
+use harness::{Server, free_port};
 use opentelemetry_proto::tonic::{
     collector::trace::v1::{
         ExportTraceServiceRequest, ExportTraceServiceResponse,
@@ -15,8 +16,6 @@ use tonic::{
     Request, Response, Status,
     transport::{Channel, Server as Port},
 };
-
-use crate::harness::{Server, free_port};
 
 const TRACE: u128 = 0x0af7_6519_16cd_43dd_8448_eb21_1c80_319c;
 const CALLER: u64 = 0xb7ad_6b71_6920_3331;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use harness::Server;
 use proto::etcdserverpb::{
     CompactionRequest, PutRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
     kv_client::KvClient, watch_client::WatchClient, watch_request::RequestUnion,
@@ -12,8 +13,6 @@ use tonic::{
     Streaming,
     transport::{Channel, Endpoint},
 };
-
-use crate::harness::Server;
 
 const WATCHES: i64 = 10_000;
 /// Number of watched keys. Each has the same number of watches.

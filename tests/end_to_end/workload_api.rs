@@ -3,6 +3,7 @@
 
 use std::{env, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
+use harness::{Mesh, Process, eventually, free_port, meshstore};
 use proto::spiffe::{X509svidRequest, X509svidResponse, spiffe_workload_api_client::SpiffeWorkloadApiClient};
 use serde_json::{Value, json};
 use tls::{Credentials, Expect, Svid, TrustBundle};
@@ -19,10 +20,7 @@ use tokio_rustls::{
 use tonic::{Request, Streaming, transport::Endpoint};
 use types::SpiffeId;
 
-use crate::{
-    envoy::{get as get_http, obtain, program},
-    harness::{MESHSTORE, Mesh, Process, eventually, free_port},
-};
+use crate::envoy::{get as get_http, obtain, program};
 
 /// With these certificates, proxies ask for new ones after seconds.
 const SHORT_LIVED: [&str; 2] = ["--limit", "svid-ttl=1m"];
@@ -44,7 +42,7 @@ async fn start_proxy(mesh: &mut Mesh, account: &str) -> String {
         ("--workload-api", &socket),
     ];
     let arguments = ["proxy", "sidecar"].into_iter().chain(flags.into_iter().flat_map(|(flag, value)| [flag, value]));
-    mesh.adopt(Process::start(account, MESHSTORE, arguments, &PathBuf::from(mesh.path(""))));
+    mesh.adopt(Process::start(account, meshstore(), arguments, &PathBuf::from(mesh.path(""))));
     eventually("the socket", || async { tokio::net::UnixStream::connect(&socket).await.ok() }).await;
     socket
 }

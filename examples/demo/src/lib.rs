@@ -17,7 +17,7 @@ mod terminal;
 mod topology;
 
 mod command_lines;
-mod ports;
+pub mod ports;
 mod process;
 mod tour;
 mod two_clusters;

@@ -17,7 +17,7 @@ const ATTEMPTS_MAX: usize = 10_000;
 
 /// Picks free ports.
 #[derive(Debug, Default)]
-pub(crate) struct Ports {
+pub struct Ports {
     /// The first port of each reserved block.
     claims: Vec<TcpListener>,
     left: Vec<u16>,
@@ -25,7 +25,7 @@ pub(crate) struct Ports {
 
 impl Ports {
     /// A free address that was not returned before.
-    pub(crate) fn next(&mut self) -> anyhow::Result<SocketAddr> {
+    pub fn next(&mut self) -> anyhow::Result<SocketAddr> {
         for _ in 0..ATTEMPTS_MAX {
             match self.left.pop().map(loopback) {
                 Some(address) if TcpListener::bind(address).is_ok() => return Ok(address),

@@ -9,14 +9,13 @@ use std::{
     time::Duration,
 };
 
+use harness::{Requirement, skip};
 use meshstore_server::{Config, Member, ServerError};
 use proto::etcdserverpb::{
     self as pb, AlarmType, alarm_request::AlarmAction, kv_client::KvClient, maintenance_client::MaintenanceClient,
 };
 use tempfile::TempDir;
 use tonic::{Code, Status, service::Routes};
-
-use crate::requirement::{Requirement, skip};
 
 /// A small file system in memory, unmounted when dropped.
 struct SmallDisk(TempDir);

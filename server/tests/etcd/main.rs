@@ -10,7 +10,4 @@ mod leases;
 mod long_range;
 mod maintenance;
 mod range_stream;
-#[path = "../../../tests/harness/requirement.rs"]
-#[expect(dead_code, reason = "other test programs use the rest")]
-mod requirement;
 mod services;

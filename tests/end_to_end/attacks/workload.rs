@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use harness::Mesh;
 use proto::{
     envoy::{
         config::core::v3::Node,
@@ -21,7 +22,7 @@ use tonic::{
 };
 
 use super::{RISE_MAX_BYTES, caller::memory};
-use crate::{envoy::obtain, harness::Mesh};
+use crate::envoy::obtain;
 
 /// A connection with a certificate of the account.
 async fn connect(mesh: &Mesh, account: &str) -> Channel {

@@ -10,6 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::stream;
+use harness::free_port;
 use http::{HeaderMap, Request, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody, combinators::BoxBody};
@@ -32,7 +33,6 @@ use super::{
     exchange::ID,
     outcome::{Expected, headers},
 };
-use crate::harness::free_port;
 
 /// How long the record of a request may take to be as expected. Copies arrive after the response.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -15,11 +15,10 @@ use client::{
     Client, Config,
     identity::{IssueCertificateRequest, ListIssuedRequest, ProveRequest},
 };
+use harness::{Cluster, eventually};
 use rcgen::{CertificateParams, KeyPair};
 use tls::{Credentials, Expect, H2};
 use tokio::task::JoinSet;
-
-use crate::harness::{Cluster, eventually};
 
 const CERTIFICATES: usize = 3000;
 /// Issued certificates before each kill.

@@ -7,8 +7,7 @@ use etcd_client::{
     LeaseGrantOptions, LeaseTimeToLiveOptions, LockOptions, Permission, ProclaimOptions, PutOptions, ResignOptions,
     SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse, WatchOptions,
 };
-
-use crate::harness::Server;
+use harness::Server;
 
 /// Lifetime of the server's tokens.
 const TOKEN_TTL: Duration = Duration::from_secs(2);

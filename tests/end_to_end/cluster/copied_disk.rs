@@ -3,8 +3,7 @@
 use std::{path::Path, process::Command};
 
 use client::{Get, Put};
-
-use crate::harness::{Cluster, eventually};
+use harness::{Cluster, eventually};
 
 /// `cp -a`.
 fn copy(from: &Path, to: &Path) {

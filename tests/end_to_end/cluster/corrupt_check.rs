@@ -5,9 +5,8 @@ use std::path::Path;
 use ca::Ledger;
 use client::{Get, Put};
 use engine::{Batch, Durability, EngineDir, Options, Read, Space};
+use harness::{Cluster, eventually};
 use store::Store;
-
-use crate::harness::{Cluster, eventually};
 
 /// Replaces `from` by `to`, of equal length, in all keys and values of a stopped member. The checksums stay right.
 pub(super) fn rewrite(data: &Path, from: &[u8], to: &[u8]) {

@@ -7,8 +7,7 @@ use std::{
 };
 
 use client::Put;
-
-use crate::harness::{Cluster, eventually};
+use harness::{Cluster, eventually};
 
 /// The largest file with this extension.
 fn largest(folder: &Path, wanted: &str) -> PathBuf {

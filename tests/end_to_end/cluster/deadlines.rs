@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use client::{Get, Put};
+use harness::{Cluster, eventually};
 use http::Uri;
 use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
@@ -11,8 +12,6 @@ use hyper_util::{
 use proto::etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient};
 use serde_json::{Value, json};
 use tonic::{Code, Request, Status, body::Body};
-
-use crate::harness::{Cluster, eventually};
 
 const TIMEOUT: Duration = Duration::from_millis(300);
 /// Less than the server's own timeout.

@@ -3,13 +3,12 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use client::{Get, Put};
+use harness::{Cluster, peer_certificates};
 use hickory_resolver::proto::{
     op::{Message, OpCode, ResponseCode},
     rr::{Name, RData, Record, RecordType, rdata::SRV},
 };
 use tokio::{net::UdpSocket, task::JoinHandle};
-
-use crate::harness::{Cluster, peer_certificates};
 
 const RECORD: &str = "_etcd-server-ssl-blue._tcp.mesh.test.";
 

@@ -6,10 +6,9 @@ use std::{
 };
 
 use client::{Client, Get, Put};
+use harness::{Cluster, eventually};
 use tokio::task::JoinSet;
 use types::Revision;
-
-use crate::harness::{Cluster, eventually};
 
 const FORCE: &str = "--force-new-cluster";
 const WRITERS: usize = 4;

@@ -1,8 +1,7 @@
 //! Clusters formed as with etcd: by `--initial-cluster`, with an operator's certificates.
 
 use client::{Get, Put};
-
-use crate::harness::{Cluster, eventually, peer_certificates};
+use harness::{Cluster, eventually, peer_certificates};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_members_form_a_cluster_and_a_fourth_is_added() {

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::harness::{Cluster, eventually};
+use harness::{Cluster, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_invitation_is_good_for_one_member_with_one_name_in_one_cluster() {

@@ -3,8 +3,7 @@
 use std::{fs, path::Path, process::Command};
 
 use client::{Get, Put};
-
-use crate::harness::{Cluster, eventually};
+use harness::{Cluster, eventually};
 
 /// etcd's own client, with all members' addresses.
 fn etcdctl(endpoints: &str, words: &[&str]) -> String {

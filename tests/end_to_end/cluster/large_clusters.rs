@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use client::{Client, Get, Put};
 use futures_util::future::join_all;
+use harness::{Cluster, eventually};
 
 use super::load::Load;
-use crate::harness::{Cluster, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn five_members_tolerate_two_failures() {

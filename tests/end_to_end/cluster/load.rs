@@ -14,10 +14,9 @@ use std::{
 
 use client::{Client, ClientError, Get, Put, WatchOptions};
 use futures_util::StreamExt;
+use harness::{Cluster, eventually};
 use tokio::task::JoinHandle;
 use types::{KeyRange, Revision};
-
-use crate::harness::{Cluster, eventually};
 
 const WRITERS: usize = 8;
 /// The client's error text after a timeout.

@@ -3,12 +3,11 @@
 use std::net::SocketAddr;
 
 use client::Put;
+use harness::{Cluster, Process, eventually};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
 };
-
-use crate::harness::{Cluster, Process, eventually};
 
 async fn page(address: SocketAddr, path: &str) -> String {
     let mut connection = TcpStream::connect(address).await.unwrap();

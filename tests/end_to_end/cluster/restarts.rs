@@ -3,7 +3,7 @@
 use std::{os::unix::net::UnixDatagram, time::Duration};
 
 use super::load::Load;
-use crate::harness::Cluster;
+use harness::Cluster;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_causes_only_retryable_failures() {

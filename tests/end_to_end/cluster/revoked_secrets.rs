@@ -3,7 +3,7 @@
 
 use std::{fs, path::Path, process::Command};
 
-use crate::harness::{Cluster, free_port};
+use harness::{Cluster, free_port};
 
 /// Tries to start a sidecar with a join token. Returns why that failed.
 async fn join_by_token(cluster: &Cluster, token: &str) -> String {

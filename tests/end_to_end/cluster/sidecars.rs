@@ -10,11 +10,10 @@ use std::{
 };
 
 use bytes::Bytes;
+use harness::{Cluster, Process, eventually, free_port, listening, meshstore};
 use http_body_util::Empty;
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 use tokio_util::sync::CancellationToken;
-
-use crate::harness::{Cluster, MESHSTORE, Process, eventually, free_port, listening};
 
 /// A registration expires after 10 s without its proxy.
 const REGISTRATION_TTL: Duration = Duration::from_secs(10);
@@ -78,7 +77,7 @@ impl Mesh {
         std::fs::write(&token_file, token).unwrap();
         let (app_text, outbound_text) = (app.to_string(), outbound.to_string());
         let app_flags = ["demo", "app", "details", "--pod", name, "--listen", &app_text, "--outbound", &outbound_text];
-        let app_process = serves.then(|| Process::start(&format!("{name}-app"), MESHSTORE, app_flags, &folder));
+        let app_process = serves.then(|| Process::start(&format!("{name}-app"), meshstore(), app_flags, &folder));
         let mut flags = vec![
             format!("--server={}", self.cluster.member(member).mesh),
             format!("--trust-bundle={}", self.cluster.path("credentials/ca.crt")),
@@ -94,7 +93,7 @@ impl Mesh {
             flags.push(format!("--inbound=http={inbound}:{}", app.port()));
         }
         let words = ["proxy", "sidecar"].map(str::to_owned).into_iter().chain(flags);
-        let sidecar = Process::start(name, MESHSTORE, words, &folder);
+        let sidecar = Process::start(name, meshstore(), words, &folder);
         listening(outbound).await;
         Workload { app: app_process, sidecar, outbound }
     }

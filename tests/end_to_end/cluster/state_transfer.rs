@@ -3,9 +3,8 @@
 use std::{fs, path::Path};
 
 use client::Put;
+use harness::{Cluster, eventually, peer_certificates};
 use types::Revision;
-
-use crate::harness::{Cluster, eventually, peer_certificates};
 
 const KEYS: usize = 4 << 10;
 const VALUE_BYTES: usize = 32 << 10;

@@ -2,10 +2,10 @@
 //!
 //! The previous release is this program with `--as-release`, or the program that `MESHSTORE_PREVIOUS_RELEASE` names.
 
+use harness::{Cluster, Process, eventually, peer_certificates};
 use types::Release;
 
 use super::load::Load;
-use crate::harness::{Cluster, Process, eventually, peer_certificates};
 
 /// Proposes an entry that the previous release does not know, through one member.
 async fn probe(cluster: &Cluster, at: usize) -> Result<String, String> {

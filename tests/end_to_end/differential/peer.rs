@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
+use harness::{Process, eventually, free_port, listening, meshstore};
 use proto::etcdserverpb::{
     self as pb, auth_client::AuthClient, kv_client::KvClient, lease_client::LeaseClient,
     maintenance_client::MaintenanceClient,
@@ -19,7 +20,6 @@ use super::{
     users::{About, Caller, with_token},
     watches::{Violation, Watches},
 };
-use crate::harness::{MESHSTORE, Process, eventually, free_port, listening};
 
 /// Accepted difference in the remaining time of a lease, in seconds.
 const TTL_SLACK: i64 = 30;
@@ -113,7 +113,7 @@ impl Peer {
     /// Ours.
     pub(crate) async fn meshstore() -> Self {
         let mesh = free_port().to_string();
-        Self::start(MESHSTORE, &["server", "--listen-mesh-addr", &mesh], false).await
+        Self::start(meshstore(), &["server", "--listen-mesh-addr", &mesh], false).await
     }
 
     /// etcd itself.

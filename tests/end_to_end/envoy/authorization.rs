@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use harness::{Mesh, eventually, free_port};
 use http::Method;
 use http_body_util::Empty;
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
@@ -12,7 +13,6 @@ use super::{
     headers::{start_echo, start_proxy},
     program,
 };
-use crate::harness::{Mesh, eventually, free_port};
 
 /// A policy for both workloads, and the requests that it is tried with.
 struct Case {

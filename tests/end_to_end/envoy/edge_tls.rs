@@ -2,6 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
+use harness::{Mesh, eventually, free_port};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     generate_simple_self_signed,
@@ -21,7 +22,6 @@ use tokio_rustls::{
 };
 
 use super::{headers::start_proxy, program};
-use crate::harness::{Mesh, eventually, free_port};
 
 /// A certificate with its key.
 struct Certificate {

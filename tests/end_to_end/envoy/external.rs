@@ -12,6 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use harness::{Mesh, eventually, free_port};
 use http::{HeaderMap, Request, Response, request::Parts};
 use http_body_util::{BodyExt, Collected, Full, combinators::BoxBody};
 use hyper::{body::Incoming, service::service_fn};
@@ -37,7 +38,6 @@ use tokio::{
 };
 
 use super::{headers::start_proxy, program};
-use crate::harness::{Mesh, eventually, free_port};
 
 /// The providers, and where they are. `{port}` is the port of the service that the test runs, and `{away}` a closed one.
 const PROVIDERS: &str = r#"

@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use harness::{Mesh, eventually, free_port};
 use http_body_util::Empty;
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 
 use super::{headers::start_proxy, program};
-use crate::harness::{Mesh, eventually, free_port};
 
 /// What a request says of its way, the path, and the expected status.
 type Visit = (&'static str, &'static str, u16);

@@ -4,11 +4,11 @@
 
 use std::{collections::BTreeSet, fs};
 
+use harness::{Mesh, eventually, quick_or_long};
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use serde_json::{Map, Value, json};
 
 use super::{ACCOUNT, Envoy, Protocol, get};
-use crate::harness::{Mesh, eventually, quick_or_long};
 
 /// Hosts of one call. Each has three resources.
 const HOSTS: usize = 25;

@@ -7,13 +7,13 @@ use std::{
 };
 
 use bytes::Bytes;
+use harness::{Mesh, Process, eventually, free_port, meshstore};
 use http_body_util::{BodyExt, Empty, Full};
 use hyper::service::service_fn;
 use hyper_util::{client::legacy::Client, rt::TokioExecutor, rt::TokioIo, server::conn::auto};
 use tokio::net::TcpListener;
 
 use super::program;
-use crate::harness::{MESHSTORE, Mesh, Process, eventually, free_port};
 
 /// Headers that a client may try. Their value is `client`.
 const TRIED: &[&str] = &[
@@ -165,7 +165,7 @@ pub(crate) async fn start_proxy(
     flags.extend(envoy.map(|program| format!("--envoy={}", program.display())));
     let words = ["proxy", role].map(str::to_owned).into_iter().chain(flags).chain(more.iter().cloned());
     let folder = PathBuf::from(mesh.path(""));
-    mesh.adopt(Process::start(&format!("{name}-{role}"), MESHSTORE, words, &folder));
+    mesh.adopt(Process::start(&format!("{name}-{role}"), meshstore(), words, &folder));
     admin
 }
 

@@ -1,12 +1,12 @@
 //! The PROXY protocol carries a client's address through a gateway, whether that is ours or an Envoy.
 
+use harness::{Mesh, eventually, free_port};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::{TcpListener, TcpStream},
 };
 
 use super::{headers::start_proxy, program};
-use crate::harness::{Mesh, eventually, free_port};
 
 const CONFIG: &str = "
 {apiVersion: v1, kind: ConfigMap, metadata: {name: istio, namespace: istio-system},

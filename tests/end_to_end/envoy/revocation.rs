@@ -4,6 +4,7 @@
 use std::{net::SocketAddr, sync::atomic::Ordering, time::Duration};
 
 use bytes::Bytes;
+use harness::{Mesh, eventually, free_port};
 use http_body_util::{BodyExt, Empty};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
@@ -16,7 +17,6 @@ use super::{
     obtain, program,
     rotation::Load,
 };
-use crate::harness::{Mesh, eventually, free_port};
 
 const SERVICE: &str = "
 apiVersion: v1

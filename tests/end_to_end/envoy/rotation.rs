@@ -8,10 +8,10 @@ use std::{
     },
 };
 
+use harness::{Mesh, eventually, free_port};
 use serde_json::Value;
 
 use super::{get, headers::start_proxy, program};
-use crate::harness::{Mesh, eventually, free_port};
 
 const ROUTES: &str = "
 apiVersion: networking.istio.io/v1

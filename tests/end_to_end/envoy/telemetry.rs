@@ -2,10 +2,10 @@
 
 use std::fs;
 
+use harness::{Mesh, eventually};
 use serde_json::Value;
 
 use super::{ACCOUNT, Envoy, Protocol, as_jason, get};
-use crate::harness::{Mesh, eventually};
 
 /// All kinds of settings, and every function that an expression may use.
 const RESOURCES: &str = "

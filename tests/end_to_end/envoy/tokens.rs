@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, net::SocketAddr};
 
 use bytes::Bytes;
+use harness::{Mesh, eventually, free_port};
 use http_body_util::{BodyExt, Empty, Full};
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::{
@@ -17,7 +18,6 @@ use super::{
     headers::{start_echo, start_proxy},
     program,
 };
-use crate::harness::{Mesh, eventually, free_port};
 
 const AUTHENTICATION: &str = r#"
 apiVersion: security.istio.io/v1

@@ -4,7 +4,7 @@ use super::{
     blocks,
     site::{OF_EAST, Site},
 };
-use crate::harness::quick_or_long;
+use harness::quick_or_long;
 
 const OF_NORTH: &str = "reviews.default.north.mesh";
 

@@ -3,6 +3,7 @@
 use std::{path::Path, sync::Arc};
 
 use client::{Client, ClientError, Code, Config, mesh::GetRequest};
+use harness::{Mesh, eventually};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType};
 use serde_json::json;
 use tls::{Credentials, Expect, Svid, TrustBundle};
@@ -12,7 +13,6 @@ use super::{
     blocks,
     site::{OF_EAST, Site},
 };
-use crate::harness::{Mesh, eventually};
 
 const LOCAL_CALLERS: &str = "
 apiVersion: security.istio.io/v1

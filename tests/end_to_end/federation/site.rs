@@ -3,12 +3,10 @@
 use std::ops::{Deref, DerefMut};
 
 use futures_util::future::join_all;
+use harness::{eventually, tools};
 use serde_json::Value;
 
-use crate::{
-    harness::{eventually, tools},
-    run::host::{Host, User},
-};
+use crate::run::host::{Host, User};
 
 const REVIEWS: &str = "
 apiVersion: v1

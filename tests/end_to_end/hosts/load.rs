@@ -12,7 +12,7 @@ use std::{
 };
 
 use super::site::Site;
-use crate::harness::eventually;
+use harness::eventually;
 
 /// A request without an answer fails after this time.
 const TIMEOUT: Duration = Duration::from_secs(20);

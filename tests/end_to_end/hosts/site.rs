@@ -11,10 +11,9 @@ use std::{
     time::Duration,
 };
 
+use harness::{Namespaces, Process, eventually, meshstore, tools};
 use tempfile::TempDir;
 use tokio::process::Command;
-
-use crate::harness::{MESHSTORE, Namespaces, Process, eventually, tools};
 
 /// Longest wait for a command to succeed.
 const TIMEOUT: Duration = Duration::from_secs(50);
@@ -56,7 +55,7 @@ impl Site {
 
     /// The words that run a shell script on a host, in its folder.
     fn words(&self, host: Ipv4Addr, script: &str) -> Vec<String> {
-        let path = [Path::new(MESHSTORE).parent().unwrap().to_owned(), tools()].into_iter();
+        let path = [Path::new(meshstore()).parent().unwrap().to_owned(), tools()].into_iter();
         let path = env::join_paths(path.chain(env::split_paths(&env::var_os("PATH").unwrap()))).unwrap();
         let script = format!("cd '{}'\nexport PATH='{}'\n{script}", self.folder(host).display(), path.display());
         self.network

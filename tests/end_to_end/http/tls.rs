@@ -3,6 +3,7 @@
 use std::{fs, net::SocketAddr, path::Path, process::Command, time::Duration};
 
 use bytes::Bytes;
+use harness::{Server, eventually, free_port};
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Empty};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -10,8 +11,6 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair}
 use tls::web::{Trust, client_config};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream, rustls::pki_types::ServerName};
-
-use crate::harness::{Server, eventually, free_port};
 
 type Authority = CertifiedIssuer<'static, KeyPair>;
 

@@ -3,10 +3,9 @@
 use std::{net::SocketAddr, path::Path};
 
 use bytes::Bytes;
+use harness::{Mesh, Process, free_port, listening};
 use http_body_util::{BodyExt, Empty};
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
-
-use crate::harness::{Mesh, Process, free_port, listening};
 
 /// The services `s0`, `s1` and so on: a Service, a `DestinationRule` and a `VirtualService` for each.
 pub(crate) fn services(count: usize) -> String {

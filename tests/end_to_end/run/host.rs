@@ -2,14 +2,12 @@
 
 use std::{collections::BTreeMap, fs, net::Ipv4Addr, path::Path, sync::Arc, time::Duration};
 
+use harness::{Namespaces, Process, eventually, meshstore};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::process::Command;
 
-use crate::{
-    demo::children_of,
-    harness::{MESHSTORE, Namespaces, Process, eventually},
-};
+use crate::demo::children_of;
 
 /// Who runs the commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +60,7 @@ impl Host {
             std::os::unix::fs::chown(folder.path(), Some(NOBODY), Some(NOBODY)).unwrap();
         }
         let program = folder.path().join("meshstore");
-        fs::hard_link(MESHSTORE, &program).or_else(|_| fs::copy(MESHSTORE, &program).map(drop)).unwrap();
+        fs::hard_link(meshstore(), &program).or_else(|_| fs::copy(meshstore(), &program).map(drop)).unwrap();
         for file in
             fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/end_to_end/run/programs")).unwrap().flatten()
         {

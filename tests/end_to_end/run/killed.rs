@@ -1,7 +1,7 @@
 //! Whichever process of `meshstore run` is killed, nothing is left.
 
 use super::host::{Host, USERS, kill};
-use crate::harness::eventually;
+use harness::eventually;
 
 /// What a program that starts others looks like.
 const PROGRAM: &str = "sh -c 'sleep 1000 & python3 -m http.server 9080'";

@@ -1,7 +1,7 @@
 //! Programs in Go, Node, Java and Python, and a database, on two hosts. Nobody declares a protocol.
 
 use super::host::{Host, User};
-use crate::harness::eventually;
+use harness::eventually;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn programs_of_all_kinds_call_each_other_across_hosts() {

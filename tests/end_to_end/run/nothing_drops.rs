@@ -1,9 +1,9 @@
 //! No request fails while endpoints, configuration and proxies change.
 
+use harness::eventually;
 use rustix::process::Signal;
 
 use super::host::{Host, User, kill, signal};
-use crate::harness::eventually;
 
 /// Changes the routes of the callers of `web`, and its own listener. The number is the first argument.
 const CHANGE: &str = "meshstore mesh apply -f - <<END

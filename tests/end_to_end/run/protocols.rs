@@ -1,7 +1,7 @@
 //! Other protocols than HTTP, and addresses outside of the mesh.
 
 use super::host::{Host, User};
-use crate::harness::eventually;
+use harness::eventually;
 
 /// A server that speaks first, as a mail server does.
 const GREETER: &str = "import socket

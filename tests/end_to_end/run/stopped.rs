@@ -1,7 +1,7 @@
 //! How a program ends: it leaves the mesh, answers its last requests, and then gets the signal.
 
 use super::host::{Host, User};
-use crate::harness::eventually;
+use harness::eventually;
 
 /// Takes two seconds for a request, and calls another service when it gets SIGTERM.
 const SLOW: &str = "import http.server, signal, sys, time, urllib.request

@@ -7,16 +7,10 @@ use std::{
     process::Output,
 };
 
+use harness::{Process, eventually, free_port, meshstore, tools};
 use proto::etcdserverpb::{RangeRequest, kv_client::KvClient};
 use tokio::process::Command;
 use tonic::transport::{Channel, Endpoint};
-
-use crate::harness::{MESHSTORE, Process, eventually, free_port, tools};
-
-/// The binary under test.
-pub(crate) fn meshstore() -> &'static str {
-    MESHSTORE
-}
 
 /// The path of an etcd program that `scripts/setup.sh test` installed, or its name for the system's one.
 fn installed(name: &str) -> PathBuf {
@@ -55,7 +49,7 @@ impl Store {
     pub(crate) async fn meshstore(folder: &Path, data: &str, listen: SocketAddr) -> Self {
         let (url, mesh) = (format!("http://{listen}"), free_port().to_string());
         let clients = ["server", "--data-dir", data, "--listen-client-urls", &url, "--advertise-client-urls", &url];
-        Self::start(folder, MESHSTORE, &[&clients[..], &["--listen-mesh-addr", &mesh]].concat(), listen).await
+        Self::start(folder, meshstore(), &[&clients[..], &["--listen-mesh-addr", &mesh]].concat(), listen).await
     }
 
     /// Waits until the server answers a linearizable read.

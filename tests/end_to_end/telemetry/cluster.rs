@@ -3,12 +3,10 @@
 use std::path::Path;
 
 use client::Get;
+use harness::{Cluster, Process, eventually, free_port, meshstore};
 use serde_json::Value;
 
-use crate::{
-    envoy::get,
-    harness::{Cluster, MESHSTORE, Process, eventually, free_port},
-};
+use crate::envoy::get;
 
 /// A gateway without routes, a service, and an objective for it.
 fn resources(port: u16) -> String {
@@ -77,7 +75,7 @@ async fn mesh(cluster: &Cluster, at: usize, words: &[&str]) -> Result<String, St
 
 fn tap(cluster: &Cluster, at: usize) -> Process {
     let words = ["mesh", "tap"].map(str::to_owned).into_iter().chain(administration(cluster, at));
-    Process::start(&format!("tap-{at}"), MESHSTORE, words, Path::new(&cluster.path("")))
+    Process::start(&format!("tap-{at}"), meshstore(), words, Path::new(&cluster.path("")))
 }
 
 async fn start_gateway(cluster: &Cluster) -> Process {
@@ -98,5 +96,5 @@ async fn start_gateway(cluster: &Cluster) -> Process {
     ];
     let flags = flags.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]);
     let words = ["proxy", "gateway"].map(str::to_owned).into_iter().chain(flags);
-    Process::start("front", MESHSTORE, words, Path::new(&cluster.path("")))
+    Process::start("front", meshstore(), words, Path::new(&cluster.path("")))
 }

@@ -6,6 +6,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use harness::{Mesh, eventually, free_port};
 use opentelemetry_proto::tonic::{
     collector::trace::v1::{
         ExportTraceServiceRequest, ExportTraceServiceResponse,
@@ -18,10 +19,7 @@ use tokio::task::JoinHandle;
 use tonic::{Request, Response, Status, transport::Server};
 
 use super::{backend, ratings_answers, telemetry, two_services};
-use crate::{
-    envoy::get,
-    harness::{Mesh, eventually, free_port},
-};
+use crate::envoy::get;
 
 /// A collector that stores all spans, each with the name of its service.
 #[derive(Clone, Default)]

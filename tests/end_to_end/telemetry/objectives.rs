@@ -1,12 +1,10 @@
 //! Objectives, and a rollout that is bound to one.
 
+use harness::{Mesh, eventually};
 use serde_json::Value;
 
 use super::{ratings_answers, two_services};
-use crate::{
-    envoy::get,
-    harness::{Mesh, eventually},
-};
+use crate::envoy::get;
 
 /// Aborts this share of the requests to ratings.
 fn route(aborted_percent: u32) -> String {

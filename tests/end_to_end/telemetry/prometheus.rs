@@ -2,13 +2,11 @@
 
 use std::path::Path;
 
+use harness::{Process, eventually, free_port};
 use serde_json::Value;
 
 use super::{backend, two_services};
-use crate::{
-    envoy::get,
-    harness::{Process, eventually, free_port},
-};
+use crate::envoy::get;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn prometheus_takes_the_metrics_of_the_mesh() {

@@ -2,13 +2,11 @@
 
 use std::path::Path;
 
+use harness::{Mesh, Process, eventually, meshstore};
 use serde_json::Value;
 
 use super::{ratings_answers, two_services};
-use crate::{
-    envoy::get,
-    harness::{MESHSTORE, Mesh, Process, eventually},
-};
+use crate::envoy::get;
 
 const DENY: &str = "
 apiVersion: security.istio.io/v1
@@ -52,7 +50,7 @@ fn tap(mesh: &Mesh, name: &str, words: &[&str]) -> Process {
     let (credentials, endpoint) = (mesh.path("credentials"), mesh.address().to_string());
     let administration = ["--credentials", &credentials, "--mesh-endpoint", &endpoint];
     let words = ["mesh", "tap"].iter().chain(words).chain(&administration);
-    Process::start(name, MESHSTORE, words, Path::new(&mesh.path("")))
+    Process::start(name, meshstore(), words, Path::new(&mesh.path("")))
 }
 
 /// Sends a request until the tap has one with this path.

@@ -4,12 +4,10 @@ use client::{
     Client, ClientError, Compare as ClientCompare, Delete, Event as ClientEvent, Get, KeyValue as ClientKeyValue, Op,
     OpResponse, Put, Txn,
 };
+use history::{Answer, Change, Compare, Event, KeyValue, Keys, Outcome, Recorder, Request, Response, Target};
 use types::{KeyRange, LeaseId, Revision};
 
-use crate::{
-    context::RunContext,
-    history::{Answer, Change, Compare, Event, KeyValue, Keys, Outcome, Recorder, Request, Response, Target},
-};
+use crate::context::RunContext;
 
 /// Makes a call, and records it with its outcome.
 pub(crate) async fn call(

@@ -5,16 +5,12 @@
 use std::{error::Error, time::Duration};
 
 use client::{Client, ClientError, Code};
+use history::{Answer, Compare, Keys, Request, Target};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::time::sleep;
 use types::{LeaseId, Revision};
 
-use crate::{
-    calls::call,
-    context::RunContext,
-    history::{Answer, Compare, Keys, Request, Target},
-    leases,
-};
+use crate::{calls::call, context::RunContext, leases};
 
 /// What a client's or member's task returns.
 pub(crate) type Ended = Result<(), Box<dyn Error>>;

@@ -12,11 +12,11 @@ use std::{
 };
 
 use client::{Client, Config, User};
+use history::Recorder;
 use raft::{ClusterId, MemberId};
 
 use crate::{
-    history::Recorder, leases::LeaseBook, machine::Machine, network::client_channel, permissions::PermissionBook,
-    plan::Plan, users,
+    leases::LeaseBook, machine::Machine, network::client_channel, permissions::PermissionBook, plan::Plan, users,
 };
 
 /// How long a client waits for an answer.

@@ -4,16 +4,11 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use client::Client;
+use history::{Keys, Request};
 use tokio::time::{Instant, sleep};
 use types::Revision;
 
-use crate::{
-    calls::call,
-    clients::Ended,
-    context::RunContext,
-    history::{Keys, Request},
-    leases, users,
-};
+use crate::{calls::call, clients::Ended, context::RunContext, leases, users};
 
 /// How long the cluster may take to recover.
 const RECOVERY_MAX: Duration = Duration::from_mins(1);

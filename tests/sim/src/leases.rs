@@ -8,13 +8,11 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use client::{Client, Get};
+use history::{Change, History, Notification};
 use tokio::time::{Instant, sleep};
 use types::LeaseId;
 
-use crate::{
-    context::RunContext,
-    history::{Change, History, Notification},
-};
+use crate::context::RunContext;
 
 /// How much later than due a lease may expire: the leader looks for due leases at intervals, and the expiry must be
 /// replicated.

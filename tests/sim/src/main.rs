@@ -22,9 +22,6 @@ mod clients;
 mod context;
 mod fault_injection;
 mod final_checks;
-#[path = "../../history/mod.rs"]
-#[cfg_attr(not(test), expect(dead_code, reason = "shared with tests/chaos, which uses other parts of it"))]
-mod history;
 mod leases;
 mod machine;
 mod network;

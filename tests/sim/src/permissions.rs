@@ -11,7 +11,7 @@
 
 use std::{ops::RangeInclusive, time::Duration};
 
-use crate::history::{Change as Changed, History, Keys, Operation, Outcome, Request, Watch};
+use history::{Change as Changed, History, Keys, Operation, Outcome, Request, Watch};
 
 /// Client numbers of the user. All other clients are the administrator, who has all permissions.
 pub(crate) const USERS: RangeInclusive<u32> = 602..=699;

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use history::{Event, History, Notification, Report, check};
 use turmoil::{Builder, Sim};
 
 use crate::{
@@ -17,7 +18,6 @@ use crate::{
     context::RunContext,
     fault_injection::FaultInjector,
     final_checks,
-    history::{Event, History, Notification, Report, check},
     machine::Machine,
     plan::{Fault, Plan},
     randomness, users, wall_clock, watchers,

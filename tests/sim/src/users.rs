@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use client::{Client, ClientError, Password, Permission, PermissionKind, User};
+use history::{Compare, Keys, Request, Target};
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use tokio::time::{Instant, sleep};
 
@@ -15,7 +16,6 @@ use crate::{
     clients::Ended,
     context::RunContext,
     final_checks,
-    history::{Compare, Keys, Request, Target},
     permissions::{May, Subject},
 };
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use client::{ClientError, EventFilter, Watch, WatchBatch, WatchOptions};
 use futures_util::StreamExt;
+use history::{Filter, Keys, Notification, WatchSpec};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::time::{Instant, sleep, timeout_at};
 use types::Revision;
@@ -12,7 +13,6 @@ use crate::{
     calls::{event, range},
     clients::Ended,
     context::RunContext,
-    history::{Filter, Keys, Notification, WatchSpec},
 };
 
 /// How often a watcher checks whether it is done.

@@ -1,15 +1,13 @@
 //! Part two of docs/operations.md: a cluster on up to four hosts.
 
+use harness::{Process, eventually};
 use types::Release;
 
 use super::{
     commands::{Commands, matches_except_secrets},
     site::{Site, stop, wait_for_exit},
 };
-use crate::{
-    cluster::corrupt_check::rewrite,
-    harness::{Process, eventually},
-};
+use crate::cluster::corrupt_check::rewrite;
 
 /// The command that starts a member after it has joined.
 const JOINED: &str = "meshstore server --data-dir default.meshstore --initial-cluster-state existing";

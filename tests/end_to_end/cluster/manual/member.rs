@@ -1,6 +1,7 @@
 //! Part one of docs/operations.md: a single member.
 
 use client::{Client, Config, Put};
+use harness::Process;
 use serde_json::Value;
 use types::Release;
 
@@ -8,7 +9,6 @@ use super::{
     commands::Commands,
     site::{CLIENTS, PEERS, Site, stop, wait_for_exit},
 };
-use crate::harness::Process;
 
 /// Small, so that it fills quickly.
 const QUOTA_BYTES: usize = 16 << 20;

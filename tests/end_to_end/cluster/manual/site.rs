@@ -8,10 +8,9 @@ use std::{
     time::Duration,
 };
 
+use harness::{Process, eventually, free_port, listening, meshstore, peer_certificates, tools};
 use tempfile::TempDir;
 use tokio::process::Command;
-
-use crate::harness::{MESHSTORE, Process, eventually, free_port, listening, peer_certificates, tools};
 
 pub(super) const CLIENTS: u16 = 2379;
 pub(super) const PEERS: u16 = 2380;
@@ -38,7 +37,7 @@ impl Site {
     pub(super) fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
         peer_certificates(folder.path());
-        let path = [Path::new(MESHSTORE).parent().unwrap().to_owned(), tools()].into_iter();
+        let path = [Path::new(meshstore()).parent().unwrap().to_owned(), tools()].into_iter();
         let path = env::join_paths(path.chain(env::split_paths(&env::var_os("PATH").unwrap()))).unwrap();
         let variables = [("PATH", path.to_str().unwrap()), ("ETCDCTL_API", "3")];
         let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));

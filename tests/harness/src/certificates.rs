@@ -9,12 +9,12 @@ use std::{
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair};
 
 /// Writes a CA certificate and a certificate for 127.0.0.1 to `folder`. Returns the flags that use them.
-pub(crate) fn peer_certificates(folder: &Path) -> Vec<String> {
+pub fn peer_certificates(folder: &Path) -> Vec<String> {
     peer_certificates_for(&[Ipv4Addr::LOCALHOST.into()], folder)
 }
 
 /// Like [`peer_certificates`], for these addresses.
-pub(crate) fn peer_certificates_for(addresses: &[IpAddr], folder: &Path) -> Vec<String> {
+pub fn peer_certificates_for(addresses: &[IpAddr], folder: &Path) -> Vec<String> {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();

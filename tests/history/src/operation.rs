@@ -6,15 +6,15 @@ use super::recorder::Moment;
 
 /// A key as it was at some revision.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct KeyValue {
-    pub(crate) key: String,
-    pub(crate) value: String,
-    pub(crate) create_revision: i64,
-    pub(crate) mod_revision: i64,
-    pub(crate) version: i64,
+pub struct KeyValue {
+    pub key: String,
+    pub value: String,
+    pub create_revision: i64,
+    pub mod_revision: i64,
+    pub version: i64,
     /// 0 means none.
     #[serde(default, skip_serializing_if = "is_zero")]
-    pub(crate) lease: i64,
+    pub lease: i64,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -25,14 +25,14 @@ fn is_zero(number: &i64) -> bool {
 /// A set of keys.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Keys {
+pub enum Keys {
     One(String),
     Prefix(String),
     All,
 }
 
 impl Keys {
-    pub(crate) fn contain(&self, key: &str) -> bool {
+    pub fn contain(&self, key: &str) -> bool {
         match self {
             Self::One(one) => one == key,
             Self::Prefix(prefix) => key.starts_with(prefix.as_str()),
@@ -44,7 +44,7 @@ impl Keys {
 /// The request of a call.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Request {
+pub enum Request {
     Range {
         keys: Keys,
         /// The revision to read at. 0 means the current one.
@@ -76,32 +76,32 @@ pub(crate) enum Request {
 
 impl Request {
     /// A linearizable read of the current state.
-    pub(crate) fn read(keys: Keys) -> Self {
+    pub fn read(keys: Keys) -> Self {
         Self::Range { keys, revision: 0, serializable: false, limit: 0 }
     }
 
     /// A put that returns the previous value.
-    pub(crate) fn put(key: impl Into<String>, value: impl Into<String>) -> Self {
+    pub fn put(key: impl Into<String>, value: impl Into<String>) -> Self {
         Self::Put { key: key.into(), value: value.into(), lease: 0, prev: true }
     }
 
     /// Whether a member may answer from its local state.
-    pub(crate) fn is_serializable(&self) -> bool {
+    pub fn is_serializable(&self) -> bool {
         matches!(self, Self::Range { serializable: true, .. })
     }
 }
 
 /// A condition of a transaction: the target is equal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Compare {
-    pub(crate) key: String,
-    pub(crate) target: Target,
+pub struct Compare {
+    pub key: String,
+    pub target: Target,
 }
 
 /// The compared field and its value. A missing key has revision 0 and version 0, and no value.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Target {
+pub enum Target {
     Value(String),
     ModRevision(i64),
     Version(i64),
@@ -109,16 +109,16 @@ pub(crate) enum Target {
 
 /// A successful answer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Response {
+pub struct Response {
     /// The revision in the header.
-    pub(crate) revision: i64,
-    pub(crate) answer: Answer,
+    pub revision: i64,
+    pub answer: Answer,
 }
 
 /// The content of an answer, by kind of request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Answer {
+pub enum Answer {
     Range { kvs: Vec<KeyValue>, count: i64 },
     Put { prev: Option<KeyValue> },
     Delete { deleted: i64, prev: Vec<KeyValue> },
@@ -127,7 +127,7 @@ pub(crate) enum Answer {
 
 impl Answer {
     /// Whether the answer reports a change.
-    pub(crate) fn is_change(&self) -> bool {
+    pub fn is_change(&self) -> bool {
         match self {
             Self::Range { .. } => false,
             Self::Put { .. } => true,
@@ -140,7 +140,7 @@ impl Answer {
 /// The outcome of a call as its client knows it, with the client's error text.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Outcome {
+pub enum Outcome {
     Answered(Response),
     /// The call had no effect and never will have.
     Failed(String),
@@ -150,21 +150,21 @@ pub(crate) enum Outcome {
 
 /// One call of one client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Operation {
+pub struct Operation {
     /// Its index in the history.
-    pub(crate) id: usize,
-    pub(crate) client: u32,
+    pub id: usize,
+    pub client: u32,
     /// The member that received the call.
-    pub(crate) endpoint: String,
-    pub(crate) called: Moment,
+    pub endpoint: String,
+    pub called: Moment,
     /// `None` for a call that was still open when the history ended.
-    pub(crate) returned: Option<Moment>,
-    pub(crate) request: Request,
-    pub(crate) outcome: Outcome,
+    pub returned: Option<Moment>,
+    pub request: Request,
+    pub outcome: Outcome,
 }
 
 impl Operation {
-    pub(crate) fn response(&self) -> Option<&Response> {
+    pub fn response(&self) -> Option<&Response> {
         match &self.outcome {
             Outcome::Answered(response) => Some(response),
             Outcome::Failed(_) | Outcome::Unknown(_) => None,
@@ -172,12 +172,12 @@ impl Operation {
     }
 
     /// The revision of its change, if its answer reports one.
-    pub(crate) fn changed(&self) -> Option<i64> {
+    pub fn changed(&self) -> Option<i64> {
         self.response().filter(|response| response.answer.is_change()).map(|response| response.revision)
     }
 
     /// A description for error messages.
-    pub(crate) fn describe(&self) -> String {
+    pub fn describe(&self) -> String {
         let Self { id, client, endpoint, request, outcome, .. } = self;
         format!("operation {id} (client {client} at {endpoint}): {request:?} -> {outcome:?}")
     }

@@ -11,9 +11,9 @@ use tempfile::TempDir;
 use tls::{Credentials, Expect, H2};
 use tokio::process::Command;
 
-use super::{DEADLINE, MESHSTORE, Process, eventually, free_port, listening};
+use super::{DEADLINE, Process, eventually, free_port, listening, meshstore, repository};
 
-pub(crate) struct Mesh {
+pub struct Mesh {
     /// The binary of all processes.
     program: PathBuf,
     /// The server's command line.
@@ -25,29 +25,29 @@ pub(crate) struct Mesh {
 }
 
 /// An app behind our sidecar.
-pub(crate) struct Pod {
+pub struct Pod {
     /// The proxy for outgoing requests of the app.
-    pub(crate) outbound: SocketAddr,
+    pub outbound: SocketAddr,
     /// The port for readiness and metrics.
-    pub(crate) admin: SocketAddr,
+    pub admin: SocketAddr,
     /// The port for requests to the app.
-    pub(crate) inbound: SocketAddr,
+    pub inbound: SocketAddr,
 }
 
 impl Mesh {
     /// Bootstraps a cluster with a join token for each service account of namespace `default`. Waits until the mesh API
     /// answers.
-    pub(crate) async fn start(service_accounts: &[&str]) -> Self {
+    pub async fn start(service_accounts: &[&str]) -> Self {
         Self::start_with(service_accounts, &[]).await
     }
 
     /// Like [`start`](Self::start), with more flags of the server.
-    pub(crate) async fn start_with(service_accounts: &[&str], flags: &[&str]) -> Self {
-        Self::start_program(MESHSTORE.into(), service_accounts, flags).await
+    pub async fn start_with(service_accounts: &[&str], flags: &[&str]) -> Self {
+        Self::start_program(meshstore().into(), service_accounts, flags).await
     }
 
     /// Like [`start_with`](Self::start_with), with another binary.
-    pub(crate) async fn start_program(program: PathBuf, service_accounts: &[&str], flags: &[&str]) -> Self {
+    pub async fn start_program(program: PathBuf, service_accounts: &[&str], flags: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let (etcd, address) = (free_port(), free_port());
         let mut mesh = Self { program, server: Vec::new(), processes: Vec::new(), folder, address, clients: etcd };
@@ -74,12 +74,12 @@ impl Mesh {
         eventually("the mesh API", || async { self.mesh(&["status"]).await.ok() }).await;
     }
 
-    pub(crate) fn program(&self) -> &Path {
+    pub fn program(&self) -> &Path {
         &self.program
     }
 
     /// A client of the mesh API with the administrator's certificate.
-    pub(crate) fn administrator(&self) -> Client {
+    pub fn administrator(&self) -> Client {
         let [chain, key, roots] =
             ["admin.crt", "admin.key", "ca.crt"].map(|name| self.path(&format!("credentials/{name}")));
         let credentials = Credentials::from_files(chain.as_ref(), key.as_ref(), roots.as_ref()).unwrap();
@@ -88,44 +88,44 @@ impl Mesh {
             .unwrap()
     }
 
-    pub(crate) fn kill_server(&mut self) {
+    pub fn kill_server(&mut self) {
         self.processes[0].kill();
     }
 
     /// Kills the server and starts it again.
-    pub(crate) async fn restart_server(&mut self) {
+    pub async fn restart_server(&mut self) {
         self.kill_server();
         self.processes[0] = Process::start("server-again", &self.program, &self.server, self.folder.path());
         self.answers().await;
     }
 
     /// The process ID of the server.
-    pub(crate) fn server_id(&self) -> u32 {
+    pub fn server_id(&self) -> u32 {
         self.processes[0].id()
     }
 
     /// The mesh port.
-    pub(crate) fn address(&self) -> SocketAddr {
+    pub fn address(&self) -> SocketAddr {
         self.address
     }
 
     /// The client port.
-    pub(crate) fn client_address(&self) -> SocketAddr {
+    pub fn client_address(&self) -> SocketAddr {
         self.clients
     }
 
     /// A path in this mesh's temporary folder.
-    pub(crate) fn path(&self, name: &str) -> String {
+    pub fn path(&self, name: &str) -> String {
         self.folder.path().join(name).to_str().unwrap().to_owned()
     }
 
     /// The root certificates of the trust domain.
-    pub(crate) fn roots(&self) -> PathBuf {
+    pub fn roots(&self) -> PathBuf {
         self.folder.path().join("credentials/ca.crt")
     }
 
     /// The join token of a service account.
-    pub(crate) fn token_file(&self, service_account: &str) -> PathBuf {
+    pub fn token_file(&self, service_account: &str) -> PathBuf {
         let prefix = format!("default.{service_account}.");
         let tokens = fs::read_dir(self.folder.path().join("credentials/tokens")).unwrap();
         let mut paths = tokens.map(|entry| entry.unwrap().path());
@@ -133,7 +133,7 @@ impl Mesh {
     }
 
     /// Creates a join token for `NAMESPACE/SERVICE_ACCOUNT` as the administrator. `flags`: more flags of the command.
-    pub(crate) async fn create_token(&self, account: &str, flags: &[&str]) -> PathBuf {
+    pub async fn create_token(&self, account: &str, flags: &[&str]) -> PathBuf {
         let (credentials, endpoint) = (self.path("credentials"), self.address.to_string());
         let administration = ["--credentials", &credentials, "--mesh-endpoint", &endpoint];
         let command = ["cluster", "token", "create", account];
@@ -146,12 +146,12 @@ impl Mesh {
     }
 
     /// Runs `meshstore mesh` as the administrator. Returns its output, or its error output if it fails.
-    pub(crate) async fn mesh(&self, words: &[&str]) -> Result<String, String> {
+    pub async fn mesh(&self, words: &[&str]) -> Result<String, String> {
         self.command("mesh", words).await
     }
 
     /// Runs a command of a group, such as `identity`, as the administrator. Returns its output, or its error output if it fails.
-    pub(crate) async fn command(&self, group: &str, words: &[&str]) -> Result<String, String> {
+    pub async fn command(&self, group: &str, words: &[&str]) -> Result<String, String> {
         let flags = [
             "--credentials".to_owned(),
             self.path("credentials"),
@@ -162,22 +162,22 @@ impl Mesh {
     }
 
     /// Applies files of `examples/`.
-    pub(crate) async fn apply_examples(&self, names: &[&str]) {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/bookinfo");
+    pub async fn apply_examples(&self, names: &[&str]) {
+        let root = repository().join("examples/bookinfo");
         let paths: Vec<_> = names.iter().map(|name| root.join(name).to_str().unwrap().to_owned()).collect();
         let files = paths.iter().flat_map(|path| ["-f", path]);
         self.mesh(&["apply"].into_iter().chain(files).collect::<Vec<_>>()).await.unwrap();
     }
 
     /// Applies one YAML document.
-    pub(crate) async fn apply_text(&self, name: &str, text: &str) {
+    pub async fn apply_text(&self, name: &str, text: &str) {
         let path = self.path(name);
         fs::write(&path, text).unwrap();
         self.mesh(&["apply", "-f", &path]).await.unwrap();
     }
 
     /// Starts a Bookinfo app. Returns its address.
-    pub(crate) async fn start_app(&mut self, app: &str, outbound: SocketAddr) -> SocketAddr {
+    pub async fn start_app(&mut self, app: &str, outbound: SocketAddr) -> SocketAddr {
         let listen = free_port();
         let (pod, listen_text, outbound) = (format!("{app}-v1"), listen.to_string(), outbound.to_string());
         let flags = ["--pod", &pod, "--listen", &listen_text, "--outbound", &outbound];
@@ -187,7 +187,7 @@ impl Mesh {
     }
 
     /// Starts a Bookinfo app behind our sidecar, and waits until both are ready.
-    pub(crate) async fn start_pod(&mut self, app: &str, service_account: &str) -> Pod {
+    pub async fn start_pod(&mut self, app: &str, service_account: &str) -> Pod {
         let (inbound, outbound, admin) = (free_port(), free_port(), free_port());
         let app_address = self.start_app(app, outbound).await;
         let name = format!("{app}-sidecar");
@@ -213,7 +213,7 @@ impl Mesh {
     }
 
     /// Stops this process too when the mesh is dropped.
-    pub(crate) fn adopt(&mut self, process: Process) {
+    pub fn adopt(&mut self, process: Process) {
         self.processes.push(process);
     }
 

@@ -8,7 +8,7 @@ use super::{
 };
 
 /// The changes of revisions 2, 3 and so on, without a gap. Each event has the previous state of its key.
-pub(crate) struct Log {
+pub struct Log {
     revisions: Vec<Vec<Event>>,
 }
 
@@ -21,7 +21,7 @@ impl Log {
     ///
     /// # Errors
     /// [`Rule::Complete`] if a revision is missing; [`Rule::Created`] if changes do not follow from those before.
-    pub(crate) fn gathered(watches: &[Watch]) -> Result<Self, Violation> {
+    pub fn gathered(watches: &[Watch]) -> Result<Self, Violation> {
         let mut log = Self { revisions: Vec::new() };
         for watch in watches.iter().filter(|watch| watch.spec.keys == Keys::All && watch.spec.filter.is_none()) {
             let events: Vec<_> = watch.events().collect();
@@ -73,22 +73,22 @@ impl Log {
     }
 
     /// The last revision. 1 if nothing was changed.
-    pub(crate) fn last(&self) -> i64 {
+    pub fn last(&self) -> i64 {
         revision(self.revisions.len()) - 1
     }
 
     /// The changes of a revision. Empty if the log does not have it.
-    pub(crate) fn at(&self, revision: i64) -> &[Event] {
+    pub fn at(&self, revision: i64) -> &[Event] {
         place(revision).and_then(|at| self.revisions.get(at)).map_or(&[], Vec::as_slice)
     }
 
     /// All revisions with their changes, in order.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (i64, &[Event])> {
+    pub fn iter(&self) -> impl Iterator<Item = (i64, &[Event])> {
         self.revisions.iter().enumerate().map(|(at, events)| (revision(at), events.as_slice()))
     }
 
     /// All changes of the revisions `from` to `to`, both included.
-    pub(crate) fn between(&self, from: i64, to: i64) -> impl Iterator<Item = &Event> {
+    pub fn between(&self, from: i64, to: i64) -> impl Iterator<Item = &Event> {
         let end = place(to + 1).unwrap_or(0).min(self.revisions.len());
         let start = place(from).unwrap_or(0).min(end);
         self.revisions[start..end].iter().flatten()
@@ -96,7 +96,7 @@ impl Log {
 }
 
 /// Whether two lists of events have the same changes, ignoring previous values.
-pub(crate) fn same(one: &[Event], other: &[Event]) -> bool {
+pub fn same(one: &[Event], other: &[Event]) -> bool {
     one.len() == other.len() && one.iter().zip(other).all(|(one, other)| one.change == other.change)
 }
 

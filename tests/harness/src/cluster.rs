@@ -11,30 +11,30 @@ use tempfile::TempDir;
 use tokio::process::Command;
 use types::Release;
 
-use super::{MESHSTORE, Process, eventually, free_port, listening};
+use super::{Process, eventually, free_port, listening, meshstore};
 
 /// The flag with which a member starts after `cluster bootstrap` or `cluster join`.
 const EXISTING: &str = "--initial-cluster-state=existing";
 
 /// The members, in the order in which they were added. A member is known by its index.
-pub(crate) struct Cluster {
+pub struct Cluster {
     members: Vec<Member>,
     folder: TempDir,
 }
 
 /// One member: its process, data directory and addresses.
-pub(crate) struct Member {
-    pub(crate) name: String,
+pub struct Member {
+    pub name: String,
     process: Option<Process>,
     /// Number of starts.
     starts: usize,
-    pub(crate) data: PathBuf,
-    pub(crate) etcd: SocketAddr,
-    pub(crate) peer: SocketAddr,
-    pub(crate) mesh: SocketAddr,
+    pub data: PathBuf,
+    pub etcd: SocketAddr,
+    pub peer: SocketAddr,
+    pub mesh: SocketAddr,
     flags: Vec<String>,
     /// The member runs as the previous release.
-    pub(crate) is_previous_release: bool,
+    pub is_previous_release: bool,
 }
 
 impl Member {
@@ -67,53 +67,53 @@ impl Member {
     /// flag.
     fn program(&self) -> (String, Option<String>) {
         if !self.is_previous_release {
-            return (MESHSTORE.to_owned(), None);
+            return (meshstore().to_owned(), None);
         }
         match std::env::var("MESHSTORE_PREVIOUS_RELEASE") {
             Ok(program) => (program, None),
-            Err(_) => (MESHSTORE.to_owned(), Some(format!("--as-release={}", Release::THIS.before()))),
+            Err(_) => (meshstore().to_owned(), Some(format!("--as-release={}", Release::THIS.before()))),
         }
     }
 
     /// Listens to other members at `address`. They still connect to [`peer`](Self::peer), where a relay forwards to
     /// `address`.
-    pub(crate) fn listen_to_peers(&mut self, address: SocketAddr) {
+    pub fn listen_to_peers(&mut self, address: SocketAddr) {
         self.flags.push(format!("--listen-peer-urls=https://{address}"));
     }
 
     /// Changes the name, from the next start on.
-    pub(crate) fn rename(&mut self, name: &str) {
+    pub fn rename(&mut self, name: &str) {
         self.remove_flag("--name=");
         self.add_flag(&format!("--name={name}"));
     }
 
     /// Adds a flag, from the next start on.
-    pub(crate) fn add_flag(&mut self, flag: &str) {
+    pub fn add_flag(&mut self, flag: &str) {
         self.flags.push(flag.to_owned());
     }
 
     /// Removes all flags with this prefix, from the next start on.
-    pub(crate) fn remove_flag(&mut self, prefix: &str) {
+    pub fn remove_flag(&mut self, prefix: &str) {
         self.flags.retain(|one| !one.starts_with(prefix));
     }
 
     /// The process, unless it was never started or the test has stopped it.
-    pub(crate) fn process(&mut self) -> Option<&mut Process> {
+    pub fn process(&mut self) -> Option<&mut Process> {
         self.process.as_mut()
     }
 
-    pub(crate) fn peer_url(&self) -> String {
+    pub fn peer_url(&self) -> String {
         format!("https://{}", self.peer)
     }
 
-    pub(crate) fn data_dir(&self) -> &str {
+    pub fn data_dir(&self) -> &str {
         self.data.to_str().unwrap()
     }
 }
 
 impl Cluster {
     /// A cluster of one member, made by `cluster bootstrap`. Others can join it.
-    pub(crate) async fn bootstrap() -> Self {
+    pub async fn bootstrap() -> Self {
         let mut cluster = Self { members: Vec::new(), folder: tempfile::tempdir().unwrap() };
         let member = Member::new(cluster.folder.path(), "a", &[EXISTING.to_owned()]);
         let credentials = cluster.path("credentials");
@@ -128,12 +128,12 @@ impl Cluster {
     }
 
     /// A cluster of three voters. Two of them joined by invitations.
-    pub(crate) async fn of_three() -> Self {
+    pub async fn of_three() -> Self {
         Self::of(3).await
     }
 
     /// A cluster of `count` voters.
-    pub(crate) async fn of(count: usize) -> Self {
+    pub async fn of(count: usize) -> Self {
         let mut cluster = Self::bootstrap().await;
         for name in ["b2", "c", "d", "e", "f", "g"].into_iter().take(count - 1) {
             let line = cluster.invite(&["add", name]).await.unwrap();
@@ -144,7 +144,7 @@ impl Cluster {
     }
 
     /// A cluster formed by `--initial-cluster`, as with etcd.
-    pub(crate) async fn with_initial_cluster(names: &[&str], flags: &[String]) -> Self {
+    pub async fn with_initial_cluster(names: &[&str], flags: &[String]) -> Self {
         let mut cluster = Self::prepare(names, flags);
         for at in 0..names.len() {
             cluster.spawn(at);
@@ -156,13 +156,13 @@ impl Cluster {
     }
 
     /// Like [`with_initial_cluster`](Self::with_initial_cluster), but no member is started yet.
-    pub(crate) fn prepare(names: &[&str], flags: &[String]) -> Self {
+    pub fn prepare(names: &[&str], flags: &[String]) -> Self {
         let here = names.iter().map(|name| (*name, Ipv4Addr::LOCALHOST.into()));
         Self::prepare_at(&here.collect::<Vec<_>>(), flags)
     }
 
     /// Like [`prepare`](Self::prepare), with an IP address for each member.
-    pub(crate) fn prepare_at(members: &[(&str, IpAddr)], flags: &[String]) -> Self {
+    pub fn prepare_at(members: &[(&str, IpAddr)], flags: &[String]) -> Self {
         let mut cluster = Self { members: Vec::new(), folder: tempfile::tempdir().unwrap() };
         let members =
             members.iter().map(|(name, address)| Member::new(cluster.folder.path(), name, flags).at(*address));
@@ -180,7 +180,7 @@ impl Cluster {
     }
 
     /// Prepares a member that joins by `--initial-cluster`. It is not started yet. Returns its index.
-    pub(crate) fn prepare_member(&mut self, name: &str, flags: &[String]) -> usize {
+    pub fn prepare_member(&mut self, name: &str, flags: &[String]) -> usize {
         let mut member = Member::new(self.folder.path(), name, flags);
         let all = self.members.iter().chain([&member]).map(|one| format!("{}={}", one.name, one.peer_url()));
         let all: Vec<_> = all.collect();
@@ -195,7 +195,7 @@ impl Cluster {
     }
 
     /// Runs `cluster add` or `cluster replace`. Returns the join command that it prints.
-    pub(crate) async fn invite(&self, words: &[&str]) -> Result<String, String> {
+    pub async fn invite(&self, words: &[&str]) -> Result<String, String> {
         let (credentials, mesh) = (self.path("credentials"), self.reachable().mesh.to_string());
         let flags = ["--credentials", credentials.as_str(), "--mesh-endpoint", mesh.as_str()];
         let endpoints = self.endpoints();
@@ -216,7 +216,7 @@ impl Cluster {
     }
 
     /// Runs a printed join command and starts the new member. Returns its index.
-    pub(crate) async fn join(&mut self, line: &str, name: &str) -> Result<usize, String> {
+    pub async fn join(&mut self, line: &str, name: &str) -> Result<usize, String> {
         let member = Member::new(self.folder.path(), name, &[EXISTING.to_owned()]);
         self.join_as(line, &member).await?;
         self.members.push(member);
@@ -226,27 +226,27 @@ impl Cluster {
     }
 
     /// A member that has not joined yet.
-    pub(crate) fn new_member(&self, name: &str) -> Member {
+    pub fn new_member(&self, name: &str) -> Member {
         Member::new(self.folder.path(), name, &[])
     }
 
     /// Runs a join command for this member.
-    pub(crate) async fn join_as(&self, line: &str, member: &Member) -> Result<String, String> {
+    pub async fn join_as(&self, line: &str, member: &Member) -> Result<String, String> {
         let url = member.peer_url();
         let words: Vec<_> = line.strip_prefix("meshstore ").unwrap().split(' ').collect();
         let flags = ["--data-dir", member.data_dir(), "--initial-advertise-peer-urls", &url];
         self.run(&[&words[..], &flags].concat()).await
     }
 
-    pub(crate) fn member(&self, at: usize) -> &Member {
+    pub fn member(&self, at: usize) -> &Member {
         &self.members[at]
     }
 
-    pub(crate) fn member_mut(&mut self, at: usize) -> &mut Member {
+    pub fn member_mut(&mut self, at: usize) -> &mut Member {
         &mut self.members[at]
     }
 
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.members.len()
     }
 
@@ -256,18 +256,18 @@ impl Cluster {
     }
 
     /// Starts a member and waits until it accepts connections.
-    pub(crate) async fn start(&mut self, at: usize) {
+    pub async fn start(&mut self, at: usize) {
         self.spawn(at);
         listening(self.members[at].etcd).await;
     }
 
     /// Starts a member without waiting for it.
-    pub(crate) fn spawn(&mut self, at: usize) {
+    pub fn spawn(&mut self, at: usize) {
         self.spawn_with(at, &[]);
     }
 
     /// Like [`spawn`](Self::spawn), with a command prefix.
-    pub(crate) fn spawn_with(&mut self, at: usize, prefix: &[&str]) {
+    pub fn spawn_with(&mut self, at: usize, prefix: &[&str]) {
         let member = &mut self.members[at];
         member.starts += 1;
         let url = format!("http://{}", member.etcd);
@@ -285,12 +285,12 @@ impl Cluster {
     }
 
     /// SIGKILL.
-    pub(crate) fn kill(&mut self, at: usize) {
+    pub fn kill(&mut self, at: usize) {
         self.members[at].process.take().unwrap().kill();
     }
 
     /// SIGTERM. Returns the exit code.
-    pub(crate) async fn stop(&mut self, at: usize) -> Option<i32> {
+    pub async fn stop(&mut self, at: usize) -> Option<i32> {
         let process = self.members[at].process.take().unwrap();
         process.terminate();
         let process = std::sync::Mutex::new(process);
@@ -298,37 +298,37 @@ impl Cluster {
     }
 
     /// Waits until a member exits by itself. Returns its exit code and log.
-    pub(crate) async fn wait_for_exit(&mut self, at: usize) -> (Option<i32>, String) {
+    pub async fn wait_for_exit(&mut self, at: usize) -> (Option<i32>, String) {
         let process = std::sync::Mutex::new(self.members[at].process.take().unwrap());
         let status = eventually("the member exits", || async { process.lock().unwrap().exit_status() }).await;
         (status.code(), process.into_inner().unwrap().log())
     }
 
     /// The client addresses of all running members.
-    pub(crate) fn endpoints(&self) -> String {
+    pub fn endpoints(&self) -> String {
         let running = self.members.iter().filter(|member| member.process.is_some());
         running.map(|member| member.etcd.to_string()).collect::<Vec<_>>().join(",")
     }
 
     /// A client of all running members.
-    pub(crate) fn client(&self) -> Client {
+    pub fn client(&self) -> Client {
         Client::connect(&Config::new(self.endpoints().split(','))).unwrap()
     }
 
     /// A client of one member.
-    pub(crate) fn client_of(&self, at: usize) -> Client {
+    pub fn client_of(&self, at: usize) -> Client {
         Client::connect(&Config::new([self.members[at].etcd.to_string()])).unwrap()
     }
 
     /// The JSON report of `meshstore cluster members`, if there is a quorum.
-    pub(crate) async fn report(&self) -> Option<Value> {
+    pub async fn report(&self) -> Option<Value> {
         let endpoints = self.endpoints();
         let words = ["cluster", "members", "-o", "json", "--command-timeout", "3s", "--endpoints", &endpoints];
         self.run(&words).await.ok().map(|text| serde_json::from_str(&text).unwrap())
     }
 
     /// Waits until the cluster consists of `count` healthy voters with one leader.
-    pub(crate) async fn wait_for_voters(&self, count: usize) -> Value {
+    pub async fn wait_for_voters(&self, count: usize) -> Value {
         let is_healthy = |report: &Value| {
             let members = report["members"].as_array().unwrap();
             let roles: Vec<_> = members.iter().map(|member| member["role"].as_str().unwrap()).collect();
@@ -341,7 +341,7 @@ impl Cluster {
     }
 
     /// The index of the leader.
-    pub(crate) async fn leader(&self) -> usize {
+    pub async fn leader(&self) -> usize {
         let leading = || async {
             let report = self.report().await?;
             let members = report["members"].as_array()?.clone();
@@ -353,13 +353,13 @@ impl Cluster {
     }
 
     /// A path in this cluster's temporary folder.
-    pub(crate) fn path(&self, name: &str) -> String {
+    pub fn path(&self, name: &str) -> String {
         self.folder.path().join(name).to_str().unwrap().to_owned()
     }
 
     /// Runs `meshstore` with these arguments. Returns its output, or its error output if it fails.
-    pub(crate) async fn run(&self, words: &[&str]) -> Result<String, String> {
-        let output = Command::new(MESHSTORE).args(words).current_dir(self.folder.path()).output().await.unwrap();
+    pub async fn run(&self, words: &[&str]) -> Result<String, String> {
+        let output = Command::new(meshstore()).args(words).current_dir(self.folder.path()).output().await.unwrap();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
     }

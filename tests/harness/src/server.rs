@@ -8,13 +8,13 @@ use std::{
 
 use tempfile::TempDir;
 
-use super::{MESHSTORE, Process, eventually, free_port, listening};
+use super::{Process, eventually, free_port, listening, meshstore};
 
 /// Names a program to test instead of meshstore. With etcd's own binary this checks that a test expects etcd's
 /// behaviour: `MESHSTORE_TEST_ETCD=/usr/bin/etcd cargo test --test end_to_end etcdctl`.
 const TESTED_PROGRAM: &str = "MESHSTORE_TEST_ETCD";
 
-pub(crate) struct Server {
+pub struct Server {
     process: Process,
     folder: TempDir,
     etcd: SocketAddr,
@@ -24,12 +24,12 @@ pub(crate) struct Server {
 
 impl Server {
     /// Starts a member without data, and waits until it accepts connections.
-    pub(crate) async fn start() -> Self {
+    pub async fn start() -> Self {
         Self::start_with(&[]).await
     }
 
     /// Like [`start`](Self::start), with more flags.
-    pub(crate) async fn start_with(flags: &[&str]) -> Self {
+    pub async fn start_with(flags: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let flags: Vec<_> = flags.iter().map(ToString::to_string).collect();
         let (etcd, mesh) = (free_port(), free_port());
@@ -39,46 +39,46 @@ impl Server {
     }
 
     /// SIGTERM. Does not wait for the exit.
-    pub(crate) fn terminate(&self) {
+    pub fn terminate(&self) {
         self.process.terminate();
     }
 
     /// Waits until it exits. Returns the exit code.
-    pub(crate) async fn exit_code(&mut self) -> Option<i32> {
+    pub async fn exit_code(&mut self) -> Option<i32> {
         let process = std::sync::Mutex::new(&mut self.process);
         let ended = eventually("the server exits", || async { process.lock().unwrap().exit_status() }).await;
         ended.code()
     }
 
     /// SIGKILL, and a new start on the same data. Waits until it accepts connections.
-    pub(crate) async fn crash_and_restart(&mut self) {
+    pub async fn crash_and_restart(&mut self) {
         self.process.kill();
         self.process = run(self.folder.path(), self.etcd, self.mesh, &self.flags);
         listening(self.etcd).await;
     }
 
     /// SIGKILL.
-    pub(crate) fn kill(&mut self) {
+    pub fn kill(&mut self) {
         self.process.kill();
     }
 
     /// The process ID.
-    pub(crate) fn id(&self) -> u32 {
+    pub fn id(&self) -> u32 {
         self.process.id()
     }
 
     /// Its output since the last start.
-    pub(crate) fn log(&self) -> String {
+    pub fn log(&self) -> String {
         self.process.log()
     }
 
     /// The path of a file in its data directory.
-    pub(crate) fn file(&self, name: &str) -> PathBuf {
+    pub fn file(&self, name: &str) -> PathBuf {
         self.folder.path().join("data").join(name)
     }
 
     /// The address for clients.
-    pub(crate) fn endpoint(&self) -> String {
+    pub fn endpoint(&self) -> String {
         self.etcd.to_string()
     }
 }
@@ -96,5 +96,5 @@ fn run(folder: &Path, etcd: SocketAddr, mesh: SocketAddr, flags: &[String]) -> P
     }
     let mesh = mesh.to_string();
     let own = ["--listen-mesh-addr", mesh.as_str()];
-    Process::start("server", MESHSTORE, ["server"].into_iter().chain(common).chain(own), folder)
+    Process::start("server", meshstore(), ["server"].into_iter().chain(common).chain(own), folder)
 }

@@ -25,7 +25,7 @@ mod watch_guarantees;
 
 use std::fmt;
 
-pub(crate) use self::{
+pub use self::{
     log::Log,
     operation::{Answer, Compare, KeyValue, Keys, Operation, Outcome, Request, Response, Target},
     recorder::{History, Recorder},
@@ -34,7 +34,7 @@ pub(crate) use self::{
 
 /// The rules that a correct store follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Rule {
+pub enum Rule {
     /// Watchers of all keys see the same changes, and every revision up to the last one.
     Complete,
     /// An acknowledged write is in the log at its revision, as requested.
@@ -75,10 +75,10 @@ pub(crate) enum Rule {
 
 /// A broken rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Violation {
-    pub(crate) rule: Rule,
+pub struct Violation {
+    pub rule: Rule,
     /// Names the operation or watch by its index in the history, with the actual and the expected value.
-    pub(crate) what: String,
+    pub what: String,
 }
 
 impl Violation {
@@ -95,19 +95,19 @@ impl fmt::Display for Violation {
 
 /// Statistics of a history without violations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Report {
+pub struct Report {
     /// Number of operations.
-    pub(crate) operations: usize,
+    pub operations: usize,
     /// Acknowledged writes that changed something.
-    pub(crate) acknowledged: usize,
+    pub acknowledged: usize,
     /// Operations with an unknown outcome.
-    pub(crate) unknown: usize,
+    pub unknown: usize,
     /// Operations with an unknown outcome that were applied.
-    pub(crate) happened: usize,
+    pub happened: usize,
     /// Events that watchers received.
-    pub(crate) events: usize,
+    pub events: usize,
     /// The store's last revision.
-    pub(crate) revision: i64,
+    pub revision: i64,
 }
 
 impl fmt::Display for Report {
@@ -128,7 +128,7 @@ impl fmt::Display for Report {
 ///
 /// # Errors
 /// All violations found. If the watches do not show every revision, only that is reported.
-pub(crate) fn check(history: &History) -> Result<Report, Vec<Violation>> {
+pub fn check(history: &History) -> Result<Report, Vec<Violation>> {
     let log = Log::gathered(&history.watches).map_err(|violation| vec![violation])?;
     let mut violations = real_time::forward(&history.operations);
     violations.extend(watch_guarantees::check(&log, &history.watches));

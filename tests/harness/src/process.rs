@@ -13,14 +13,14 @@ use rustix::process::{Pid, Signal};
 /// Bytes of the log that a failed test prints.
 const TAIL_BYTES: usize = 4_000;
 
-pub(crate) struct Process {
+pub struct Process {
     child: Child,
     log: PathBuf,
 }
 
 impl Process {
     /// Starts `program`. Its output replaces the file `FOLDER/NAME.log`.
-    pub(crate) fn start<A: AsRef<OsStr>>(
+    pub fn start<A: AsRef<OsStr>>(
         name: &str,
         program: impl AsRef<OsStr>,
         arguments: impl IntoIterator<Item = A>,
@@ -34,39 +34,39 @@ impl Process {
         Self { child, log }
     }
 
-    pub(crate) fn id(&self) -> u32 {
+    pub fn id(&self) -> u32 {
         self.child.id()
     }
 
     /// Waits until it exits.
-    pub(crate) fn wait(&mut self) -> ExitStatus {
+    pub fn wait(&mut self) -> ExitStatus {
         self.child.wait().unwrap()
     }
 
     /// The exit status, if it has exited.
-    pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().unwrap()
     }
 
     /// SIGTERM.
-    pub(crate) fn terminate(&self) {
+    pub fn terminate(&self) {
         self.signal(Signal::TERM);
     }
 
     /// Sends a signal. Has no effect if the process has exited.
-    pub(crate) fn signal(&self, signal: Signal) {
+    pub fn signal(&self, signal: Signal) {
         // The kernel keeps an exited child until it is waited for, so this does not fail.
         rustix::process::kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 
     /// SIGKILL. Waits until the process has exited.
-    pub(crate) fn kill(&mut self) {
+    pub fn kill(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }
 
     /// Its output so far.
-    pub(crate) fn log(&self) -> String {
+    pub fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 }

@@ -27,7 +27,7 @@ const NO_INTERFACE: &str = "02:00:00:00:00:01";
 
 /// A network of hosts. A host is known by its index.
 #[derive(Debug)]
-pub(crate) struct Namespaces {
+pub struct Namespaces {
     /// Prefix of all names.
     name: String,
     hosts: Vec<Ipv4Addr>,
@@ -37,7 +37,7 @@ pub(crate) struct Namespaces {
 
 impl Namespaces {
     /// Hosts that this process can reach. `None` if the machine does not allow it; this is reported.
-    pub(crate) fn build(hosts: usize) -> Option<Self> {
+    pub fn build(hosts: usize) -> Option<Self> {
         let (name, number) = name();
         let network = u8::try_from(number % 250).unwrap();
         let address = |at: usize| Ipv4Addr::new(10, 213, network, u8::try_from(at + 1).unwrap());
@@ -46,7 +46,7 @@ impl Namespaces {
 
     /// Hosts with these addresses, which only reach each other. `None` if the machine does not allow it; this is
     /// reported.
-    pub(crate) fn isolated(hosts: &[Ipv4Addr]) -> Option<Self> {
+    pub fn isolated(hosts: &[Ipv4Addr]) -> Option<Self> {
         Self { name: name().0, hosts: hosts.to_vec(), outside: None }.connect()
     }
 
@@ -87,42 +87,42 @@ impl Namespaces {
     }
 
     /// A host's address. The index after the last host is this process.
-    pub(crate) fn address(&self, at: usize) -> IpAddr {
+    pub fn address(&self, at: usize) -> IpAddr {
         self.hosts.get(at).copied().or(self.outside).unwrap().into()
     }
 
     /// A command prefix that runs a program on a host.
-    pub(crate) fn within(&self, at: usize) -> [String; 4] {
+    pub fn within(&self, at: usize) -> [String; 4] {
         ["ip", "netns", "exec", &self.host(at)].map(str::to_owned)
     }
 
     /// Moves the calling thread to a host: its new sockets are there.
-    pub(crate) fn enter(&self, at: usize) {
+    pub fn enter(&self, at: usize) {
         let namespace = File::open(format!("/run/netns/{}", self.host(at))).unwrap();
         move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
     }
 
     /// Cuts a host off from all others.
-    pub(crate) fn unplug(&self, at: usize) {
+    pub fn unplug(&self, at: usize) {
         self.change(&["-n", &self.hub(), "link", "set", &port(at), "down"]);
     }
 
     /// Drops all packets from one host to another.
-    pub(crate) fn drop_packets(&self, from: usize, to: usize) {
+    pub fn drop_packets(&self, from: usize, to: usize) {
         let to = self.address(to).to_string();
         let words = ["neighbour", "replace", &to, "lladdr", NO_INTERFACE, "nud", "permanent", "dev", INTERFACE];
         self.change(&[&["-n", &self.host(from)], &words[..]].concat());
     }
 
     /// Limits the bandwidth to a host, so that many packets are lost.
-    pub(crate) fn limit_bandwidth(&self, at: usize) {
+    pub fn limit_bandwidth(&self, at: usize) {
         let words =
             ["qdisc", "replace", "dev", &port(at), "root", "tbf", "rate", "2mbit", "burst", "8kb", "latency", "5ms"];
         run("tc", &[&["-n", &self.hub()], &words[..]].concat()).unwrap();
     }
 
     /// Ends all faults.
-    pub(crate) fn heal(&self) {
+    pub fn heal(&self) {
         for at in 0..self.hosts.len() {
             self.change(&["-n", &self.hub(), "link", "set", &port(at), "up"]);
             self.change(&["-n", &self.host(at), "neighbour", "flush", "all", "nud", "permanent"]);

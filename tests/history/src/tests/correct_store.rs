@@ -2,7 +2,7 @@
 
 use rand::{RngExt, rngs::Xoshiro256PlusPlus};
 
-use crate::history::{
+use crate::{
     Event, History, Keys, Notification, Outcome, Recorder, Request, WatchSpec,
     recorder::{Call, Opened},
     state::State,

@@ -9,24 +9,24 @@ use super::{
 
 /// One change of one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Event {
-    pub(crate) revision: i64,
-    pub(crate) change: Change,
+pub struct Event {
+    pub revision: i64,
+    pub change: Change,
     /// The previous state of the key, if it was requested and existed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) prev: Option<KeyValue>,
+    pub prev: Option<KeyValue>,
 }
 
 /// The new state of the key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Change {
+pub enum Change {
     Put(KeyValue),
     Delete(String),
 }
 
 impl Event {
-    pub(crate) fn key(&self) -> &str {
+    pub fn key(&self) -> &str {
         match &self.change {
             Change::Put(kv) => &kv.key,
             Change::Delete(key) => key,
@@ -37,29 +37,29 @@ impl Event {
 /// The event type to leave out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Filter {
+pub enum Filter {
     NoPut,
     NoDelete,
 }
 
 /// The request for a watch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct WatchSpec {
-    pub(crate) keys: Keys,
+pub struct WatchSpec {
+    pub keys: Keys,
     /// The first revision to deliver. 0 means the next one.
-    pub(crate) start: i64,
-    pub(crate) prev: bool,
-    pub(crate) filter: Option<Filter>,
+    pub start: i64,
+    pub prev: bool,
+    pub filter: Option<Filter>,
 }
 
 impl WatchSpec {
     /// A watch of all changes from the first one on, with previous values.
-    pub(crate) fn everything() -> Self {
+    pub fn everything() -> Self {
         Self { keys: Keys::All, start: 1, prev: true, filter: None }
     }
 
     /// Whether the request includes this event.
-    pub(crate) fn wants(&self, event: &Event) -> bool {
+    pub fn wants(&self, event: &Event) -> bool {
         let filtered = match (&event.change, self.filter) {
             (Change::Put(_), Some(Filter::NoPut)) | (Change::Delete(_), Some(Filter::NoDelete)) => true,
             (Change::Put(_) | Change::Delete(_), _) => false,
@@ -71,7 +71,7 @@ impl WatchSpec {
 /// A response to a watch. Fragments are joined first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Notification {
+pub enum Notification {
     /// The watch was created, at the revision in the header.
     Created {
         revision: i64,
@@ -92,7 +92,7 @@ pub(crate) enum Notification {
 
 impl Notification {
     /// The revision in the header.
-    pub(crate) fn revision(&self) -> Option<i64> {
+    pub fn revision(&self) -> Option<i64> {
         match self {
             Self::Created { revision } | Self::Events { revision, .. } | Self::Progress { revision } => Some(*revision),
             Self::Ended { .. } => None,
@@ -102,20 +102,20 @@ impl Notification {
 
 /// A watch on one stream of one member. A client that resumes elsewhere starts another watch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Watch {
+pub struct Watch {
     /// Its index in the history.
-    pub(crate) id: usize,
-    pub(crate) client: u32,
-    pub(crate) endpoint: String,
-    pub(crate) opened: Moment,
-    pub(crate) spec: WatchSpec,
+    pub id: usize,
+    pub client: u32,
+    pub endpoint: String,
+    pub opened: Moment,
+    pub spec: WatchSpec,
     /// The responses, in the order of their arrival.
-    pub(crate) notifications: Vec<(Moment, Notification)>,
+    pub notifications: Vec<(Moment, Notification)>,
 }
 
 impl Watch {
     /// All events, in the order of their arrival.
-    pub(crate) fn events(&self) -> impl Iterator<Item = &Event> {
+    pub fn events(&self) -> impl Iterator<Item = &Event> {
         self.notifications.iter().flat_map(|(_, notification)| match notification {
             Notification::Events { events, .. } => events.as_slice(),
             Notification::Created { .. } | Notification::Progress { .. } | Notification::Ended { .. } => &[],
@@ -123,7 +123,7 @@ impl Watch {
     }
 
     /// The first revision that it must deliver, once that is known.
-    pub(crate) fn first(&self) -> Option<i64> {
+    pub fn first(&self) -> Option<i64> {
         if self.spec.start > 0 {
             return Some(self.spec.start);
         }
@@ -134,7 +134,7 @@ impl Watch {
     }
 
     /// A description for error messages.
-    pub(crate) fn name(&self) -> String {
+    pub fn name(&self) -> String {
         let Self { id, client, endpoint, spec, .. } = self;
         format!("watch {id} (client {client} at {endpoint}, {spec:?})")
     }

@@ -2,24 +2,24 @@
 
 /// Something that not every machine supports or allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Requirement(&'static str);
+pub struct Requirement(&'static str);
 
 impl Requirement {
     /// Faults in system calls, by strace.
-    pub(crate) const STRACE: Self = Self("strace");
+    pub const STRACE: Self = Self("strace");
     /// File systems in memory, by mount.
-    pub(crate) const MOUNT: Self = Self("mount");
+    pub const MOUNT: Self = Self("mount");
     /// File systems on loop devices, by losetup, mkfs.ext4 and mount.
-    pub(crate) const LOOP: Self = Self("loop");
+    pub const LOOP: Self = Self("loop");
     /// Network namespaces, by ip and tc.
-    pub(crate) const NAMESPACES: Self = Self("namespaces");
+    pub const NAMESPACES: Self = Self("namespaces");
 }
 
 /// Requirements that CI may lack, separated by commas.
 const MAY_LACK: &str = "MESHSTORE_MAY_SKIP";
 
 /// Reports why a test is skipped. In CI the test fails instead, unless `MESHSTORE_MAY_SKIP` names the requirement.
-pub(crate) fn skip(requirement: Requirement, why: &str) {
+pub fn skip(requirement: Requirement, why: &str) {
     let is_ci = std::env::var("CI").is_ok_and(|ci| !matches!(ci.as_str(), "" | "0" | "false"));
     let allowed = std::env::var(MAY_LACK).unwrap_or_default();
     let Requirement(name) = requirement;
@@ -27,10 +27,7 @@ pub(crate) fn skip(requirement: Requirement, why: &str) {
         !is_ci || allows(&allowed, requirement),
         "this test needs {name}: {why}. Tests are not skipped in CI; set {MAY_LACK}={name} to allow it"
     );
-    #[expect(clippy::print_stderr, reason = "a person has to see what was not tested")]
-    {
-        eprintln!("skipped, since it needs {name}: {why}");
-    }
+    eprintln!("skipped, since it needs {name}: {why}");
 }
 
 fn allows(allowed: &str, Requirement(name): Requirement) -> bool {

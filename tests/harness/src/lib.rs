@@ -1,27 +1,31 @@
-//! Starts and stops real processes for the test programs. Each program uses a part of this module.
+//! Starts and stops real processes for tests and benchmarks.
 
-pub(crate) mod certificates;
+#![expect(
+    clippy::unwrap_used,
+    clippy::panic,
+    clippy::print_stderr,
+    reason = "a harness fails a test by panicking, and prints what a person needs then"
+)]
+
+pub mod certificates;
 mod cluster;
-pub(crate) mod commands;
+pub mod commands;
 mod mesh;
 mod namespaces;
 mod process;
 mod requirement;
 mod server;
 
-#[path = "../../src/demo/ports.rs"]
-mod ports;
-
 use std::{
     env,
     future::Future,
     net::SocketAddr,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{LazyLock, Mutex},
     time::Duration,
 };
 
-pub(crate) use self::{
+pub use self::{
     certificates::peer_certificates,
     cluster::Cluster,
     mesh::Mesh,
@@ -37,28 +41,38 @@ const DEADLINE: Duration = Duration::from_mins(1);
 const INTERVAL: Duration = Duration::from_millis(20);
 
 /// The binary under test.
-pub(crate) const MESHSTORE: &str = env!("CARGO_BIN_EXE_meshstore");
+pub fn meshstore() -> &'static str {
+    // Cargo puts test programs into the folder `deps`, next to the binaries.
+    static BINARY: LazyLock<PathBuf> =
+        LazyLock::new(|| env::current_exe().unwrap().ancestors().nth(2).unwrap().join("meshstore"));
+    BINARY.to_str().unwrap()
+}
+
+/// The root folder of the repository.
+pub fn repository() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap()
+}
 
 /// The folder in which `scripts/setup.sh test` installs other programs, such as etcd.
-pub(crate) fn tools() -> PathBuf {
+pub fn tools() -> PathBuf {
     let cache = env::var_os("MESHSTORE_CACHE").map(PathBuf::from);
     cache.unwrap_or_else(|| PathBuf::from(env::var_os("HOME").unwrap()).join(".cache/meshstore")).join("bin")
 }
 
 /// `long` in a long run, which `MESHSTORE_TEST_LONG=1` asks for; otherwise `quick`, in CI too.
-pub(crate) fn quick_or_long<T>(quick: T, long: T) -> T {
+pub fn quick_or_long<T>(quick: T, long: T) -> T {
     let is_long = env::var("MESHSTORE_TEST_LONG").is_ok_and(|value| !matches!(value.as_str(), "" | "0"));
     if is_long { long } else { quick }
 }
 
 /// A free port of 127.0.0.1 that no other test uses.
-pub(crate) fn free_port() -> SocketAddr {
-    static PORTS: LazyLock<Mutex<ports::Ports>> = LazyLock::new(Mutex::default);
+pub fn free_port() -> SocketAddr {
+    static PORTS: LazyLock<Mutex<demo::ports::Ports>> = LazyLock::new(Mutex::default);
     PORTS.lock().unwrap().next().unwrap()
 }
 
 /// Waits until `condition` returns `Some`. After a minute the test fails, and names the condition as `what`.
-pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, condition: impl Fn() -> F) -> T {
+pub async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, condition: impl Fn() -> F) -> T {
     let polling = async {
         loop {
             if let Some(value) = condition().await {
@@ -73,7 +87,7 @@ pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, con
 }
 
 /// Waits until `address` accepts connections.
-pub(crate) async fn listening(address: SocketAddr) {
+pub async fn listening(address: SocketAddr) {
     let connected = || async { tokio::net::TcpStream::connect(address).await.ok() };
     eventually(&format!("{address} accepts connections"), connected).await;
 }

@@ -13,12 +13,12 @@ use super::{
 
 /// The origin of all revisions that no acknowledged operation made.
 #[derive(Default)]
-pub(crate) struct Assignment {
+pub struct Assignment {
     /// The revision of each unanswered operation, by its index. Operations that are missing here were not applied.
-    pub(crate) revisions: BTreeMap<usize, i64>,
+    pub revisions: BTreeMap<usize, i64>,
     /// The revisions at which a lease expired, without a request.
-    pub(crate) ended: Vec<i64>,
-    pub(crate) violations: Vec<Violation>,
+    pub ended: Vec<i64>,
+    pub violations: Vec<Violation>,
 }
 
 /// A revision that no acknowledged operation has made.
@@ -32,7 +32,7 @@ struct UnclaimedRevision<'a> {
 
 /// Assigns each unclaimed revision to an unanswered write that was called earlier and makes exactly these changes. Each
 /// write is used at most once. Puts have unique values; a deletion can fit several revisions, which needs a matching.
-pub(crate) fn assign(log: &Log, operations: &[Operation], known_revisions: &KnownRevisions) -> Assignment {
+pub fn assign(log: &Log, operations: &[Operation], known_revisions: &KnownRevisions) -> Assignment {
     let claimed: BTreeSet<_> = operations.iter().filter_map(Operation::changed).collect();
     let candidates = Candidates::new(operations);
     let mut unclaimed = Vec::new();

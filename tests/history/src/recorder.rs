@@ -16,20 +16,20 @@ use super::{
 
 /// A point in time. `order` is unique and defines the order; `ns` is only for people.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Moment {
+pub struct Moment {
     /// Its position among all moments of the history.
-    pub(crate) order: u64,
+    pub order: u64,
     /// Nanoseconds since the start of the history.
-    pub(crate) ns: u64,
+    pub ns: u64,
 }
 
 /// All operations and watches of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct History {
+pub struct History {
     /// In the order of their calls.
-    pub(crate) operations: Vec<Operation>,
+    pub operations: Vec<Operation>,
     /// In the order of their start.
-    pub(crate) watches: Vec<Watch>,
+    pub watches: Vec<Watch>,
 }
 
 /// One line of a saved history.
@@ -42,7 +42,7 @@ enum Line {
 
 impl History {
     /// Saves the history, with one operation or watch in each line, as JSON.
-    pub(crate) fn save(&self, path: &Path) -> io::Result<()> {
+    pub fn save(&self, path: &Path) -> io::Result<()> {
         let mut file = BufWriter::new(File::create(path)?);
         let operations = self.operations.iter().cloned().map(Line::Operation);
         for line in operations.chain(self.watches.iter().cloned().map(Line::Watch)) {
@@ -53,7 +53,7 @@ impl History {
     }
 
     /// Reads a saved history.
-    pub(crate) fn load(path: &Path) -> io::Result<Self> {
+    pub fn load(path: &Path) -> io::Result<Self> {
         let mut history = Self::default();
         for line in BufReader::new(File::open(path)?).lines() {
             match serde_json::from_str(&line?)? {
@@ -67,15 +67,15 @@ impl History {
 
 /// The index of a running call.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Call(usize);
+pub struct Call(usize);
 
 /// The index of an open watch.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Opened(usize);
+pub struct Opened(usize);
 
 /// The recorder of a run, shared by all clients. A client reports a call before it sends the request, and its end after
 /// it has the answer. So calls that are recorded one after the other did not overlap.
-pub(crate) struct Recorder {
+pub struct Recorder {
     clock: Box<dyn Fn() -> u64 + Send + Sync>,
     recorded: Mutex<Recorded>,
 }
@@ -88,12 +88,12 @@ struct Recorded {
 
 impl Recorder {
     /// `clock` returns the nanoseconds since the start of the run. It may stand still, but never goes back.
-    pub(crate) fn new(clock: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
+    pub fn new(clock: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         Self { clock: Box::new(clock), recorded: Mutex::default() }
     }
 
     /// Records the start of a call. Its outcome is unknown until [`returned`](Self::returned).
-    pub(crate) fn call(&self, client: u32, endpoint: &str, request: Request) -> Call {
+    pub fn call(&self, client: u32, endpoint: &str, request: Request) -> Call {
         let mut recorded = self.lock();
         let called = self.now(&mut recorded);
         let id = recorded.history.operations.len();
@@ -104,7 +104,7 @@ impl Recorder {
     }
 
     /// Records the outcome of a call.
-    pub(crate) fn returned(&self, call: Call, outcome: Outcome) {
+    pub fn returned(&self, call: Call, outcome: Outcome) {
         let mut recorded = self.lock();
         let now = self.now(&mut recorded);
         let operation = &mut recorded.history.operations[call.0];
@@ -113,7 +113,7 @@ impl Recorder {
     }
 
     /// Records the start of a watch.
-    pub(crate) fn watch(&self, client: u32, endpoint: &str, spec: WatchSpec) -> Opened {
+    pub fn watch(&self, client: u32, endpoint: &str, spec: WatchSpec) -> Opened {
         let mut recorded = self.lock();
         let opened = self.now(&mut recorded);
         let id = recorded.history.watches.len();
@@ -123,14 +123,14 @@ impl Recorder {
     }
 
     /// Records a response to a watch.
-    pub(crate) fn notified(&self, watch: Opened, notification: Notification) {
+    pub fn notified(&self, watch: Opened, notification: Notification) {
         let mut recorded = self.lock();
         let now = self.now(&mut recorded);
         recorded.history.watches[watch.0].notifications.push((now, notification));
     }
 
     /// The history so far.
-    pub(crate) fn history(&self) -> History {
+    pub fn history(&self) -> History {
         self.lock().history.clone()
     }
 

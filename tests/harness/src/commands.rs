@@ -5,7 +5,7 @@ use std::process::Command;
 use super::{Requirement, skip};
 
 /// Runs a program. Returns its output, or why it failed.
-pub(crate) fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
+pub fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
     let output = Command::new(program).args(arguments).output().map_err(|error| format!("{program}: {error}"))?;
     if output.status.success() {
         Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
@@ -15,6 +15,6 @@ pub(crate) fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
 }
 
 /// The value of `outcome`. On an error, reports that the machine lacks `requirement` and returns `None`.
-pub(crate) fn or_skip<T>(requirement: Requirement, outcome: Result<T, String>) -> Option<T> {
+pub fn or_skip<T>(requirement: Requirement, outcome: Result<T, String>) -> Option<T> {
     outcome.inspect_err(|error| skip(requirement, error)).ok()
 }
