@@ -9,6 +9,7 @@ mod bootstrap;
 mod cluster;
 mod connection;
 mod dashboard;
+mod document;
 mod duration;
 mod empty_values;
 mod etcd;

@@ -14,12 +14,12 @@ mod tap;
 mod top;
 mod watch;
 
-pub(crate) use render::{pretty, yaml};
 pub(crate) use status::proxy_name;
 
 use self::outcome::Outcome;
 use super::{
     cluster::credential::{self, Renewal},
+    document::Output,
     failure::{Exit, Failure},
 };
 use client::{
@@ -264,19 +264,6 @@ pub(crate) struct DeleteArgs {
     namespace: String,
     #[command(flatten)]
     administration: Administration,
-}
-
-/// The formats of `--output`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Output {
-    /// Columns
-    Table,
-    /// More columns
-    Wide,
-    /// YAML, for 'meshstore mesh apply'
-    Yaml,
-    /// JSON
-    Json,
 }
 
 impl Mesh {

@@ -15,9 +15,9 @@ use tokio::time::timeout;
 use super::{display_name, render};
 use crate::cli::{
     connection::Flags,
+    document::Output,
     etcd::{Context, EtcdCommand},
     failure::{Exit, Failure},
-    mesh::Output,
     output::Format,
 };
 

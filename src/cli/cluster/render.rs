@@ -10,8 +10,8 @@ use super::{
     members::{Answer, Cluster, Report, Unreachable},
 };
 use crate::cli::{
+    document::Output,
     failure::Failure,
-    mesh::{Output, pretty, yaml},
     output::{size, table},
 };
 
@@ -19,19 +19,15 @@ use crate::cli::{
 const FAR_BEHIND: u64 = 10_000;
 
 pub(super) fn print(cluster: &Cluster, output: Output, out: &mut dyn Write) -> Result<(), Failure> {
-    match output {
-        Output::Json => pretty(&document(cluster), out),
-        Output::Yaml => yaml(&[document(cluster)], out),
-        Output::Table | Output::Wide => {
-            writeln!(out, "{}", summary(cluster))?;
-            let mut header = vec!["NAME", "ROLE", "HEALTH", "LAG", "VERSION", "DISK", "ROUND TRIP"];
-            if output == Output::Wide {
-                header.extend(["ID", "TERM", "INDEX", "PEER URLS", "CLIENT URLS"]);
-            }
-            let rows: Vec<_> = cluster.members.iter().map(|report| row(cluster, report, header.len())).collect();
-            Ok(table::columns(&header, &rows, out)?)
+    output.print(&document(cluster), out, |out| {
+        writeln!(out, "{}", summary(cluster))?;
+        let mut header = vec!["NAME", "ROLE", "HEALTH", "LAG", "VERSION", "DISK", "ROUND TRIP"];
+        if output == Output::Wide {
+            header.extend(["ID", "TERM", "INDEX", "PEER URLS", "CLIENT URLS"]);
         }
-    }
+        let rows: Vec<_> = cluster.members.iter().map(|report| row(cluster, report, header.len())).collect();
+        table::columns(&header, &rows, out)
+    })
 }
 
 /// One line: the voters that answer, and how many failures the cluster can still tolerate.

@@ -7,8 +7,9 @@ use federation::PeerDescription;
 use serde_json::json;
 
 use crate::cli::{
+    document::Output,
     failure::Failure,
-    mesh::{Administration, Output, failed, pretty, yaml},
+    mesh::{Administration, failed},
     output::table::columns,
 };
 
@@ -33,15 +34,12 @@ impl ListArgs {
         let all = self.administration.client().await?.federation_peers().await.map_err(failed)?;
         let peers: Vec<_> = all.peers.iter().cloned().map(PeerDescription::from).collect();
         let gateways: Vec<_> = all.gateways.iter().map(|gateway| &gateway.address).collect();
-        let (document, out) = (json!({ "peers": peers, "gateways": gateways }), &mut io::stdout().lock());
-        match self.output {
-            Output::Json => pretty(&document, out),
-            Output::Yaml => yaml(&[document], out),
-            _ if peers.is_empty() => {
-                Ok(writeln!(io::stderr(), "No peers. 'meshstore federation invite NAME' invites one.")?)
+        self.output.print(&json!({ "peers": peers, "gateways": gateways }), &mut io::stdout().lock(), |out| {
+            if peers.is_empty() {
+                return writeln!(io::stderr(), "No peers. 'meshstore federation invite NAME' invites one.");
             }
-            Output::Table | Output::Wide => Ok(table(&all, out)?),
-        }
+            table(&all, out)
+        })
     }
 }
 

@@ -1,6 +1,6 @@
 //! `identity bundle`: what verifies the certificates of the mesh.
 
-use std::io::{self, Write};
+use std::io::{self};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use client::Client;
@@ -8,9 +8,12 @@ use serde_json::Value;
 use tls::TrustBundle;
 
 use crate::cli::{
+    document::Output,
     failure::{Exit, Failure},
-    mesh::{Administration, failed, pretty},
+    mesh::{Administration, failed},
 };
+
+const FORMATS: [(&str, Output); 3] = [("pem", Output::Table), ("yaml", Output::Yaml), ("json", Output::Json)];
 
 /// Prints the root certificates that the mesh trusts now, for programs that verify its certificates
 ///
@@ -19,28 +22,18 @@ use crate::cli::{
 #[command(after_help = "Example:
   meshstore identity bundle > ca.crt")]
 pub(crate) struct BundleArgs {
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Format::Pem)]
-    output: Format,
+    /// Output format: the root certificates, or the bundle in SPIFFE's format, a JSON Web Key Set that also has the keys of JWTs
+    #[arg(short, long, default_value = "pem", value_parser = Output::one_of(&FORMATS))]
+    output: Output,
     #[command(flatten)]
     administration: Administration,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Format {
-    /// Root certificates
-    Pem,
-    /// The bundle in SPIFFE's format, a JSON Web Key Set, also with the keys of tokens
-    Json,
-}
-
 impl BundleArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let client = self.administration.client().await?;
-        match self.output {
-            Format::Pem => Ok(write!(io::stdout(), "{}", fetch(&client).await?.to_pem())?),
-            Format::Json => pretty(&fetch_keys(&client).await?, &mut io::stdout().lock()),
-        }
+        let keys = fetch_keys(&self.administration.client().await?).await?;
+        let pem = roots(&keys)?.to_pem();
+        self.output.print(&keys, &mut io::stdout().lock(), |out| write!(out, "{pem}"))
     }
 }
 

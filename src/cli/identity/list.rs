@@ -20,8 +20,9 @@ use super::{
     text::{self, Users},
 };
 use crate::cli::{
+    document::{Output, pretty},
     failure::Failure,
-    mesh::{Administration, Output, failed, pretty, yaml},
+    mesh::{Administration, failed},
     output::table,
 };
 
@@ -105,39 +106,37 @@ fn print(
     now: Time,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
-    let documents = || certificates.iter().map(|one| text::document(one, users)).collect::<Vec<_>>();
-    match output {
-        Output::Yaml => yaml(&[json!({"certificates": documents()})], out),
-        Output::Json => pretty(&json!({"certificates": documents()}), out),
-        Output::Table | Output::Wide if certificates.is_empty() => Ok(writeln!(out, "No certificates found")?),
-        Output::Table | Output::Wide => {
-            let wide = output == Output::Wide;
-            let mut header = vec!["IDENTITY", "SERIAL", "SINCE", "UNTIL", "EVIDENCE", "USED BY"];
-            if wide {
-                header.extend(["LABELS", "ENTRY", "LOG INDEX", "SPIFFE ID"]);
-            }
-            let row = |one: &IssuedCertificate| {
-                let mut row = vec![
-                    text::account(&one.spiffe_id),
-                    one.serial.clone(),
-                    text::moment(one.not_before),
-                    if one.revoked.is_empty() {
-                        text::until(one.not_after, now)
-                    } else {
-                        format!("revoked {}", one.revoked)
-                    },
-                    text::evidence(one.evidence.as_ref()),
-                    text::joined(users.of(one).iter().cloned()),
-                ];
-                if wide {
-                    row.push(text::labels(&one.labels));
-                    row.extend([one.entry_number.to_string(), one.log_index.to_string(), one.spiffe_id.clone()]);
-                }
-                row
-            };
-            Ok(table::columns(&header, &certificates.iter().map(row).collect::<Vec<_>>(), out)?)
+    let documents = certificates.iter().map(|one| text::document(one, users)).collect::<Vec<_>>();
+    output.print(&json!({"certificates": documents}), out, |out| {
+        if certificates.is_empty() {
+            return writeln!(out, "No certificates found");
         }
-    }
+        let wide = output == Output::Wide;
+        let mut header = vec!["IDENTITY", "SERIAL", "SINCE", "UNTIL", "EVIDENCE", "USED BY"];
+        if wide {
+            header.extend(["LABELS", "ENTRY", "LOG INDEX", "SPIFFE ID"]);
+        }
+        let row = |one: &IssuedCertificate| {
+            let mut row = vec![
+                text::account(&one.spiffe_id),
+                one.serial.clone(),
+                text::moment(one.not_before),
+                if one.revoked.is_empty() {
+                    text::until(one.not_after, now)
+                } else {
+                    format!("revoked {}", one.revoked)
+                },
+                text::evidence(one.evidence.as_ref()),
+                text::joined(users.of(one).iter().cloned()),
+            ];
+            if wide {
+                row.push(text::labels(&one.labels));
+                row.extend([one.entry_number.to_string(), one.log_index.to_string(), one.spiffe_id.clone()]);
+            }
+            row
+        };
+        table::columns(&header, &certificates.iter().map(row).collect::<Vec<_>>(), out)
+    })
 }
 
 #[cfg(test)]

@@ -15,8 +15,9 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::cli::{
+    document::Output,
     failure::Failure,
-    mesh::{Administration, Output, failed, pretty, yaml},
+    mesh::{Administration, failed},
     output::table::columns,
 };
 
@@ -114,26 +115,15 @@ async fn follow(mut client: Client, administration: &Administration, longest: Du
 }
 
 fn print(all: &[TrustedAuthority], output: Output, out: &mut dyn Write) -> Result<(), Failure> {
-    let document = || Value::Array(all.iter().map(document).collect());
-    match output {
-        Output::Yaml => yaml(&[document()], out),
-        Output::Json => pretty(&document(), out),
-        Output::Table | Output::Wide => {
-            let shown = if output == Output::Wide { usize::MAX } else { NAMES_SHOWN };
-            let rows = all.iter().map(|one| {
-                let waits = if one.waits_for_total > 0 { names(one, shown) } else { "-".to_owned() };
-                vec![
-                    short(&one.key).to_owned(),
-                    phase(one.phase()).to_owned(),
-                    time(one.since),
-                    time(one.not_after),
-                    waits,
-                ]
-            });
-            let header = ["AUTHORITY", "PHASE", "SINCE", "ENDS", "WAITS FOR"];
-            Ok(columns(&header, &rows.collect::<Vec<_>>(), out)?)
-        }
-    }
+    output.print(&all.iter().map(document).collect(), out, |out| {
+        let shown = if output == Output::Wide { usize::MAX } else { NAMES_SHOWN };
+        let rows = all.iter().map(|one| {
+            let waits = if one.waits_for_total > 0 { names(one, shown) } else { "-".to_owned() };
+            vec![short(&one.key).to_owned(), phase(one.phase()).to_owned(), time(one.since), time(one.not_after), waits]
+        });
+        let header = ["AUTHORITY", "PHASE", "SINCE", "ENDS", "WAITS FOR"];
+        columns(&header, &rows.collect::<Vec<_>>(), out)
+    })
 }
 
 fn document(one: &TrustedAuthority) -> Value {

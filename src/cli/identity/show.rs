@@ -18,8 +18,9 @@ use super::{
     text::{self, Users},
 };
 use crate::cli::{
+    document::Output,
     failure::{Exit, Failure},
-    mesh::{Administration, Output, failed, pretty, yaml},
+    mesh::{Administration, failed},
 };
 
 /// Most earlier certificates that are looked up.
@@ -137,16 +138,12 @@ fn check(proof: &ProofFile, roots: &TrustBundle) -> Result<(), Failure> {
 }
 
 fn print(details: &Details, users: &Users, output: Output, now: Time, out: &mut dyn Write) -> Result<(), Failure> {
-    match output {
-        Output::Yaml => yaml(&[document(details, users)?], out),
-        Output::Json => pretty(&document(details, users)?, out),
-        Output::Table | Output::Wide => {
-            for (name, value) in lines(details, users, now) {
-                writeln!(out, "{name:<14}{}", types::printable(&value))?;
-            }
-            Ok(())
+    output.print(&document(details, users)?, out, |out| {
+        for (name, value) in lines(details, users, now) {
+            writeln!(out, "{name:<14}{}", types::printable(&value))?;
         }
-    }
+        Ok(())
+    })
 }
 
 fn document(details: &Details, users: &Users) -> Result<Value, Failure> {

@@ -8,8 +8,9 @@ use serde_json::{Value, json};
 
 use super::text;
 use crate::cli::{
+    document::Output,
     failure::Failure,
-    mesh::{Administration, Output, failed, pretty, yaml},
+    mesh::{Administration, failed},
     output::table,
 };
 
@@ -61,18 +62,16 @@ fn print(tokens: &[JoinTokenInfo], output: Output, now: Time, out: &mut dyn Writ
         let labels = one.labels.iter().collect::<std::collections::BTreeMap<_, _>>();
         json!({"id": one.id, "spiffeId": one.spiffe_id, "labels": labels, "expires": text::moment(one.expires_at)})
     };
-    let documents = || json!({"tokens": tokens.iter().map(document).collect::<Vec<_>>()});
-    match output {
-        Output::Yaml => yaml(&[documents()], out),
-        Output::Json => pretty(&documents(), out),
-        Output::Table | Output::Wide if tokens.is_empty() => Ok(writeln!(out, "No unused join tokens")?),
-        Output::Table | Output::Wide => {
-            let row = |one: &JoinTokenInfo| {
-                let until = text::until(one.expires_at, now);
-                vec![text::account(&one.spiffe_id), text::labels(&one.labels), until, one.id.clone()]
-            };
-            let rows: Vec<_> = tokens.iter().map(row).collect();
-            Ok(table::columns(&["IDENTITY", "LABELS", "UNTIL", "ID"], &rows, out)?)
+    let documents = json!({"tokens": tokens.iter().map(document).collect::<Vec<_>>()});
+    output.print(&documents, out, |out| {
+        if tokens.is_empty() {
+            return writeln!(out, "No unused join tokens");
         }
-    }
+        let row = |one: &JoinTokenInfo| {
+            let until = text::until(one.expires_at, now);
+            vec![text::account(&one.spiffe_id), text::labels(&one.labels), until, one.id.clone()]
+        };
+        let rows: Vec<_> = tokens.iter().map(row).collect();
+        table::columns(&["IDENTITY", "LABELS", "UNTIL", "ID"], &rows, out)
+    })
 }

@@ -8,8 +8,11 @@ use std::{
 use control::{Level, Message};
 use serde_json::{Value, json};
 
-use super::{Output, files, pretty, render, yaml};
-use crate::cli::failure::{Exit, Failure};
+use super::{files, render};
+use crate::cli::{
+    document::Output,
+    failure::{Exit, Failure},
+};
 
 /// The exit code of `istioctl analyze` if it finds something.
 const FOUND: u8 = 79;
@@ -78,19 +81,16 @@ fn suppresses(rule: &str, message: &Message) -> bool {
 }
 
 fn print(messages: &[Message], output: Output, out: &mut dyn Write) -> Result<(), Failure> {
-    match output {
-        Output::Json => pretty(&messages.iter().map(document).collect(), out),
-        Output::Yaml => yaml(&[messages.iter().map(document).collect()], out),
-        Output::Table | Output::Wide if messages.is_empty() => Ok(writeln!(out, "No problems found")?),
-        Output::Table | Output::Wide => {
-            for Message { code, level, problem } in messages {
-                let resource =
-                    if problem.resource.is_empty() { String::new() } else { format!(" ({})", problem.resource) };
-                writeln!(out, "{level:?} [{code}]{resource} {}", render::problem(problem))?;
-            }
-            Ok(())
+    output.print(&messages.iter().map(document).collect(), out, |out| {
+        if messages.is_empty() {
+            return writeln!(out, "No problems found");
         }
-    }
+        for Message { code, level, problem } in messages {
+            let resource = if problem.resource.is_empty() { String::new() } else { format!(" ({})", problem.resource) };
+            writeln!(out, "{level:?} [{code}]{resource} {}", render::problem(problem))?;
+        }
+        Ok(())
+    })
 }
 
 /// The fields of `istioctl analyze -o json`, and two more.

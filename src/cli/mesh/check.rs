@@ -11,11 +11,12 @@ use client::mesh::GetRequest;
 use control::Callee;
 use http::{HeaderName, HeaderValue, Method, Request};
 use proxy::Verdict;
-use serde_json::{Value, json};
+use serde_json::json;
 use types::{Namespace, ServiceAccount, SpiffeId, TrustDomain};
 
-use super::{Administration, failed, pretty, yaml};
+use super::{Administration, failed};
 use crate::cli::{
+    document::Output,
     failure::{Exit, Failure},
     output::table,
 };
@@ -44,20 +45,10 @@ pub(crate) struct CheckArgs {
     #[arg(long, value_name = "IP", default_value = "0.0.0.0")]
     ip: IpAddr,
     /// Output format
-    #[arg(short, long, value_enum, default_value_t = Format::Table)]
-    output: Format,
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
     #[command(flatten)]
     administration: Administration,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Format {
-    /// Columns
-    Table,
-    /// YAML
-    Yaml,
-    /// JSON
-    Json,
 }
 
 const DEFAULT_NAMESPACE: &str = "default";
@@ -165,20 +156,18 @@ fn provider(rule: &str) -> Option<(&str, &str)> {
     Some((provider, rule[1..].trim_end_matches("-deny-due-to-bad-CUSTOM-action")))
 }
 
-fn print(verdicts: &[(String, Verdict)], format: Format, out: &mut dyn Write) -> Result<(), Failure> {
-    if format == Format::Table {
+fn print(verdicts: &[(String, Verdict)], output: Output, out: &mut dyn Write) -> Result<(), Failure> {
+    let list = verdicts
+        .iter()
+        .map(|(workload, verdict)| json!({"workload": workload, "verdict": word(verdict), "rules": reasons(verdict)}));
+    output.print(&list.collect(), out, |out| {
         let rows = verdicts.iter().map(|(workload, verdict)| {
             let reasons = reasons(verdict);
             let reasons = if reasons.is_empty() { "no policy".to_owned() } else { reasons.join(", ") };
             vec![workload.clone(), word(verdict).to_owned(), reasons]
         });
-        return Ok(table::columns(&["WORKLOAD", "VERDICT", "DECIDED BY"], &rows.collect::<Vec<_>>(), out)?);
-    }
-    let list = verdicts
-        .iter()
-        .map(|(workload, verdict)| json!({"workload": workload, "verdict": word(verdict), "rules": reasons(verdict)}));
-    let list = Value::Array(list.collect());
-    if format == Format::Json { pretty(&list, out) } else { yaml(&[list], out) }
+        table::columns(&["WORKLOAD", "VERDICT", "DECIDED BY"], &rows.collect::<Vec<_>>(), out)
+    })
 }
 
 #[cfg(test)]

@@ -8,12 +8,18 @@ use std::{
 
 use client::mesh::{ObserveRequest, Party, Traffic, TrafficResponse};
 use serde_json::{Value, json};
+use types::names::PASSTHROUGH_CLUSTER;
 
-use super::{Administration, failed, pretty, status::member_problem, watch::Watch, yaml};
-use crate::cli::{duration, failure::Failure, output::table};
+use super::{Administration, failed, status::member_problem, watch::Watch};
+use crate::cli::{document::Output, duration, failure::Failure, output::table};
 
-/// Istio's name for hosts that no resource names.
-const PASSTHROUGH: &str = "PassthroughCluster";
+const FORMATS: [(&str, Output); 5] = [
+    ("table", Output::Table),
+    ("wide", Output::Wide),
+    ("yaml", Output::Yaml),
+    ("json", Output::Json),
+    ("dot", Output::Dot),
+];
 
 /// Shows who called whom in the last minute or hours: rate, errors, latency and TLS
 #[derive(Debug, clap::Args)]
@@ -28,25 +34,11 @@ pub(crate) struct GraphArgs {
     since: Duration,
     #[command(flatten)]
     watch: Watch,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Format::Table)]
-    output: Format,
+    /// Output format; dot is a graph for Graphviz
+    #[arg(short, long, default_value = "table", value_parser = Output::one_of(&FORMATS))]
+    output: Output,
     #[command(flatten)]
     administration: Administration,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Format {
-    /// Columns
-    Table,
-    /// More columns
-    Wide,
-    /// YAML
-    Yaml,
-    /// JSON
-    Json,
-    /// A graph for Graphviz
-    Dot,
 }
 
 impl GraphArgs {
@@ -124,7 +116,7 @@ fn caller(party: &Party) -> String {
 fn callee(party: &Party) -> String {
     let name = match party.service.strip_suffix(".svc.cluster.local").and_then(|name| name.split_once('.')) {
         Some((name, namespace)) => in_namespace(name, namespace),
-        None if party.service == PASSTHROUGH => "(outside the mesh)".to_owned(),
+        None if party.service == PASSTHROUGH_CLUSTER => "(outside the mesh)".to_owned(),
         None if !party.service.is_empty() => party.service.clone(),
         None if !party.app.is_empty() => in_namespace(&party.app, &party.namespace),
         None => "(no service)".to_owned(),
@@ -137,28 +129,34 @@ fn in_namespace(name: &str, namespace: &str) -> String {
     if matches!(namespace, "" | "default") { name.to_owned() } else { format!("{name}.{namespace}") }
 }
 
-fn print(response: &TrafficResponse, format: Format, out: &mut dyn Write) -> Result<(), Failure> {
+fn print(response: &TrafficResponse, output: Output, out: &mut dyn Write) -> Result<(), Failure> {
     let rows = rows(response);
-    match format {
-        Format::Yaml => return yaml(&[document(&rows, response)], out),
-        Format::Json => return pretty(&document(&rows, response), out),
-        Format::Dot => return Ok(dot(&rows, out)?),
-        Format::Table | Format::Wide if rows.is_empty() => {
-            let next = if response.reporting.is_empty() {
-                "no proxy reports. 'meshstore mesh status' lists the proxies."
-            } else {
-                "send one through a sidecar: http_proxy=127.0.0.1:PORT curl http://SERVICE/, with the port of --http-outbound."
-            };
-            writeln!(out, "No request in this time: {next}")?;
+    output.print(&document(&rows, response), out, |out| match output {
+        Output::Dot => dot(&rows, out),
+        _ => print_table(&rows, response, output == Output::Wide, out),
+    })
+}
+
+fn print_table(
+    rows: &BTreeMap<Ends, Row>,
+    response: &TrafficResponse,
+    wide: bool,
+    out: &mut dyn Write,
+) -> io::Result<()> {
+    if rows.is_empty() {
+        let next = if response.reporting.is_empty() {
+            "no proxy reports. 'meshstore mesh status' lists the proxies."
+        } else {
+            "send one through a sidecar: http_proxy=127.0.0.1:PORT curl http://SERVICE/, with the port of --http-outbound."
+        };
+        writeln!(out, "No request in this time: {next}")?;
+    } else {
+        let mut header = vec!["FROM", "TO", "REQ/S", "ERRORS", "P50", "P99", "TLS"];
+        if wide {
+            header.extend(["REQUESTS", "4XX", "5XX", "NO ANSWER", "RECEIVED/S", "SENT/S"]);
         }
-        Format::Table | Format::Wide => {
-            let mut header = vec!["FROM", "TO", "REQ/S", "ERRORS", "P50", "P99", "TLS"];
-            if format == Format::Wide {
-                header.extend(["REQUESTS", "4XX", "5XX", "NO ANSWER", "RECEIVED/S", "SENT/S"]);
-            }
-            let cells: Vec<_> = rows.iter().map(|(ends, row)| cells(ends, row, header.len())).collect();
-            table::columns(&header, &cells, out)?;
-        }
+        let cells: Vec<_> = rows.iter().map(|(ends, row)| cells(ends, row, header.len())).collect();
+        table::columns(&header, &cells, out)?;
     }
     for member in response.members.iter().filter(|member| !member.problem.is_empty()) {
         writeln!(out, "{}, so calls of its proxies are missing", member_problem(member))?;
@@ -261,9 +259,9 @@ mod tests {
         Traffic { succeeded, server_errors, durations: vec![0, succeeded + server_errors], ..Traffic::default() }
     }
 
-    fn printed(edges: Vec<Edge>, format: Format) -> String {
+    fn printed(edges: Vec<Edge>, output: Output) -> String {
         let mut out = Vec::new();
-        print(&TrafficResponse { edges, seconds: 10.0, ..TrafficResponse::default() }, format, &mut out).unwrap();
+        print(&TrafficResponse { edges, seconds: 10.0, ..TrafficResponse::default() }, output, &mut out).unwrap();
         String::from_utf8(out).unwrap()
     }
 
@@ -277,10 +275,10 @@ mod tests {
         let expected = "FROM   TO          REQ/S   ERRORS   P50      P99      TLS\n\
                         shop   orders v1   10.0    1.0 %    0.8 ms   1.0 ms   mutual\n\
                         shop   orders v2   0.9     0.0 %    0.8 ms   1.0 ms   mutual\n";
-        assert_eq!(printed(edges.clone(), Format::Table), expected);
-        let value: Value = serde_json::from_str(&printed(edges.clone(), Format::Json)).unwrap();
+        assert_eq!(printed(edges.clone(), Output::Table), expected);
+        let value: Value = serde_json::from_str(&printed(edges.clone(), Output::Json)).unwrap();
         assert_eq!((&value["edges"][0]["requests"], &value["edges"][0]["serverErrors"]), (&json!(100), &json!(1)));
-        assert!(printed(edges, Format::Dot).contains("\"shop\" -> \"orders v2\" [label="));
+        assert!(printed(edges, Output::Dot).contains("\"shop\" -> \"orders v2\" [label="));
     }
 
     #[test]
@@ -301,6 +299,6 @@ mod tests {
 
     #[test]
     fn without_calls_the_next_step_is_printed() {
-        assert!(printed(Vec::new(), Format::Table).starts_with("No request in this time: "));
+        assert!(printed(Vec::new(), Output::Table).starts_with("No request in this time: "));
     }
 }

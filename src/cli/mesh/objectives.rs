@@ -5,8 +5,8 @@ use std::io::{self, Write};
 use client::mesh::ObjectiveState;
 use serde_json::{Value, json};
 
-use super::{Administration, failed, pretty, yaml};
-use crate::cli::{failure::Failure, output::table};
+use super::{Administration, failed};
+use crate::cli::{document::Output, failure::Failure, output::table};
 
 /// Shows the objectives of services, and what is left of their error budgets
 #[derive(Debug, clap::Args)]
@@ -17,20 +17,10 @@ use crate::cli::{failure::Failure, output::table};
 The error budget is what may fail in the objective's window. At a burn rate of 1 it lasts exactly for the window.")]
 pub(crate) struct ObjectivesArgs {
     /// Output format
-    #[arg(short, long, value_enum, default_value_t = Format::Table)]
-    output: Format,
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
     #[command(flatten)]
     administration: Administration,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Format {
-    /// Columns
-    Table,
-    /// YAML
-    Yaml,
-    /// JSON
-    Json,
 }
 
 impl ObjectivesArgs {
@@ -40,27 +30,22 @@ impl ObjectivesArgs {
     }
 }
 
-fn print(objectives: &[ObjectiveState], format: Format, out: &mut dyn Write) -> Result<(), Failure> {
-    let document = || Value::Array(objectives.iter().map(document).collect());
-    match format {
-        Format::Json => return pretty(&document(), out),
-        Format::Yaml => return yaml(&[document()], out),
-        Format::Table if objectives.is_empty() => {
-            writeln!(
+fn print(objectives: &[ObjectiveState], output: Output, out: &mut dyn Write) -> Result<(), Failure> {
+    output.print(&objectives.iter().map(document).collect(), out, |out| {
+        if objectives.is_empty() {
+            return writeln!(
                 out,
                 "There is no objective, or it was applied within the last seconds. Apply a resource of the kind Objective"
-            )?;
+            );
         }
-        Format::Table => {
-            let header = ["NAMESPACE", "NAME", "GOAL", "SEEN", "BUDGET LEFT", "BURN RATE 1H", "STATE"];
-            let rows: Vec<_> = objectives.iter().map(row).collect();
-            table::columns(&header, &rows, out)?;
-            for objective in objectives.iter().filter(|objective| !objective.rollout.is_empty()) {
-                writeln!(out, "{}: {}", objective.name, objective.rollout)?;
-            }
+        let header = ["NAMESPACE", "NAME", "GOAL", "SEEN", "BUDGET LEFT", "BURN RATE 1H", "STATE"];
+        let rows: Vec<_> = objectives.iter().map(row).collect();
+        table::columns(&header, &rows, out)?;
+        for objective in objectives.iter().filter(|objective| !objective.rollout.is_empty()) {
+            writeln!(out, "{}: {}", objective.name, objective.rollout)?;
         }
-    }
-    Ok(())
+        Ok(())
+    })
 }
 
 fn row(objective: &ObjectiveState) -> Vec<String> {
@@ -122,7 +107,7 @@ mod tests {
             ..ObjectiveState::default()
         };
         let mut out = Vec::new();
-        print(&[objective], Format::Table, &mut out).unwrap();
+        print(&[objective], Output::Table, &mut out).unwrap();
         let text = String::from_utf8(out).unwrap();
         let words: Vec<_> =
             text.lines().nth(1).unwrap().split("   ").map(str::trim).filter(|word| !word.is_empty()).collect();

@@ -5,8 +5,11 @@ use std::io::{self, Write};
 use client::mesh::{Change, Problem};
 use serde_json::{Value, json};
 
-use super::{Output, pretty, render, yaml};
-use crate::cli::failure::{Exit, Failure};
+use super::render;
+use crate::cli::{
+    document::Output,
+    failure::{Exit, Failure},
+};
 
 /// The result of a change of the configuration.
 pub(super) struct Outcome {
@@ -23,11 +26,7 @@ impl Outcome {
     /// Fails if there are problems, or nothing to change.
     pub(super) fn print(self, output: Output) -> Result<(), Failure> {
         let [verb, done] = self.verb;
-        match output {
-            Output::Json => pretty(&self.document(), &mut io::stdout().lock())?,
-            Output::Yaml => yaml(&[self.document()], &mut io::stdout().lock())?,
-            Output::Table | Output::Wide => self.print_lines()?,
-        }
+        output.print(&self.document(), &mut io::stdout().lock(), |out| self.print_lines(out))?;
         match self.problems.len() {
             0 if self.changes.is_empty() && self.warnings.is_empty() => {
                 // Empty input is an error: probably the program that should have written it failed.
@@ -40,14 +39,13 @@ impl Outcome {
     }
 
     /// One line for each problem or change.
-    fn print_lines(&self) -> Result<(), Failure> {
+    fn print_lines(&self, stdout: &mut dyn Write) -> io::Result<()> {
         for problem in &self.problems {
             writeln!(io::stderr(), "{}", render::problem(problem))?;
         }
         for warning in &self.warnings {
             writeln!(io::stderr(), "warning: {}", render::problem(warning))?;
         }
-        let mut stdout = io::stdout().lock();
         let note = if self.dry_run { " (dry run)" } else { "" };
         for change in &self.changes {
             writeln!(stdout, "{}{note}", render::change(change))?;

@@ -1,7 +1,11 @@
 //! Prints resources, changes and problems.
 
-use super::{Output, conditions};
-use crate::cli::{failure::Failure, output::table};
+use super::conditions;
+use crate::cli::{
+    document::{Output, pretty, yaml},
+    failure::Failure,
+    output::table,
+};
 use client::mesh::{Action, Change, Problem, Resource};
 use serde_json::{Value, json};
 use std::io::Write;
@@ -60,8 +64,8 @@ pub(super) fn resources(resources: &[Resource], output: Output, one: bool, out: 
             };
             pretty(&value, out)
         }
-        Output::Table | Output::Wide if resources.is_empty() => Ok(()),
-        Output::Table | Output::Wide => {
+        _ if resources.is_empty() => Ok(()),
+        _ => {
             let mut header = vec!["NAMESPACE", "NAME", "HOSTS", "REVISION"];
             if output == Output::Wide {
                 header.extend(["GROUP", "CREATE REVISION"]);
@@ -118,22 +122,6 @@ fn service(resource: &Resource, spec: &Value) -> String {
     let ports: Vec<_> = ports.map(|port| port.to_string()).collect();
     let host = format!("{}.{}.svc.cluster.local", resource.name, resource.namespace);
     if ports.is_empty() { host } else { format!("{host}:{}", ports.join(",")) }
-}
-
-pub(crate) fn yaml(documents: &[Value], out: &mut dyn Write) -> Result<(), Failure> {
-    for (index, document) in documents.iter().enumerate() {
-        if index > 0 {
-            writeln!(out, "---")?;
-        }
-        let text = serde_saphyr::to_string(document).map_err(std::io::Error::other)?;
-        writeln!(out, "{}", text.trim_end())?;
-    }
-    Ok(())
-}
-
-pub(crate) fn pretty(value: &Value, out: &mut dyn Write) -> Result<(), Failure> {
-    serde_json::to_writer_pretty(&mut *out, value).map_err(std::io::Error::from)?;
-    Ok(writeln!(out)?)
 }
 
 #[cfg(test)]

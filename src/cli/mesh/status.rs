@@ -7,8 +7,8 @@ use client::mesh::{ObservedMember, ObservedProxy, ProxiesResponse, ProxyState, T
 use observe::{ConfigState, ProxyNode, proxy_problems as problems};
 use serde_json::{Value, json};
 
-use super::{Administration, Output, failed, pretty, yaml};
-use crate::cli::{expiry, failure::Failure, output::table};
+use super::{Administration, failed};
+use crate::cli::{document::Output, expiry, failure::Failure, output::table};
 
 /// Shows the proxies of all members: their configuration, certificates and problems
 #[derive(Debug, clap::Args)]
@@ -38,21 +38,17 @@ pub(crate) fn proxy_name(id: &str) -> String {
 }
 
 fn print(status: &ProxiesResponse, output: Output, now: Time, out: &mut dyn Write) -> Result<(), Failure> {
-    match output {
-        Output::Yaml => yaml(&[document(status)], out),
-        Output::Json => pretty(&document(status), out),
-        Output::Table | Output::Wide => {
-            if status.proxies.is_empty() {
-                writeln!(out, "No proxy is connected. 'meshstore proxy sidecar --help' shows how to start one.")?;
-            } else {
-                print_table(status, output == Output::Wide, now, out)?;
-            }
-            for member in status.members.iter().filter(|member| !member.problem.is_empty()) {
-                writeln!(out, "{}", member_problem(member))?;
-            }
-            Ok(())
+    output.print(&document(status), out, |out| {
+        if status.proxies.is_empty() {
+            writeln!(out, "No proxy is connected. 'meshstore proxy sidecar --help' shows how to start one.")?;
+        } else {
+            print_table(status, output == Output::Wide, now, out)?;
         }
-    }
+        for member in status.members.iter().filter(|member| !member.problem.is_empty()) {
+            writeln!(out, "{}", member_problem(member))?;
+        }
+        Ok(())
+    })
 }
 
 /// Formats `Member mesh-2 does not answer within 1s`.

@@ -7,7 +7,10 @@ use serde_json::{Value, json};
 use types::DateTime;
 
 use super::{Administration, failed};
-use crate::cli::failure::{Exit, Failure};
+use crate::cli::{
+    document::{Output, yaml},
+    failure::{Exit, Failure},
+};
 
 /// Shows requests of the whole mesh as they end, with the reason of each refusal, until Ctrl-C
 #[derive(Debug, clap::Args)]
@@ -35,18 +38,10 @@ pub(crate) struct TapArgs {
     #[arg(long, value_name = "COUNT", default_value_t = 100)]
     rate: u32,
     /// Output format
-    #[arg(short, long, value_enum, default_value_t = Format::Table)]
-    output: Format,
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
     #[command(flatten)]
     administration: Administration,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Format {
-    /// A line for each request
-    Table,
-    /// A JSON object for each request
-    Json,
 }
 
 impl TapArgs {
@@ -70,8 +65,13 @@ impl TapArgs {
             let mut out = io::stdout().lock();
             for request in &message.requests {
                 match self.output {
-                    Format::Table => writeln!(out, "{}", line(request))?,
-                    Format::Json => writeln!(out, "{}", document(request))?,
+                    // One line for each request, as jq reads streams.
+                    Output::Json => writeln!(out, "{}", document(request))?,
+                    Output::Yaml => {
+                        writeln!(out, "---")?;
+                        yaml(&[document(request)], &mut out)?;
+                    }
+                    _ => writeln!(out, "{}", line(request))?,
                 }
             }
             out.flush()?;

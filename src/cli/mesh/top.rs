@@ -1,12 +1,15 @@
 //! `mesh top`: the services of the mesh, busiest first.
 
-use std::{io::Write, time::Duration};
+use std::{
+    io::{self, Write},
+    time::Duration,
+};
 
 use client::mesh::{ObserveRequest, ServiceState, ServicesResponse, Traffic};
 use serde_json::{Value, json};
 
-use super::{Administration, failed, graph::milliseconds, pretty, status::member_problem, watch::Watch, yaml};
-use crate::cli::{duration, failure::Failure, output::table};
+use super::{Administration, failed, graph::milliseconds, status::member_problem, watch::Watch};
+use crate::cli::{document::Output, duration, failure::Failure, output::table};
 
 /// Shows the services of the mesh, busiest first: rate, success, latency and endpoints
 #[derive(Debug, clap::Args)]
@@ -21,20 +24,10 @@ pub(crate) struct TopArgs {
     #[command(flatten)]
     watch: Watch,
     /// Output format
-    #[arg(short, long, value_enum, default_value_t = Format::Table)]
-    output: Format,
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
     #[command(flatten)]
     administration: Administration,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Format {
-    /// Columns
-    Table,
-    /// YAML
-    Yaml,
-    /// JSON
-    Json,
 }
 
 impl TopArgs {
@@ -55,12 +48,11 @@ fn counts(service: &ServiceState) -> Traffic {
     service.traffic.clone().unwrap_or_default()
 }
 
-fn print(response: &ServicesResponse, format: Format, out: &mut dyn Write) -> Result<(), Failure> {
-    match format {
-        Format::Yaml => return yaml(&[document(response)], out),
-        Format::Json => return pretty(&document(response), out),
-        Format::Table => {}
-    }
+fn print(response: &ServicesResponse, output: Output, out: &mut dyn Write) -> Result<(), Failure> {
+    output.print(&document(response), out, |out| print_table(response, out))
+}
+
+fn print_table(response: &ServicesResponse, out: &mut dyn Write) -> io::Result<()> {
     if response.services.is_empty() {
         writeln!(out, "There is no service. 'meshstore mesh apply' creates some.")?;
     } else {
@@ -154,7 +146,7 @@ mod tests {
         let idle = ServiceState { name: "idle".into(), health: "idle".into(), ..ServiceState::default() };
         let response = ServicesResponse { services: vec![busy, idle], seconds: 10.0, ..ServicesResponse::default() };
         let mut out = Vec::new();
-        print(&response, Format::Table, &mut out).unwrap();
+        print(&response, Output::Table, &mut out).unwrap();
         let text = String::from_utf8(out).unwrap();
         let lines: Vec<Vec<_>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(lines[1][..10], ["default/orders", "degraded", "10.0", "98.0", "%", "0.8", "ms", "1.0", "ms", "3"]);

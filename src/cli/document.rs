@@ -1,0 +1,65 @@
+//! `-o`, the output format of the commands for mesh, identity, cluster and federation. etcdctl's `-w` is in `output`.
+
+use std::io::{self, Write};
+
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use serde_json::Value;
+
+use super::failure::Failure;
+
+/// A format of `--output`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Output {
+    /// Columns
+    Table,
+    /// More columns, where there are more
+    Wide,
+    /// YAML
+    Yaml,
+    /// JSON
+    Json,
+    /// A graph for Graphviz. A command offers it by [`Output::one_of`].
+    #[value(skip)]
+    Dot,
+}
+
+impl Output {
+    /// The parser of a command with formats of its own, or other names for them.
+    pub(crate) fn one_of(formats: &'static [(&'static str, Self)]) -> impl TypedValueParser<Value = Self> {
+        let format =
+            |given: String| formats.iter().find(|(name, _)| *name == given).map_or(Self::Table, |(_, format)| *format);
+        PossibleValuesParser::new(formats.iter().map(|(name, _)| *name)).map(format)
+    }
+
+    /// Prints `document` as JSON or YAML. In any other format, prints what `text` writes.
+    pub(crate) fn print(
+        self,
+        document: &Value,
+        out: &mut dyn Write,
+        text: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> Result<(), Failure> {
+        match self {
+            Self::Json => pretty(document, out),
+            Self::Yaml => yaml(std::slice::from_ref(document), out),
+            Self::Table | Self::Wide | Self::Dot => Ok(text(out)?),
+        }
+    }
+}
+
+/// Prints a stream of YAML documents.
+pub(crate) fn yaml(documents: &[Value], out: &mut dyn Write) -> Result<(), Failure> {
+    for (index, document) in documents.iter().enumerate() {
+        if index > 0 {
+            writeln!(out, "---")?;
+        }
+        let text = serde_saphyr::to_string(document).map_err(io::Error::other)?;
+        writeln!(out, "{}", text.trim_end())?;
+    }
+    Ok(())
+}
+
+/// Prints indented JSON.
+pub(crate) fn pretty(value: &Value, out: &mut dyn Write) -> Result<(), Failure> {
+    serde_json::to_writer_pretty(&mut *out, value).map_err(io::Error::from)?;
+    Ok(writeln!(out)?)
+}
