@@ -1,7 +1,7 @@
 //! Prints when a secret expires: `2026-11-24T14:12:00Z, in 24 h`.
 
 use ca::Time;
-use std::time::Duration;
+use types::rounded_duration;
 
 /// `expires_at`: Unix time in seconds.
 pub(crate) fn display(expires_at: i64) -> String {
@@ -10,21 +10,8 @@ pub(crate) fn display(expires_at: i64) -> String {
 
 fn display_at(expires_at: i64, now: Time) -> String {
     match u64::try_from(expires_at).ok().and_then(Time::new) {
-        Some(end) => format!("{}, in {}", end.rfc3339(), span(end.since(now))),
+        Some(end) => format!("{}, in {}", end.rfc3339(), rounded_duration(end.since(now))),
         None => "never".to_owned(),
-    }
-}
-
-/// Rounds to minutes, and to hours after a day.
-pub(crate) fn span(span: Duration) -> String {
-    let seconds = span.as_secs();
-    let minutes = (seconds + 30) / 60;
-    match (minutes / 60, minutes % 60) {
-        (0, 0 | 1) => format!("{seconds} s"),
-        (0, minutes) => format!("{minutes} min"),
-        (hours, 0) => format!("{hours} h"),
-        (hours, minutes) if hours < 24 => format!("{hours} h {minutes} min"),
-        (hours, _) => format!("{hours} h"),
     }
 }
 

@@ -2,34 +2,86 @@
 
 use std::time::Duration;
 
-const UNITS: [(&str, f64); 7] =
-    [("ns", 1e-9), ("us", 1e-6), ("µs", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3600.0)];
+/// The longest `Duration` of protobuf, 10,000 years, in nanoseconds.
+const NANOS_MAX: u128 = 315_576_000_000 * 1_000_000_000;
+/// Most digits before and after a decimal point. With so few, no product overflows.
+const DIGITS_MAX: usize = 18;
 
-/// Parses a duration like Go: numbers with units, or 0.
+/// Why a text is not a duration.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DurationError {
+    /// It is not a sequence of numbers with units.
+    #[error("{0:?} is not a duration such as 5s, 1m30s or 250ms")]
+    Malformed(String),
+    /// It does not fit into protobuf's `Duration`.
+    #[error("{0:?} is longer than 10000 years")]
+    TooLong(String),
+}
+
+/// Parses numbers with units, or 0. Fractions of a nanosecond are dropped. Source: Go `time.ParseDuration`, without signs.
 ///
 /// # Errors
-/// A text for people, if `text` is no such duration.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
+/// See [`DurationError`].
+pub fn parse_duration(text: &str) -> Result<Duration, DurationError> {
     if text == "0" {
         return Ok(Duration::ZERO);
     }
-    let malformed = || format!("{text:?} is not a duration such as 5s, 1m30s or 250ms");
+    let malformed = || DurationError::Malformed(text.to_owned());
+    let is_numeric = |letter: char| letter.is_ascii_digit() || letter == '.';
     let mut rest = text;
-    let mut total = 0.0;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(malformed)?;
-        let (number, after) = rest.split_at(digits);
-        let letters = after.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after.len());
-        let (unit, after) = after.split_at(letters);
-        let (_, seconds) = UNITS.iter().find(|(name, _)| *name == unit).ok_or_else(malformed)?;
-        total += number.parse::<f64>().map_err(|_| malformed())? * seconds;
+    let mut nanos: u128 = 0;
+    loop {
+        let (number, after) = rest.split_at(rest.find(|letter| !is_numeric(letter)).ok_or_else(malformed)?);
+        let (unit, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
+        nanos += nanoseconds(number, unit).ok_or_else(malformed)?;
+        if nanos > NANOS_MAX {
+            return Err(DurationError::TooLong(text.to_owned()));
+        }
+        if after.is_empty() {
+            return Ok(Duration::from_nanos_u128(nanos));
+        }
         rest = after;
     }
-    if text.is_empty() { Err(malformed()) } else { Duration::try_from_secs_f64(total).map_err(|_| malformed()) }
 }
 
-/// Formats a duration in its largest whole unit, such as `90s` or `2h`.
-pub(crate) fn show_duration(duration: Duration) -> String {
+/// Converts `number` `unit`s to nanoseconds, rounded down.
+fn nanoseconds(number: &str, unit: &str) -> Option<u128> {
+    let unit: u128 = match unit {
+        "h" => 3_600_000_000_000,
+        "m" => 60_000_000_000,
+        "s" => 1_000_000_000,
+        "ms" => 1_000_000,
+        "us" | "µs" | "μs" => 1_000,
+        "ns" => 1,
+        _ => return None,
+    };
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    if whole.len() > DIGITS_MAX || fraction.len() > DIGITS_MAX || (whole.is_empty() && fraction.is_empty()) {
+        return None;
+    }
+    let digits = |text: &str| if text.is_empty() { Some(0) } else { text.parse::<u128>().ok() };
+    let scale = 10_u128.pow(u32::try_from(fraction.len()).ok()?);
+    Some(digits(whole)? * unit + digits(fraction)? * unit / scale)
+}
+
+/// Formats a measured time for people: `0.8 ms`, `250 ms`, `45 s`, `1 h 30 min`, and whole hours after a day.
+pub fn rounded_duration(duration: Duration) -> String {
+    let milliseconds = duration.as_secs_f64() * 1000.0;
+    let seconds = duration.as_secs();
+    let minutes = seconds.saturating_add(30) / 60;
+    match (minutes / 60, minutes % 60) {
+        _ if seconds < 10 && duration.subsec_nanos() > 0 => {
+            format!("{milliseconds:.*} ms", usize::from(milliseconds < 10.0))
+        }
+        (0, 0 | 1) => format!("{seconds} s"),
+        (0, minutes) => format!("{minutes} min"),
+        (hours @ ..24, minutes @ 1..) => format!("{hours} h {minutes} min"),
+        (hours, _) => format!("{hours} h"),
+    }
+}
+
+/// Formats a duration in its largest whole unit, such as `90s` or `2h`, as [`parse_duration`] reads it.
+pub fn show_duration(duration: Duration) -> String {
     let milliseconds = duration.as_millis();
     let units = [("h", 3_600_000), ("m", 60_000), ("s", 1_000)];
     match units.iter().find(|(_, unit)| milliseconds >= *unit && milliseconds.is_multiple_of(*unit)) {
@@ -57,9 +109,33 @@ mod tests {
             ("-1s", None),
             ("5 s", None),
             ("1d", None),
+            ("1.2.3s", None),
+            ("0.57s", Some(570)),
         ];
         for (text, milliseconds) in cases {
             assert_eq!(parse_duration(text).ok(), milliseconds.map(Duration::from_millis), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn the_error_says_why() {
+        assert_eq!(parse_duration("5"), Err(DurationError::Malformed("5".to_owned())));
+        assert_eq!(parse_duration("99999999h"), Err(DurationError::TooLong("99999999h".to_owned())));
+    }
+
+    #[test]
+    fn measured_times_are_rounded() {
+        let cases = [
+            ("0", "0 s"),
+            ("820us", "0.8 ms"),
+            ("2.5s", "2500 ms"),
+            ("45.2s", "45 s"),
+            ("899s", "15 min"),
+            ("90m", "1 h 30 min"),
+            ("25h10m", "25 h"),
+        ];
+        for (exact, rounded) in cases {
+            assert_eq!(rounded_duration(parse_duration(exact).unwrap()), rounded);
         }
     }
 

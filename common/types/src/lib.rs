@@ -23,8 +23,8 @@ mod release;
 mod revision;
 
 pub use bug::Bug;
-pub use date::DateTime;
-pub use duration::parse_duration;
+pub use date::rfc3339;
+pub use duration::{DurationError, parse_duration, rounded_duration, show_duration};
 pub use durations::{Durations, DurationsCounted};
 pub use identity::{
     HOSTS_NAMESPACE, IdentityError, Namespace, SYSTEM_NAMESPACE, ServiceAccount, SpiffeId, TrustDomain,

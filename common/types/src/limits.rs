@@ -79,7 +79,7 @@ impl LimitValue for bool {
 
 impl LimitValue for Duration {
     fn parse(text: &str) -> Result<Self, String> {
-        parse_duration(text)
+        parse_duration(text).map_err(|error| error.to_string())
     }
 
     fn show(&self, _is_bytes: bool) -> String {

@@ -45,7 +45,7 @@ impl Terminal {
 
     /// Prints a finished step and its duration.
     pub(crate) fn done(self, what: &str, since: Instant) {
-        let took = self.paint(DIM, &milliseconds(since.elapsed()));
+        let took = self.paint(DIM, &types::rounded_duration(since.elapsed()));
         self.line(&format!("  {} {what} {took}", self.paint(GREEN, "✓")));
     }
 
@@ -67,10 +67,4 @@ impl Terminal {
     fn paint(self, style: &str, text: &str) -> String {
         if self.colour { format!("\u{1b}[{style}m{text}\u{1b}[0m") } else { text.to_owned() }
     }
-}
-
-/// Formats milliseconds, with one decimal if they are below ten.
-pub(crate) fn milliseconds(time: Duration) -> String {
-    let milliseconds = time.as_secs_f64() * 1000.0;
-    if milliseconds < 10.0 { format!("{milliseconds:.1} ms") } else { format!("{milliseconds:.0} ms") }
 }

@@ -57,7 +57,7 @@ fn row(cluster: &Cluster, report: &Report, columns: usize) -> Vec<String> {
         lag(cluster, report).map_or_else(dash, |lag| lag.to_string()),
         version(cluster, report).unwrap_or_else(dash),
         known(|status| size(status.db_size_bytes)),
-        took.map_or_else(dash, milliseconds),
+        took.map_or_else(dash, types::rounded_duration),
         format!("{:x}", report.member.id),
         known(|status| status.raft_term.to_string()),
         known(|status| status.raft_index.to_string()),
@@ -76,10 +76,6 @@ fn version(cluster: &Cluster, report: &Report) -> Option<String> {
 
 fn dash() -> String {
     "-".to_owned()
-}
-
-fn milliseconds(span: Duration) -> String {
-    format!("{:.1} ms", span.as_secs_f64() * 1000.0)
 }
 
 fn role(cluster: &Cluster, report: &Report) -> &'static str {

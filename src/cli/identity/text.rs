@@ -11,7 +11,6 @@ use serde_json::{Value, json};
 use types::SpiffeId;
 
 use crate::cli::{
-    expiry,
     failure::Failure,
     mesh::{failed, proxy_name},
 };
@@ -58,7 +57,7 @@ pub(super) fn moment(seconds: i64) -> String {
 /// Formats `2026-11-24T14:12:00Z (23 h)`.
 pub(super) fn until(seconds: i64, now: Time) -> String {
     match time(seconds) {
-        Some(end) if end > now => format!("{} ({})", end.rfc3339(), expiry::span(end.since(now))),
+        Some(end) if end > now => format!("{} ({})", end.rfc3339(), types::rounded_duration(end.since(now))),
         _ => format!("{} (EXPIRED)", moment(seconds)),
     }
 }

@@ -8,7 +8,7 @@ use std::{
 
 use client::mesh::{ObserveRequest, Party, Traffic, TrafficResponse};
 use serde_json::{Value, json};
-use types::names::PASSTHROUGH_CLUSTER;
+use types::{names::PASSTHROUGH_CLUSTER, rounded_duration};
 
 use super::{Administration, failed, status::member_problem, watch::Watch};
 use crate::cli::{document::Output, duration, failure::Failure, output::table};
@@ -168,7 +168,7 @@ fn print_table(
 }
 
 fn cells((from, to, tls): &Ends, row: &Row, columns: usize) -> Vec<String> {
-    let quantile = |share| row.quantile(share).map_or_else(|| "-".to_owned(), milliseconds);
+    let quantile = |share| row.quantile(share).map_or_else(|| "-".to_owned(), rounded_duration);
     let traffic = &row.traffic;
     let (rate, errors) = match row.requests() {
         0 => (format!("{:.1} TCP", row.rate(traffic.connections)), "-".to_owned()),
@@ -192,15 +192,6 @@ fn cells((from, to, tls): &Ends, row: &Row, columns: usize) -> Vec<String> {
         bytes(traffic.response_bytes),
     ];
     cells.into_iter().take(columns).collect()
-}
-
-pub(super) fn milliseconds(span: Duration) -> String {
-    let milliseconds = span.as_secs_f64() * 1000.0;
-    match milliseconds {
-        ..10.0 => format!("{milliseconds:.1} ms"),
-        10.0..10_000.0 => format!("{milliseconds:.0} ms"),
-        _ => format!("{:.0} s", milliseconds / 1000.0),
-    }
 }
 
 fn document(rows: &BTreeMap<Ends, Row>, response: &TrafficResponse) -> Value {

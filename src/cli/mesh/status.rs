@@ -8,7 +8,7 @@ use observe::{ConfigState, ProxyNode, proxy_problems as problems};
 use serde_json::{Value, json};
 
 use super::{Administration, failed};
-use crate::cli::{document::Output, expiry, failure::Failure, output::table};
+use crate::cli::{document::Output, failure::Failure, output::table};
 
 /// Shows the proxies of all members: their configuration, certificates and problems
 #[derive(Debug, clap::Args)]
@@ -105,7 +105,7 @@ fn row(proxy: &ObservedProxy, status: &ProxiesResponse, wide: bool, now: Time) -
 fn certificate(not_after: i64, now: Time) -> String {
     match u64::try_from(not_after).ok().and_then(Time::new) {
         _ if not_after == 0 => "-".to_owned(),
-        Some(end) if end > now => format!("{} left", expiry::span(end.since(now))),
+        Some(end) if end > now => format!("{} left", types::rounded_duration(end.since(now))),
         _ => "EXPIRED".to_owned(),
     }
 }

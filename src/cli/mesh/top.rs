@@ -8,7 +8,7 @@ use std::{
 use client::mesh::{ObserveRequest, ServiceState, ServicesResponse, Traffic};
 use serde_json::{Value, json};
 
-use super::{Administration, failed, graph::milliseconds, status::member_problem, watch::Watch};
+use super::{Administration, failed, status::member_problem, watch::Watch};
 use crate::cli::{document::Output, duration, failure::Failure, output::table};
 
 /// Shows the services of the mesh, busiest first: rate, success, latency and endpoints
@@ -74,8 +74,8 @@ fn row(service: &ServiceState, seconds: f64) -> Vec<String> {
         service.health.clone(),
         format!("{:.1}", numbers.rate),
         or_none(numbers.success.map(|percent| format!("{percent:.1} %"))),
-        or_none(numbers.p50.map(milliseconds)),
-        or_none(numbers.p99.map(milliseconds)),
+        or_none(numbers.p50.map(types::rounded_duration)),
+        or_none(numbers.p99.map(types::rounded_duration)),
         service.endpoints.to_string(),
         if service.reason.is_empty() { "-".to_owned() } else { types::printable(&service.reason).into_owned() },
     ]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use comfy_table::{Cell, Color, ContentArrangement, Table, presets::UTF8_BORDERS_ONLY};
 
-use crate::terminal::{Terminal, milliseconds};
+use crate::terminal::Terminal;
 
 /// The result of a step.
 #[derive(Clone, Debug)]
@@ -68,7 +68,7 @@ impl Report {
                 Cell::new(row.step),
                 Cell::new(&row.expected),
                 Cell::new(&row.measured),
-                Cell::new(row.effect.map(milliseconds).unwrap_or_default()),
+                Cell::new(row.effect.map(types::rounded_duration).unwrap_or_default()),
                 Cell::new(result).fg(color),
             ]);
         }

@@ -8,7 +8,7 @@ use super::{
     traffic::{Visited, during},
     visitors::{Visitors, Visits},
 };
-use crate::{bookinfo::Bookinfo, examples, terminal::milliseconds};
+use crate::{bookinfo::Bookinfo, examples};
 
 /// Measurements of the restart.
 #[derive(Clone, Copy, Debug)]
@@ -47,7 +47,7 @@ fn row(visits: &Visits, restart: Restart) -> Row {
             visits.total(),
             restart.while_down,
             if visits.failed() == 0 { "0 failed".to_owned() } else { visits.summary() },
-            milliseconds(restart.back)
+            types::rounded_duration(restart.back)
         ),
         effect: Some(restart.effect),
         passed: visits.failed() == 0 && after > 0,

@@ -24,7 +24,6 @@ use super::{
 use crate::{
     apps::{App, Version},
     bookinfo::Bookinfo,
-    terminal::milliseconds,
     topology::{NAMESPACE, spiffe_id},
 };
 
@@ -86,7 +85,7 @@ fn row(visits: &Visits, ended: Duration) -> Row {
         expected: "its connection ends, it gets no other, and no visit fails".to_owned(),
         measured: format!(
             "its connection ended {} after the command; {} visits, {} failed",
-            milliseconds(ended),
+            types::rounded_duration(ended),
             visits.total(),
             visits.failed()
         ),

@@ -7,7 +7,7 @@ use super::{
     traffic::during,
     visitors::{Visitors, Visits},
 };
-use crate::{bookinfo::Bookinfo, terminal::milliseconds};
+use crate::bookinfo::Bookinfo;
 
 /// All workloads get certificates of another authority, and then the earlier root is trusted no more. No visit may fail meanwhile.
 pub(super) async fn under_traffic(bookinfo: &mut Bookinfo, visitors: &Visitors) -> anyhow::Result<Row> {
@@ -33,7 +33,7 @@ fn row(visits: &Visits, printed: &str, took: Duration) -> Row {
             "{} visits, {} failed; the earlier root is {earlier} after {}",
             visits.total(),
             visits.failed(),
-            milliseconds(took)
+            types::rounded_duration(took)
         ),
         effect: None,
         passed: is_removed && visits.failed() == 0,

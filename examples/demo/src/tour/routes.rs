@@ -14,7 +14,6 @@ use crate::{
     bookinfo::Bookinfo,
     examples::{self, Example},
     http::Client,
-    terminal::milliseconds,
 };
 
 const V1: &str = "reviews-v1";
@@ -99,12 +98,12 @@ pub(super) async fn delay(bookinfo: &mut Bookinfo, visitors: &Visitors, jason: &
     let another = ratings(bookinfo, "robin").send().await?.time();
     Ok(Row {
         step: "ratings delayed for jason",
-        expected: format!("jason's p50 at least {}, with stars; others not delayed", milliseconds(DELAY)),
+        expected: format!("jason's p50 at least {}, with stars; others not delayed", types::rounded_duration(DELAY)),
         measured: format!(
             "p50: jason {}, others {}; ratings for robin {}",
-            milliseconds(his.median()),
-            milliseconds(others.median()),
-            milliseconds(another)
+            types::rounded_duration(his.median()),
+            types::rounded_duration(others.median()),
+            types::rounded_duration(another)
         ),
         // The first delayed response comes this much later than the new route.
         effect: Some(shown.saturating_sub(DELAY)),

@@ -24,7 +24,7 @@ fn jwt<'a>(options: impl Iterator<Item = &'a str>) -> Result<JwtConfig, String> 
             "sign-method" => method.replace(value.parse()?).is_some(),
             "pub-key" => public_key.replace(PathBuf::from(value)).is_some(),
             "priv-key" => private_key.replace(PathBuf::from(value)).is_some(),
-            "ttl" => ttl.replace(duration::parse(value)?).is_some(),
+            "ttl" => ttl.replace(duration::parse(value).map_err(|error| error.to_string())?).is_some(),
             _ => return Err(format!("unknown option {name:?}: use sign-method, pub-key, priv-key or ttl")),
         };
         if repeated {
