@@ -126,7 +126,7 @@ pub(crate) fn authority_name(tier: Tier, key: &KeyId) -> Vec<u8> {
     let attribute = |kind, value| der::set(&der::sequence(&[der::oid(kind), value]));
     der::sequence(&[
         attribute(COMMON_NAME, der::utf8_string(title)),
-        attribute(SERIAL_NUMBER, der::printable_string(&hex(key))),
+        attribute(SERIAL_NUMBER, der::printable_string(&const_hex::encode(key))),
     ])
 }
 
@@ -141,22 +141,9 @@ pub(crate) fn key_id(spki: &[u8]) -> Option<KeyId> {
     Some(digest[..20].try_into().expect("SHA-256 has 32 bytes"))
 }
 
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    let nibbles = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
-    nibbles.map(|nibble| char::from_digit(nibble.into(), 16).expect("a nibble is below 16")).collect()
-}
-
-/// Reads `N` bytes in lower-case hexadecimal.
+/// Reads `N` bytes in lower-case hexadecimal, the only spelling of an ID.
 pub(crate) fn unhex<const N: usize>(text: &str) -> Option<[u8; N]> {
-    let is_digit = |digit: u8| digit.is_ascii_digit() || (b'a'..=b'f').contains(&digit);
-    if text.len() != 2 * N || !text.bytes().all(is_digit) {
-        return None;
-    }
-    let mut bytes = [0; N];
-    for (byte, at) in bytes.iter_mut().zip((0..).step_by(2)) {
-        *byte = u8::from_str_radix(&text[at..at + 2], 16).ok()?;
-    }
-    Some(bytes)
+    const_hex::decode_to_array(text).ok().filter(|bytes| const_hex::encode(bytes) == text)
 }
 
 #[derive(Clone, Copy)]

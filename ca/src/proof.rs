@@ -17,7 +17,6 @@ use crate::{
         TreeHead,
         merkle::{leaf, node},
     },
-    profile::hex,
 };
 
 type Hash = [u8; 32];
@@ -127,7 +126,7 @@ fn is_signed(by: &X509Certificate<'_>, message: &[u8], signature: &[u8]) -> bool
 /// # Errors
 /// [`ProofError::Malformed`] if it is none.
 pub fn serial(certificate: &[u8]) -> Result<String, ProofError> {
-    Ok(hex(parse(certificate, "certificate")?.raw_serial()))
+    Ok(const_hex::encode(parse(certificate, "certificate")?.raw_serial()))
 }
 
 /// Checks that `entry` issued a certificate. `certificate`: DER.

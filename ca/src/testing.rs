@@ -165,6 +165,6 @@ pub(crate) fn traces_of(pkcs8: &[u8]) -> Vec<Vec<u8>> {
     let start = pkcs8.windows(2).position(|pair| pair == [0x04, 0x20]).unwrap() + 2;
     let scalar = &pkcs8[start..start + 32];
     assert!(!public.windows(32).any(|window| window == scalar));
-    let hex = crate::profile::hex(scalar);
+    let hex = const_hex::encode(scalar);
     vec![scalar.to_vec(), hex.to_uppercase().into_bytes(), hex.into_bytes(), format!("{scalar:?}").into_bytes()]
 }

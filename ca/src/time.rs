@@ -5,7 +5,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use types::DateTime;
+use chrono::DateTime;
 
 /// 9999-12-31T23:59:59Z, the latest time in X.509.
 const LAST: u64 = 253_402_300_799;
@@ -57,7 +57,7 @@ impl Time {
 
     /// For example `2026-11-24T14:12:00Z`. Source: RFC 3339.
     pub fn rfc3339(self) -> String {
-        DateTime::from_unix(self.0).rfc3339()
+        types::rfc3339(SystemTime::UNIX_EPOCH + Duration::from_secs(self.0))
     }
 
     /// Whether X.509 uses a four-digit year (`GeneralizedTime`).
@@ -67,9 +67,8 @@ impl Time {
 
     /// `YYMMDDHHMMSSZ`, or with a four-digit year from 2050 on.
     pub(crate) fn x509_text(self) -> String {
-        let DateTime { year, month, day, hour, minute, second } = DateTime::from_unix(self.0);
-        let rest = format!("{month:02}{day:02}{hour:02}{minute:02}{second:02}Z");
-        if self.is_generalized() { format!("{year:04}{rest}") } else { format!("{:02}{rest}", year % 100) }
+        let date = DateTime::from_timestamp(self.to_wire(), 0).expect("a time is before the year 10000");
+        date.format(if self.is_generalized() { "%Y%m%d%H%M%SZ" } else { "%y%m%d%H%M%SZ" }).to_string()
     }
 }
 

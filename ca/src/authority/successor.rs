@@ -97,7 +97,7 @@ impl Authority {
 
 /// Under which name the key is encrypted.
 fn name(key: &KeyId) -> String {
-    format!("issuing key {}", profile::hex(key))
+    format!("issuing key {}", const_hex::encode(key))
 }
 
 fn pkcs8_of(key: &EcdsaKeyPair) -> Result<Zeroizing<Vec<u8>>, AuthorityError> {

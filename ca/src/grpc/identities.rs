@@ -15,7 +15,7 @@ use super::{invalid, revocation, status};
 use crate::{
     issuer::{IssueError, Issuer, Proof},
     ledger::{Caller, EntryNumber, Issued, IssuedQuery, TokenId, UnusedToken, is_server},
-    profile::{hex, unhex},
+    profile::unhex,
     time::Time,
 };
 
@@ -52,7 +52,7 @@ pub(super) async fn list_issued(
 fn listed(issued: &Issued) -> IssuedCertificate {
     let record = &issued.record;
     IssuedCertificate {
-        serial: hex(&record.serial),
+        serial: const_hex::encode(&record.serial),
         spiffe_id: record.spiffe_id.to_string(),
         log_index: record.log_index,
         not_before: record.not_before.to_wire(),
@@ -60,8 +60,8 @@ fn listed(issued: &Issued) -> IssuedCertificate {
         entry_number: record.entry_number.get(),
         evidence: issued.caller.as_ref().map(|caller| Evidence { kind: Some(evidence(caller, &record.spiffe_id)) }),
         labels: record.labels.clone().into_iter().collect(),
-        key_hash: hex(&record.spki_hash),
-        issuer_key: hex(&record.issuer_key),
+        key_hash: const_hex::encode(&record.spki_hash),
+        issuer_key: const_hex::encode(&record.issuer_key),
         revoked: issued.revocation.as_ref().map(revocation::note).unwrap_or_default(),
     }
 }
@@ -70,7 +70,7 @@ fn evidence(caller: &Caller, id: &SpiffeId) -> Kind {
     match caller {
         Caller::Token(hash) | Caller::TracedToken(hash) => Kind::JoinToken(TokenId::of(hash).to_string()),
         Caller::Svid(_) => Kind::Certificate(String::new()),
-        Caller::Certificate(_, serial) => Kind::Certificate(hex(serial)),
+        Caller::Certificate(_, serial) => Kind::Certificate(const_hex::encode(serial)),
         Caller::Administrator(by) => Kind::Administrator(by.to_string()),
         Caller::Program(program) => Kind::RegistrationEntry(program.entry.clone()),
         Caller::Admin if is_server(id) => Kind::Server(true),

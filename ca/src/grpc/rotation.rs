@@ -49,7 +49,7 @@ fn listed(status: AuthorityStatus) -> TrustedAuthority {
         AuthorityPhase::Draining => Phase::Draining,
     };
     TrustedAuthority {
-        key: profile::hex(&authority.issuer_key),
+        key: const_hex::encode(&authority.issuer_key),
         phase: phase.into(),
         since: authority.since.to_wire(),
         not_after: authority.issuer_not_after.to_wire(),

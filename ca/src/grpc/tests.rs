@@ -186,7 +186,7 @@ async fn administration_is_for_the_administrator() {
     let ListIssuedResponse { certificates: listed, next } = admin.list_issued(three).await.unwrap().into_inner();
     assert_eq!((listed.len(), listed[2].entry_number), (3, next));
     let row = listed.iter().find(|row| row.spiffe_id == workload.record.spiffe_id.to_string()).unwrap();
-    assert_eq!(row.serial, crate::profile::hex(&workload.record.serial));
+    assert_eq!(row.serial, const_hex::encode(&workload.record.serial));
     assert!(listed.windows(2).all(|pair| pair[0].log_index > pair[1].log_index), "newest first");
 
     let refused = [

@@ -50,7 +50,7 @@ impl Issuer {
                 let issued = ledger.with_serial(&serial)?.ok_or_else(|| {
                     IssueError::NotFound(format!(
                         "the ledger has no certificate with the serial number {}: another mesh issued it, or it has expired",
-                        crate::profile::hex(&serial)
+                        const_hex::encode(serial)
                     ))
                 })?;
                 let entry_number = issued.record.entry_number;

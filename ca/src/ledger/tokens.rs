@@ -12,7 +12,7 @@ use super::{
     command::DeleteToken,
     record::{Token, key},
 };
-use crate::{codec::DecodeError, profile::hex, time::Time};
+use crate::{codec::DecodeError, time::Time};
 
 /// Most tokens in one page, and most rows that it reads.
 const PAGE: usize = 1000;
@@ -45,7 +45,7 @@ impl TokenId {
 
 impl fmt::Display for TokenId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&hex(&self.0))
+        f.write_str(&const_hex::encode(&self.0))
     }
 }
 

@@ -27,7 +27,7 @@ use tls::{Credentials, CredentialsError, Svid};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
-use types::{DateTime, SpiffeId};
+use types::SpiffeId;
 
 pub use self::host::host_credentials;
 use self::request::Issued;
@@ -381,7 +381,7 @@ impl Identity {
             let (issued, expected) = (Box::new(issued.svid.id().clone()), Box::new(expected));
             return Err(IdentityError::OtherIdentity { issued, expected });
         }
-        let not_after = DateTime::from(issued.svid.validity().not_after).rfc3339();
+        let not_after = types::rfc3339(issued.svid.validity().not_after);
         self.trust.add(issued.root.as_bytes())?;
         self.credentials.replace_svid(&issued.svid)?;
         self.save(issued).await?;

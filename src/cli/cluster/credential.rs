@@ -16,7 +16,6 @@ use ca::Time;
 use client::Client;
 use rcgen::{CertificateParams, KeyPair};
 use tls::{Credentials, Svid};
-use types::DateTime;
 
 use crate::cli::{
     failure::{Exit, Failure},
@@ -106,7 +105,7 @@ pub(crate) enum Renewal {
 pub(crate) fn check_end(credentials: &Credentials, folder: &Path) -> Result<(), Failure> {
     let end = credentials.svid().map(|svid| svid.validity().not_after);
     let Some(end) = end.filter(|end| *end <= SystemTime::now()) else { return Ok(()) };
-    let (file, end) = (folder.join("admin.crt"), DateTime::from(end).rfc3339());
+    let (file, end) = (folder.join("admin.crt"), types::rfc3339(end));
     let failure = Failure::bad_args(format!("the administrator's certificate in {} expired at {end}", file.display()));
     Err(failure.hint(
         "create another on the host of a running member: meshstore cluster credential create NAME --data-dir DIR",
@@ -125,7 +124,7 @@ pub(crate) async fn renew_if_due(client: &Client, credentials: &Credentials, fol
         Ok(()) => Renewal::Renewed,
         Err(failure) => {
             if end.duration_since(now).is_ok_and(|left| left < WARNING) {
-                let end = DateTime::from(end).rfc3339();
+                let end = types::rfc3339(end);
                 // Standard error may be closed.
                 drop(writeln!(
                     io::stderr(),

@@ -112,13 +112,7 @@ fn token(text: &str) -> Result<TokenId, String> {
 
 /// Reads as many bytes in hexadecimal, with or without colons between them.
 fn hex<const N: usize>(text: &str) -> Option<[u8; N]> {
-    let digits: Vec<u8> = text.chars().filter(|char| *char != ':').map(digit).collect::<Option<_>>()?;
-    let bytes: Vec<u8> = digits.chunks(2).map(|pair| pair.iter().fold(0, |byte, digit| byte << 4 | digit)).collect();
-    if digits.len() == 2 * N { bytes.try_into().ok() } else { None }
-}
-
-fn digit(char: char) -> Option<u8> {
-    char.to_digit(16).and_then(|digit| u8::try_from(digit).ok())
+    const_hex::decode_to_array(text.replace(':', "")).ok()
 }
 
 #[cfg(test)]

@@ -2,9 +2,9 @@
 
 use std::io::{self, Write};
 
+use chrono::DateTime;
 use client::mesh::{LoggedRequest, Party, TapFilter, TapRequest};
 use serde_json::{Value, json};
-use types::DateTime;
 
 use super::{Administration, failed};
 use crate::cli::{
@@ -114,9 +114,7 @@ fn line(request: &LoggedRequest) -> String {
 
 /// The time of day in UTC, with milliseconds.
 fn clock(micros: i64) -> String {
-    let micros = u64::try_from(micros).unwrap_or(0);
-    let DateTime { hour, minute, second, .. } = DateTime::from_unix(micros / 1_000_000);
-    format!("{hour:02}:{minute:02}:{second:02}.{:03}", micros / 1000 % 1000)
+    DateTime::from_timestamp_micros(micros).unwrap_or_default().format("%H:%M:%S%.3f").to_string()
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a time to print")]
