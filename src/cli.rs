@@ -1,7 +1,8 @@
 //! The command line: subcommands, flags, and how results and errors are printed.
 //!
-//! - `etcd/` has etcdctl's commands. `server/`, `proxy`, `cluster/`, `mesh/` and `identity/` are meshstore's own.
-//! - A command parses flags and prints results. The work itself is done by the public API of a crate.
+//! - `etcd/` has etcdctl's commands, which print by `output`. All others are meshstore's own, and print by `document`.
+//! - A command parses flags, calls crates and prints results. `server` wires its crates in `crate::member`, and `cluster
+//!   bootstrap` in `crate::bootstrap`. Commands also own their files: credentials, invitations and proofs.
 //! - Results go to standard output. Errors go to standard error, with a hint where one helps. Exit codes are etcdctl's.
 
 mod bool_flags;

@@ -41,7 +41,7 @@ use crate::{
     csr::{self, CsrError},
     ledger::{
         Caller, CreateToken, EntryNumber, Genesis, Issue, Labels, LedgerAnswer, LedgerCommand, LedgerError, LedgerView,
-        Profile, Refusal, SERVER_ACCOUNT, SYSTEM_NAMESPACE, TrustedAuthority, WITH_LABELS, is_server,
+        Profile, Refusal, TrustedAuthority, WITH_LABELS, is_server,
     },
     log::{Log, LogError},
     profile,
@@ -193,12 +193,7 @@ impl Issuer {
 
     /// The identity of the cluster's administrator.
     pub fn admin_id(trust_domain: &TrustDomain) -> SpiffeId {
-        system_id(trust_domain, "admin")
-    }
-
-    /// The identity of the cluster's servers.
-    pub fn server_id(trust_domain: &TrustDomain) -> SpiffeId {
-        system_id(trust_domain, SERVER_ACCOUNT)
+        SpiffeId::new(trust_domain.clone(), Namespace::system(), ServiceAccount::parse("admin").expect("a DNS label"))
     }
 
     /// Issues a certificate to the bearer of a join token. `from`: the bearer's address; `csr`: PEM; `ttl`: the longest
@@ -259,8 +254,7 @@ impl Issuer {
                 "{name:?} is no name of an administrator: use lower-case letters, digits and hyphens"
             ))
         })?;
-        let namespace = Namespace::parse(SYSTEM_NAMESPACE).expect("a DNS label");
-        let id = SpiffeId::new(self.trust_domain()?, namespace, account);
+        let id = SpiffeId::new(self.trust_domain()?, Namespace::system(), account);
         let caller = if self.log.release() >= WITH_LABELS { Caller::Administrator(by) } else { Caller::Admin };
         self.answer_csr(caller, id, csr, None).await
     }
@@ -416,12 +410,6 @@ impl fmt::Debug for Issuer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Issuer").field("authority", &self.authority).finish_non_exhaustive()
     }
-}
-
-fn system_id(trust_domain: &TrustDomain, account: &str) -> SpiffeId {
-    let namespace = Namespace::parse(SYSTEM_NAMESPACE).expect("a DNS label");
-    let account = ServiceAccount::parse(account).expect("a DNS label");
-    SpiffeId::new(trust_domain.clone(), namespace, account)
 }
 
 #[cfg(test)]

@@ -34,7 +34,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engine::{Batch, Engine, EngineError, Space};
-use types::SpiffeId;
+use types::{SYSTEM_NAMESPACE, SpiffeId};
 
 pub use self::{
     authorities::{AuthorityPhase, TrustedAuthority},
@@ -70,9 +70,6 @@ const SPACE: Space = Space::new("ledger");
 pub(crate) const JUMP_MAX: Duration = Duration::from_hours(1);
 /// Longest certificate of an authority, bytes of DER.
 const AUTHORITY_BYTES_MAX: usize = 4096;
-/// The namespace of the cluster's own members and administrators.
-pub(crate) const SYSTEM_NAMESPACE: &str = "meshstore-system";
-pub(crate) const SERVER_ACCOUNT: &str = "server";
 
 /// The result of a command.
 pub type Outcome = Result<LedgerAnswer, Refusal>;
@@ -346,7 +343,7 @@ fn is_system(id: &SpiffeId) -> bool {
 
 /// The identity that all members show to proxies and administrators.
 pub(crate) fn is_server(id: &SpiffeId) -> bool {
-    is_system(id) && id.account().is_some_and(|(_, account)| account.as_str() == SERVER_ACCOUNT)
+    *id == SpiffeId::server(id.trust_domain().clone())
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ use std::{
     time::Duration,
 };
 use tls::{Credentials, Expect};
-use types::{Namespace, Revision, ServiceAccount, SpiffeId, TrustDomain};
+use types::{Revision, SpiffeId, TrustDomain};
 
 /// The folder that 'meshstore cluster bootstrap' writes by default.
 pub(super) const CREDENTIALS: &str = "credentials";
@@ -56,12 +56,6 @@ pub(crate) struct Administration {
 /// The default address of the mesh port.
 pub(crate) fn default_mesh_address() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 15012))
-}
-
-/// The SPIFFE ID of all servers.
-pub(crate) fn server_id(trust_domain: TrustDomain) -> SpiffeId {
-    let namespace = Namespace::parse("meshstore-system").expect("a namespace");
-    SpiffeId::new(trust_domain, namespace, ServiceAccount::parse("server").expect("a service account"))
 }
 
 impl Administration {
@@ -136,7 +130,7 @@ impl Administration {
 
     /// A client with these credentials.
     pub(crate) fn client_with(&self, credentials: &Credentials) -> Result<Client, Failure> {
-        let server = server_id(credentials.trust_domain());
+        let server = SpiffeId::server(credentials.trust_domain());
         let tls = tls::client_config(credentials, Expect::OneOf(vec![server]), tls::H2);
         let endpoints = self.mesh_endpoint.split(',').map(str::to_owned).collect();
         let mut config = Config { endpoints, tls: Some(tls), ..Config::default() };

@@ -227,7 +227,7 @@ impl SidecarArgs {
 
 /// Lets the server create the workload's Service, if there is none.
 pub(super) fn ask_for_service(labels: &mut BTreeMap<String, String>) {
-    labels.insert(Config::CREATE_SERVICE.to_owned(), "true".to_owned());
+    labels.insert(types::names::CREATE_SERVICE_LABEL.to_owned(), "true".to_owned());
 }
 
 /// The settings by which a proxy enters the mesh with these files.
@@ -274,7 +274,7 @@ impl ProxyArgs {
             namespace: self.namespace.unwrap_or(default.namespace),
             labels: BTreeMap::from_iter(self.labels),
             address: self.address,
-            state_dir: self.state_dir.unwrap_or_else(|| default_state_dir(&default.state_dir, &name)),
+            state_dir: self.state_dir.unwrap_or_else(|| default.state_dir.join(&name)),
             name,
             service_account,
             workload_api: self.workload_api,
@@ -308,12 +308,6 @@ fn default_name(account: &ServiceAccount, host: &str) -> String {
 /// This host's name; empty if it is unknown.
 fn host_name() -> String {
     fs::read_to_string("/proc/sys/kernel/hostname").or_else(|_| fs::read_to_string("/etc/hostname")).unwrap_or_default()
-}
-
-/// `FOLDER/NAME`. Releases up to 0.2 kept the files of a single proxy in the folder itself.
-fn default_state_dir(folder: &Path, name: &str) -> PathBuf {
-    let own = folder.join(name);
-    if !own.exists() && folder.join("identity.pem").exists() { folder.to_owned() } else { own }
 }
 
 /// Parses `NAME=BIND:PORT:APP_PORT[:PROTOCOL]`.

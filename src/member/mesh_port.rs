@@ -299,7 +299,7 @@ impl ServerIdentity {
     }
 
     async fn issue(&self) -> anyhow::Result<(tls::TrustBundle, tls::Svid)> {
-        let id = Issuer::server_id(&self.issuer.trust_domain()?);
+        let id = types::SpiffeId::server(self.issuer.trust_domain()?);
         let addresses = Some(self.listen.ip()).filter(|ip| !ip.is_unspecified());
         let names = vec!["localhost".to_owned()];
         let credential = self.issuer.issue_own(id, names, addresses.into_iter().collect(), CERTIFICATE_TTL).await?;

@@ -38,7 +38,7 @@ impl Served {
     async fn start() -> Self {
         let setup = TestAuthority::new();
         let day = Duration::from_hours(24);
-        let own = setup.issuer.issue_own(Issuer::server_id(&trust_domain()), vec![], vec![], day).await.unwrap();
+        let own = setup.issuer.issue_own(types::SpiffeId::server(trust_domain()), vec![], vec![], day).await.unwrap();
         let (bundle, svid) = own.for_tls().unwrap();
         let credentials = Credentials::new(bundle.clone(), Some(svid)).unwrap();
         let security =
@@ -56,7 +56,7 @@ impl Served {
     /// A channel of a caller who shows `svid`.
     fn channel(&self, svid: Option<Svid>) -> Channel {
         let credentials = Credentials::new(self.bundle.clone(), svid).unwrap();
-        let server = Expect::OneOf(vec![Issuer::server_id(&trust_domain())]);
+        let server = Expect::OneOf(vec![types::SpiffeId::server(trust_domain())]);
         let connector = Connector::tls(tls::client_config(&credentials, server, tls::H2));
         let endpoint = Endpoint::from_shared(format!("https://{}", self.addr)).unwrap();
         endpoint.connect_with_connector_lazy(connector)
@@ -173,7 +173,7 @@ async fn an_expired_certificate_is_not_renewed_on_an_old_connection() {
 async fn administration_is_for_the_administrator() {
     let served = Served::start().await;
     let workload = served.setup.issuer.renew(id("default", "a"), None, csr(), None).await.unwrap();
-    let member = Issuer::server_id(&trust_domain());
+    let member = types::SpiffeId::server(trust_domain());
     let member = served.setup.issuer.issue_own(member, vec![], vec![], Duration::from_hours(1)).await.unwrap();
     let member = member.for_tls().unwrap().1;
     for (svid, expected) in [(None, Code::Unauthenticated), (Some(member), Code::PermissionDenied)] {

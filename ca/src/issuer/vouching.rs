@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use types::{Namespace, ServiceAccount, SpiffeId};
+use types::{Namespace, SYSTEM_NAMESPACE, ServiceAccount, SpiffeId};
 
 use super::{Certificate, IssueError, Issuer, Order};
 use crate::{
     csr,
-    ledger::{Caller, DeleteToken, LedgerCommand, Refusal, SYSTEM_NAMESPACE, TokenId, WITH_LABELS},
+    ledger::{Caller, DeleteToken, LedgerCommand, Refusal, TokenId, WITH_LABELS},
     time::Time,
 };
 

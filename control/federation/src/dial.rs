@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use ca::Issuer;
 use control::federation::Peer;
 use futures_util::future::select_ok;
 use rand::seq::SliceRandom;
@@ -26,14 +25,14 @@ pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The account of the servers, in every cluster.
 pub(crate) fn server_account(config: &Config) -> (Namespace, ServiceAccount) {
-    let id = Issuer::server_id(&config.credentials.trust_domain());
+    let id = types::SpiffeId::server(config.credentials.trust_domain());
     let (namespace, account) = id.account().expect("servers have a service account");
     (namespace.clone(), account.clone())
 }
 
 /// Connects to any server of `peer`, by mutual TLS. `learned`: the servers that the peer has named.
 pub(crate) async fn peer(config: &Config, peer: &Peer, learned: Vec<String>) -> Result<Channel, String> {
-    let server = Expect::OneOf(vec![Issuer::server_id(peer.trust_domain())]);
+    let server = Expect::OneOf(vec![types::SpiffeId::server(peer.trust_domain().clone())]);
     // `Connector::mesh` would believe a peer that calls our own certificate revoked.
     let connector = Connector::tls(tls::client_config(&config.credentials, server, tls::H2));
     any([peer.addresses().servers, learned].concat(), &connector).await

@@ -7,7 +7,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ca::Issuer;
 use control::federation::{FederationView, Peer};
 use futures_util::stream::{self, BoxStream};
 use parking_lot::Mutex;
@@ -31,7 +30,7 @@ pub(crate) fn routes(config: &Arc<Config>) -> Routes {
         Arc::new(Mutex::new(RateLimiter::new(config.limits.peer_calls_max, Duration::from_mins(1), COUNTED_MAX)));
     let admit = move |request: Request<()>| {
         let caller = control::caller(&request)?;
-        if caller != Issuer::server_id(caller.trust_domain()) {
+        if caller != SpiffeId::server(caller.trust_domain().clone()) {
             return Err(Status::permission_denied(format!("{caller} is no server")));
         }
         let counted = calls.lock().take(&caller, 1, Instant::now());

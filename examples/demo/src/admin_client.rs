@@ -23,7 +23,7 @@ impl AdminClient {
         let file = |name| credentials.join(name);
         let credentials = Credentials::from_files(&file("admin.crt"), &file("admin.key"), &file("ca.crt"))
             .context("cannot read the administrator's certificate")?;
-        let server = ca::Issuer::server_id(&credentials.trust_domain());
+        let server = types::SpiffeId::server(credentials.trust_domain());
         let tls = tls::client_config(&credentials, Expect::OneOf(vec![server]), H2);
         let config = Config { tls: Some(tls), ..Config::new([format!("https://{mesh}")]) };
         Ok(Self { client: Client::connect(&config)? })

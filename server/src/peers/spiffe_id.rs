@@ -14,7 +14,7 @@ pub(crate) fn members_trust_domain(cluster: ClusterId) -> TrustDomain {
 /// The identity of one member.
 pub(crate) fn identity(cluster: ClusterId, member: MemberId) -> SpiffeId {
     let account = ServiceAccount::parse(&format!("{:016x}", member.0)).expect("hexadecimal digits");
-    SpiffeId::new(members_trust_domain(cluster), system(), account)
+    SpiffeId::new(members_trust_domain(cluster), Namespace::system(), account)
 }
 
 /// The member of this cluster that an identity names, if any.
@@ -22,10 +22,6 @@ pub(crate) fn member(cluster: ClusterId, id: &SpiffeId) -> Option<MemberId> {
     let (_, account) = id.account()?;
     let member = MemberId(u64::from_str_radix(account.as_str(), 16).ok()?);
     (identity(cluster, member) == *id).then_some(member)
-}
-
-fn system() -> Namespace {
-    Namespace::parse("meshstore-system").expect("a DNS label")
 }
 
 #[cfg(test)]

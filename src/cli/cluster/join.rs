@@ -112,9 +112,7 @@ impl JoinArgs {
     }
 
     fn client(&self) -> Result<Client, Failure> {
-        let namespace = Namespace::parse("meshstore-system").expect("a namespace");
-        let account = ServiceAccount::parse("server").expect("a service account");
-        let tls = tls::pinned_client_config(self.authority, namespace, account, tls::H2);
+        let tls = tls::pinned_client_config(self.authority, Namespace::system(), ServiceAccount::server(), tls::H2);
         let config = Config { endpoints: vec![self.endpoint.clone()], tls: Some(tls), ..Config::default() };
         Client::connect(&config).map_err(|error| Failure::bad_args(error.to_string()))
     }

@@ -16,14 +16,15 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
+use tasks::Backoff;
 use tls::web::Trust;
 use tokio::time::{interval, sleep};
 use types::Revision;
 
 /// Interval at which the number of keys is printed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
-/// Wait after a lost connection to one of the clusters.
-const RETRY: Duration = Duration::from_secs(1);
+/// The delays after a lost connection to one of the clusters.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
 
 /// Mirrors keys to another cluster until Ctrl-C
 ///
@@ -176,6 +177,7 @@ impl Progress {
 
 /// Copies the existing keys if there is no start revision, then follows the changes. Continues after lost connections.
 async fn follow(mirror: &Mirror, from: Option<Revision>, progress: &Progress) -> Failure {
+    let mut backoff = RETRY;
     loop {
         let outcome = match progress.next().or(from) {
             Some(next) => mirror.follow(next, |mirrored| progress.complete(mirrored)).await,
@@ -189,7 +191,7 @@ async fn follow(mirror: &Mirror, from: Option<Revision>, progress: &Progress) ->
                 if let Err(error) = writeln!(io::stderr(), "{error}; trying again") {
                     return error.into();
                 }
-                sleep(RETRY).await;
+                backoff.sleep().await;
             }
             Err(ClientError::Compacted { text, .. }) => {
                 return Failure::new(Exit::Error, text).hint(

@@ -7,7 +7,7 @@ use std::{
 };
 
 use client::{
-    Client, ClientError, Code,
+    Client,
     federation::{Addresses, InviteRequest, JoinRequest, JoinResponse, VerifyRequest, VerifyResponse},
 };
 use control::federation::PEERS_NAMESPACE;
@@ -105,11 +105,7 @@ impl JoinArgs {
 
 /// Whether the cluster is federated with any other.
 pub(crate) async fn has_peers(client: &Client) -> Result<bool, Failure> {
-    match client.federation_peers().await {
-        // A server of an earlier release.
-        Err(ClientError::Refused { code: Code::Unimplemented, .. }) => Ok(false),
-        answer => Ok(!answer.map_err(failed)?.peers.is_empty()),
-    }
+    Ok(!client.federation_peers().await.map_err(failed)?.peers.is_empty())
 }
 
 /// Waits until all peers, or `only` one, have this cluster's roots and revocations. Returns those that have not confirmed it in

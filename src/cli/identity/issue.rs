@@ -13,7 +13,7 @@ use std::{
 
 use client::{Client, identity::IssueCertificateRequest};
 use rcgen::KeyPair;
-use types::{Namespace, ServiceAccount};
+use types::{Namespace, SYSTEM_NAMESPACE, ServiceAccount};
 use zeroize::Zeroizing;
 
 use crate::cli::{
@@ -24,9 +24,6 @@ use crate::cli::{
     mesh::{Administration, failed},
     token,
 };
-
-/// The namespace of servers and administrators.
-const SYSTEM_NAMESPACE: &str = "meshstore-system";
 
 /// Issues a certificate to a program that speaks TLS itself, without a proxy
 ///
