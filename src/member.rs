@@ -7,6 +7,7 @@
 //!   a trust domain.
 //! - The peer port serves other members, always by mTLS. It opens if the member has a certificate for it. It closes last,
 //!   because the member needs it to hand over its leadership.
+//! - The member's supervisor is that of the process: every long-running task is spawned in one of its groups.
 //! - All ports are opened before the store starts, so that a taken port is reported at once.
 
 mod dashboard;
@@ -16,7 +17,6 @@ mod mesh_port;
 mod preface_timeout;
 mod raft_thread;
 mod request_body;
-mod trust;
 mod workers;
 
 pub(crate) use workers::Http2Config;
@@ -29,16 +29,13 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{anyhow, bail};
 use dashboard::DashboardSite;
 use dispatch::Services;
 use server::{GrpcService, HttpAccess, HttpEndpoints, Member, PeerPort, member_ca_keys};
 use tasks::systemd::{self, NotifyState};
 use tls::{Policy, Security, web::ServerFiles};
-use tokio::{
-    task::{AbortHandle, JoinSet},
-    time::timeout,
-};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -136,14 +133,14 @@ pub(crate) enum Purpose {
     Metrics,
 }
 
-/// Runs a member until `stop`, or until its disk or a listener fails.
+/// Runs a member until `stop`, or until its disk or a task fails that cannot be restarted.
 pub(crate) async fn run(settings: Settings, stop: CancellationToken) -> anyhow::Result<()> {
     let ports = open_ports(&settings)?;
     let peer_ports = open_peer_ports(&settings)?;
     let raft_thread = RaftThread::start()?;
     let member = raft_thread.runtime.spawn(Member::start(settings.member.clone())).await??;
-    let mut listeners = JoinSet::new();
-    let peer_listeners = serve_peers(&member, peer_ports, &raft_thread, &mut listeners)?;
+    let listeners = member.supervisor().group(stop.clone());
+    serve_peers(&member, peer_ports, &raft_thread)?;
     let services = client_services(&member).await;
     let mesh = MeshPort::open(&member, &settings)?;
     let issuer = mesh.as_ref().map(MeshPort::issuer);
@@ -160,7 +157,7 @@ pub(crate) async fn run(settings: Settings, stop: CancellationToken) -> anyhow::
                 None => http,
             }
         });
-        listeners.spawn(workers::serve(
+        listeners.spawn_fallible("client-listener", workers::serve(
             Services { http, ..services },
             listener,
             security,
@@ -171,7 +168,7 @@ pub(crate) async fn run(settings: Settings, stop: CancellationToken) -> anyhow::
         ));
     }
     if let Some(mesh) = mesh {
-        drop(listeners.spawn(mesh.serve(dashboard, stop.clone())));
+        listeners.spawn_fallible("mesh-port", mesh.serve(dashboard, stop.clone()));
     } else {
         info!("mesh port is closed: to run a mesh, stop this server and run 'meshstore cluster bootstrap'");
     }
@@ -179,19 +176,15 @@ pub(crate) async fn run(settings: Settings, stop: CancellationToken) -> anyhow::
     let outcome = tokio::select! {
         () = stop.cancelled() => Ok(()),
         failure = member.fatal() => Err(failure.into()),
-        ended = listeners.join_next() => listener_failed(ended),
     };
     // New connections are refused and streams end. Other requests are finished, as long as the store runs.
     systemd::notify(NotifyState::Stopping);
     stop.cancel();
     member.end_streams();
-    let peers = peer_listeners.len();
-    let drained = async { while listeners.len() > peers && listeners.join_next().await.is_some() {} };
-    if timeout(DRAIN, drained).await.is_err() {
-        warn!(listeners = listeners.len() - peers, "closing connections that did not finish in time");
+    if timeout(DRAIN, listeners.shutdown()).await.is_err() {
+        warn!("closing connections that did not finish in time");
     }
     let stopped = member.shutdown().await;
-    peer_listeners.iter().for_each(AbortHandle::abort);
     outcome.and(stopped.map_err(Into::into))
 }
 
@@ -212,31 +205,19 @@ fn open_peer_ports(settings: &Settings) -> anyhow::Result<Vec<TcpListener>> {
     Ok(Vec::new())
 }
 
-/// Serves other members on the Raft thread, until aborted.
-fn serve_peers(
-    member: &Member,
-    ports: Vec<TcpListener>,
-    raft_thread: &RaftThread,
-    listeners: &mut JoinSet<anyhow::Result<()>>,
-) -> anyhow::Result<Vec<AbortHandle>> {
-    let Some(PeerPort { tls, routes, proves_members }) = member.peer_port()? else { return Ok(Vec::new()) };
-    let mut serving = Vec::new();
+/// Serves other members on the Raft thread, until that thread ends.
+fn serve_peers(member: &Member, ports: Vec<TcpListener>, raft_thread: &RaftThread) -> anyhow::Result<()> {
+    let Some(PeerPort { tls, routes, proves_members }) = member.peer_port()? else { return Ok(()) };
+    let tasks = member.supervisor().group(CancellationToken::new());
+    let _on_raft_thread = raft_thread.runtime.enter();
     for listener in ports {
         info!(address = %listener.local_addr()?, "peer port is open");
         let security = if proves_members { Security::Mesh(tls.clone()) } else { Security::Web(tls.clone()) };
         let services = Services::new(Some(GrpcService::uncounted(routes.clone())), None);
         let serve = workers::serve_on_this_thread(services, listener, security, CancellationToken::new());
-        serving.push(listeners.spawn_on(serve, &raft_thread.runtime));
+        tasks.spawn_fallible("peer-listener", serve);
     }
-    Ok(serving)
-}
-
-fn listener_failed(ended: Option<Result<anyhow::Result<()>, tokio::task::JoinError>>) -> anyhow::Result<()> {
-    match ended {
-        Some(Ok(outcome)) => outcome.context("a listener stopped"),
-        Some(Err(error)) => Err(error).context("a listener panicked"),
-        None => bail!("no listener is configured"),
-    }
+    Ok(())
 }
 
 /// etcd's services and gRPC's own health service.

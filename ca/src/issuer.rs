@@ -17,8 +17,10 @@ mod proving;
 mod rates;
 mod revocation;
 mod rotation;
+mod server_identity;
 mod tokens;
 mod trust;
+mod trust_feed;
 mod vouching;
 
 use std::{fmt, net::IpAddr, num::NonZero, sync::Arc, thread, time::Duration};
@@ -33,7 +35,9 @@ pub use ledger_clock::keep_ledger_time;
 pub(crate) use proving::Proof;
 pub use revocation::Revoked;
 pub use rotation::{AuthorityStatus, LaggingProxies, keep_authorities};
+pub use server_identity::{ServerIdentity, ServerIdentityError};
 pub use trust::Trust;
+pub use trust_feed::publish_trust;
 
 use self::rates::Rates;
 use crate::{

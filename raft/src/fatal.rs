@@ -1,7 +1,8 @@
 //! The error that stopped a member.
 
-use std::sync::Arc;
+use std::{panic::AssertUnwindSafe, sync::Arc};
 
+use futures_util::FutureExt;
 use tokio::sync::watch;
 use tracing::error;
 
@@ -26,6 +27,13 @@ impl Fatal {
             *first = Some(error);
             true
         });
+    }
+
+    /// Runs a task without which the member cannot go on. Its panic stops the member.
+    pub(crate) async fn guard(self, name: &'static str, task: impl Future<Output = ()>) {
+        if AssertUnwindSafe(task).catch_unwind().await.is_err() {
+            self.report(RaftError::Stopped { reason: format!("task {name} panicked") });
+        }
     }
 
     pub(crate) fn get(&self) -> Option<RaftError> {

@@ -141,7 +141,7 @@ impl<M: StateMachine> Raft<M> {
             let (member_state, peers) = (Arc::clone(&member_state), Arc::clone(&peers));
             Batcher::new(&config, openraft.clone(), pending, leadership.clone(), member_state, peers)
         };
-        let batcher = tokio::spawn(batcher.run(stop.clone()));
+        let batcher = tokio::spawn(fatal.clone().guard("raft-batcher", batcher.run(stop.clone())));
         tasks.spawn(stop_on_fatal(openraft.clone(), fatal.clone(), stop.clone()));
 
         let (readers, queue) = mpsc::channel(config.queue_reads_max);
@@ -153,11 +153,11 @@ impl<M: StateMachine> Raft<M> {
             peers: Arc::clone(&peers),
             read_index_stream: None,
         };
-        tasks.spawn(rounds.run(queue, stop.clone()));
+        tasks.spawn(fatal.clone().guard("raft-reads", rounds.run(queue, stop.clone())));
         let ping_results = Arc::new(PingResults::default());
         let greeting =
             peer::ping_peers(Arc::clone(&peers), openraft.server_metrics(), Arc::clone(&ping_results), stop.clone());
-        tasks.spawn(greeting);
+        tasks.spawn(fatal.clone().guard("raft-pings", greeting));
         let changes = Arc::new(Changes {
             config: config.clone(),
             raft: openraft.clone(),
@@ -174,7 +174,7 @@ impl<M: StateMachine> Raft<M> {
             roster: roster.clone(),
             fatal: fatal.clone(),
         };
-        tasks.spawn(watchdog.run(stop.clone()));
+        tasks.spawn(fatal.clone().guard("raft-watchdog", watchdog.run(stop.clone())));
         tasks.close();
 
         let (member, election_timeout) = (config.member, config.election_timeout);
@@ -441,7 +441,7 @@ impl<M: StateMachine> Raft<M> {
         let mut running = self.0.running.lock().await;
         if let Some(Running { batcher, threads, log }) = running.take() {
             self.0.stop.cancel();
-            // This fails only if the task panicked, which ends it as well.
+            // A panic of the task is reported already.
             drop(batcher.await);
             self.hand_over_leadership().await;
             drop(self.0.openraft.shutdown().await);

@@ -6,12 +6,10 @@
 //!   first, and it would abort.
 
 use std::{
-    panic::AssertUnwindSafe,
     thread::{self, Builder},
 };
 
 use engine::ExecutionMode;
-use futures_util::FutureExt;
 use tokio::{runtime::Handle, sync::mpsc};
 use tokio_util::sync::CancellationToken;
 
@@ -52,12 +50,7 @@ impl Threads {
         fatal: Fatal,
         body: impl FnOnce(WorkLoop) -> F,
     ) -> Result<(), RaftError> {
-        let body = AssertUnwindSafe(body(WorkLoop { end: self.end.clone() })).catch_unwind();
-        let guarded = async move {
-            if body.await.is_err() {
-                fatal.report(RaftError::Stopped { reason: format!("thread {name} panicked") });
-            }
-        };
+        let guarded = fatal.guard(name, body(WorkLoop { end: self.end.clone() }));
         match self.workers {
             ExecutionMode::Threads => {
                 let runtime = Handle::current();

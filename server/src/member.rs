@@ -1,9 +1,10 @@
 //! One member: starts it, offers its services, and stops it.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{future::pending, path::PathBuf, sync::Arc};
 
 use ca::{Issuer, Ledger, MemberAuthority, Time};
 use engine::EngineDir;
+use futures_util::FutureExt;
 use parking_lot::Mutex;
 use proto::etcdserverpb::{
     auth_server::AuthServer, cluster_server::ClusterServer, lease_server::LeaseServer,
@@ -20,8 +21,7 @@ use proto::{
 use raft::{ClusterId, Dialer, MemberId, Raft};
 use rustls::ServerConfig;
 use store::{Lessor, Store, Sweeper};
-use tokio::task::JoinHandle;
-use tokio_util::sync::CancellationToken;
+use tasks::{Supervisor, TaskGroup};
 use tonic::{codec::CompressionEncoding::Gzip, service::Routes};
 use tracing::{error, info, warn};
 
@@ -106,7 +106,7 @@ pub struct Member {
     snapshots: SnapshotSlots,
     methods: Arc<http::gateway::Methods>,
     security: Option<PeerSecurity>,
-    background: Vec<JoinHandle<()>>,
+    background: TaskGroup,
 }
 
 impl Member {
@@ -148,7 +148,7 @@ impl Member {
     }
 
     async fn run(resources: Resources, config: Config) -> Result<Self, ServerError> {
-        let (mut member, BackgroundParts { identity, sweeper }) = Self::open(resources, config, false).await?;
+        let (member, BackgroundParts { identity, sweeper }) = Self::open(resources, config, false).await?;
         let core = &member.core;
         if core.raft.leadership().borrow().acting {
             announce_member::announce(core, &identity)
@@ -160,27 +160,40 @@ impl Member {
         if core.config.force_new_cluster {
             member.revoke_secrets().await?;
         }
-        let (metrics, leadership, stop) = (Arc::clone(&core.metrics), core.raft.leadership(), core.stop.clone());
-        member.background = vec![
-            tokio::spawn(announce_member::run(Arc::clone(core), identity, core.stop.clone())),
-            tokio::spawn(learner_promotion::run(Arc::clone(core), core.stop.clone())),
-            tokio::spawn(cluster_version::run(Arc::clone(core), core.stop.clone())),
-            tokio::spawn(expiry::run(Arc::clone(core), core.stop.clone())),
-            tokio::spawn(key_cleanup::run(Arc::clone(core), core.stop.clone())),
-            tokio::spawn(auto_compaction::run(Arc::clone(core), core.stop.clone())),
-            tokio::spawn(corruption_check::run(Arc::clone(core), core.stop.clone())),
-            tokio::spawn(disk_space::run(Arc::clone(core), core.stop.clone())),
-            tokio::spawn(sweep(sweeper, core.stop.clone())),
-            tokio::spawn(async move { metrics.watch_leaders(leadership, stop).await }),
-        ];
-        if let Some(security) = member.security.clone() {
-            let stop = core.stop.clone();
-            let fresh = async move {
-                let _stopped = stop.run_until_cancelled(security.renew_certificate()).await;
-            };
-            member.background.push(tokio::spawn(fresh));
-        }
+        member.start_background_tasks(identity, &sweeper);
         Ok(member)
+    }
+
+    /// A task that keeps no state between its rounds is restarted. Without any other, the member stops.
+    fn start_background_tasks(&self, identity: Identity, sweeper: &Sweeper) {
+        let announcing = announce_member::run(Arc::clone(&self.core), identity);
+        // It is the only one whose work comes to an end.
+        self.background.spawn("announce-member", announcing.then(|()| pending()));
+        self.background.spawn("lease-expiry", expiry::run(Arc::clone(&self.core)));
+        self.spawn_restarting("lease-cleanup", key_cleanup::run);
+        self.spawn_restarting("learner-promotion", learner_promotion::run);
+        self.spawn_restarting("cluster-version", cluster_version::run);
+        self.spawn_restarting("disk-space", disk_space::run);
+        self.spawn_restarting("leader-changes", |core| async move { core.metrics.watch_leaders(core.raft.leadership()).await });
+        if let Some(mode) = self.core.config.store.auto_compaction {
+            self.spawn_restarting("auto-compaction", move |core| auto_compaction::run(core, mode));
+        }
+        if let Some(interval) = self.core.config.corrupt_check_interval {
+            self.spawn_restarting("corruption-check", move |core| corruption_check::run(core, interval));
+        }
+        let new_sweeper = sweeper.factory();
+        self.background.spawn_restarting("history-sweep", move || sweep(new_sweeper()));
+        if let Some(security @ PeerSecurity::ClusterAuthority { .. }) = self.security.clone() {
+            self.background.spawn("peer-certificate", security.renew_certificate());
+        }
+    }
+
+    fn spawn_restarting<F>(&self, name: &'static str, task: impl Fn(Arc<Core>) -> F + Send + 'static)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let core = Arc::clone(&self.core);
+        self.background.spawn_restarting(name, move || task(Arc::clone(&core)));
     }
 
     async fn open(resources: Resources, config: Config, salvage: bool) -> Result<(Self, BackgroundParts), ServerError> {
@@ -225,7 +238,8 @@ impl Member {
         ));
         let methods = Arc::new(http::gateway::Methods::new());
         let snapshots = SnapshotSlots::default();
-        let member = Self { core, state, ledger: ledger_view, methods, snapshots, security, background: Vec::new() };
+        let background = core.supervisor.group(core.stop.clone());
+        let member = Self { core, state, ledger: ledger_view, methods, snapshots, security, background };
         Ok((member, BackgroundParts { identity, sweeper }))
     }
 
@@ -320,9 +334,16 @@ impl Member {
         Ok(())
     }
 
-    /// Keeps the time in the ledger close to this member's clock while this member leads. Runs until dropped.
-    pub fn keep_ledger_time(&self) -> impl Future<Output = ()> + Send + 'static {
-        ca_log::keep_time(Arc::clone(&self.core), self.ledger.clone())
+    /// Keeps the time in the ledger close to this member's clock while this member leads, by a task of `tasks`.
+    pub fn keep_ledger_time(&self, tasks: &TaskGroup) {
+        let core = Arc::clone(&self.core);
+        let ledger = self.ledger.clone();
+        tasks.spawn_restarting("ledger-time", move || ca_log::keep_time(Arc::clone(&core), ledger.clone()));
+    }
+
+    /// Supervises the member's tasks, and all others of its process. It decides [`Member::fatal`] and `/health`.
+    pub fn supervisor(&self) -> &Supervisor {
+        &self.core.supervisor
     }
 
     /// The service by which new members join, for the mesh port. An administrator creates invitations; a new member
@@ -360,9 +381,12 @@ impl Member {
     /// member down then.
     pub async fn fatal(&self) -> ServerError {
         tokio::select! {
+            // Tasks exit when the log has stopped: its error is the cause.
+            biased;
             error = self.core.raft.fatal() => damage::with_advice(error.into()),
             what = self.core.damage.found() => ServerError::Damaged(damage::advise(&what)),
             error = self.core.name_refused.wait() => ServerError::Refused(error.clone()),
+            failure = self.core.supervisor.fatal() => failure.into(),
         }
     }
 
@@ -375,11 +399,7 @@ impl Member {
         self.core.stop.cancel();
         self.core.tasks.close();
         self.core.tasks.wait().await;
-        for task in self.background {
-            if let Err(error) = task.await {
-                warn!(%error, "a background task panicked");
-            }
-        }
+        self.background.shutdown().await;
         let stopped = self.core.raft.shutdown().await;
         self.state.engine().stop_background_work();
         let calls = Arc::clone(&self.core.calls);
@@ -425,9 +445,9 @@ impl Member {
     }
 }
 
-/// Deletes compacted history. If this fails, the store goes on and grows, so the error is only logged.
-async fn sweep(sweeper: Sweeper, stop: CancellationToken) {
-    if let Some(Err(error)) = stop.run_until_cancelled(sweeper.run()).await {
+/// Deletes compacted history. If this fails, the store goes on and grows, so the task is only restarted.
+async fn sweep(sweeper: Sweeper) {
+    if let Err(error) = sweeper.run().await {
         error!(%error, "cannot delete compacted history");
     }
 }

@@ -1,50 +1,35 @@
 //! The mesh port: xDS, the certificate authority and the mesh API.
 //!
-//! Owns: the listener, the server's certificate for it, and the control plane.
+//! Owns: the listener, the control plane, and the tasks of the mesh.
 //!
-//! - The roots and the revocations come from the ledger: see [`trust`].
-//! - The certificate is renewed after half of its lifetime, and when the authority that signed it was removed.
 //! - The port serves once the member knows the trust domain and has a certificate. On a member that has just joined, that
 //!   takes until it has received the log.
 
 use std::{net::SocketAddr, net::TcpListener, path::PathBuf, sync::Arc, time::Duration};
 
-use anyhow::Context;
-use ca::{Authority, IssueError, Issuer, KeyStore, Labels, Refusal, RegistrationPolicy};
+use ca::{Authority, Issuer, KeyStore, Labels, RegistrationPolicy, ServerIdentity};
 use client::Client;
 use control::{Cipher, CipherError, Control, LabelPolicy, OwnServer, ServerEntry};
 use federation::Federation;
-use futures_util::future::BoxFuture;
 use observe::DashboardAccess;
 use server::{CONTROL_PLANE_TXN_OPS_MAX, GrpcService, Member, MoreMetrics, workload_ca_keys};
+use tasks::{Supervisor, TaskGroup};
 use tls::{ClientAuth, Credentials, PeerInfo, Security};
-use tokio::{
-    task::JoinSet,
-    time::{Instant, sleep, timeout},
-};
 use tokio_util::sync::CancellationToken;
 use tonic::{
     Request, Status,
     service::{Routes, interceptor::InterceptedService},
 };
-use tracing::{error, info};
+use tracing::info;
+use types::Revision;
 
 use super::{
     Http2Config, ServerLimits, Settings, bind,
     dashboard::DashboardSite,
     dispatch::Services,
     lagging_proxies::{all_proxies, lagging_proxies},
-    trust, workers,
+    workers,
 };
-
-/// Lifetime of the server's certificate. It is renewed after half of it.
-const CERTIFICATE_TTL: Duration = Duration::from_hours(24);
-/// How often the certificate is checked.
-const CERTIFICATE_CHECK: Duration = Duration::from_secs(10);
-/// Wait after a failed renewal.
-const RENEWAL_RETRY: Duration = Duration::from_secs(30);
-/// Wait between attempts to get the first certificate, while there is no leader or no log.
-const FIRST_RETRY: Duration = Duration::from_millis(100);
 
 /// How long a stopping member waits until back ends have taken the last telemetry.
 const FLUSH_MAX: Duration = Duration::from_secs(2);
@@ -62,8 +47,9 @@ pub(super) struct MeshPort {
     cipher: Cipher,
     /// The service that lets members join.
     membership: Routes,
-    /// Keeps the time in the authority's ledger up to date.
-    ledger_time: BoxFuture<'static, ()>,
+    supervisor: Supervisor,
+    /// The tasks of the mesh. They stop after the xDS streams, so that the last telemetry is exported.
+    tasks: TaskGroup,
     /// The keys of the certificate authority on disk.
     custody: KeyStore,
     /// Who may use the dashboard.
@@ -87,14 +73,18 @@ impl MeshPort {
         let issuer =
             Issuer::new(member.ledger_log(), member.ledger(), Arc::clone(&authority), settings.limits.issuing.clone());
         let server = ServerEntry { name: settings.member.name.clone(), address: settings.advertise_mesh.clone() };
-        let identity = ServerIdentity { issuer: Arc::new(issuer), listen: settings.listen_mesh };
+        let identity = ServerIdentity { issuer: Arc::new(issuer), address: settings.listen_mesh.ip() };
+        let tasks = member.supervisor().group(CancellationToken::new());
+        // After a long stop of the cluster, nothing is issued until the ledger's time has caught up.
+        member.keep_ledger_time(&tasks);
         Ok(Some(Self {
             own_server: OwnServer { member: member.id().to_string(), server },
             listener: bind(settings.listen_mesh, "--listen-mesh-addr")?,
             client: Client::in_process(member.control_plane_routes()),
             cipher: cipher(authority),
             membership: Routes::new(member.membership(Arc::clone(&identity.issuer))),
-            ledger_time: Box::pin(member.keep_ledger_time()),
+            supervisor: member.supervisor().clone(),
+            tasks,
             custody,
             identity,
             dashboard: DashboardAccess {
@@ -120,22 +110,19 @@ impl MeshPort {
 
     /// Serves until `stop`, then finishes the open connections. `site` opens with the port.
     pub(super) async fn serve(self, site: DashboardSite, stop: CancellationToken) -> anyhow::Result<()> {
-        let Self { identity, own_server, listener, client, cipher, membership, ledger_time, .. } = self;
+        let Self { identity, own_server, listener, client, cipher, membership, supervisor, tasks, .. } = self;
         let Self { custody, dashboard, metrics, telemetry, limits, .. } = self;
-        let mut background = JoinSet::new();
-        // After a long stop of the cluster, nothing is issued until the ledger's time has caught up.
-        background.spawn(ledger_time);
+        let _stop_on_return = tasks.stop_token().clone().drop_guard();
         let Some(credentials) = stop.run_until_cancelled(identity.first_certificate(&custody)).await else {
             return Ok(());
         };
         let credentials = credentials?;
-        let (trust, following) = trust::publish(Arc::clone(&identity.issuer), credentials.clone()).await?;
-        background.spawn(following);
+        let trust = ca::publish_trust(Arc::clone(&identity.issuer), credentials.clone(), encode_trust, &tasks).await?;
         let config = control::Config {
             txn_ops_max: CONTROL_PLANE_TXN_OPS_MAX,
             limits: limits.control.clone(),
             own_server: Some(own_server.clone()),
-            label_policy: identity.label_policy(),
+            label_policy: label_policy(Arc::clone(&identity.issuer)),
             cipher,
             trust,
             metrics,
@@ -196,21 +183,24 @@ impl MeshPort {
             .add_service(for_callers(have_certificates, observe.spans().server()));
         let tls = tls::server_config(&credentials, ClientAuth::Optional, federation.clients(), tls::H2);
         info!(address = %listener.local_addr()?, trust_domain = %credentials.trust_domain(), "mesh port is open");
-        background.spawn(observe.clone().run());
-        background.spawn(ca::keep_authorities(Arc::clone(&identity.issuer), custody, lagging_proxies));
+        tasks.spawn("telemetry", observe.clone().run());
+        let issuer = Arc::clone(&identity.issuer);
+        tasks.spawn_restarting("ca-rotation", move || ca::keep_authorities(Arc::clone(&issuer), custody.clone(), Arc::clone(&lagging_proxies)));
         let known = Some(credentials.clone());
-        background.spawn(identity.renew(credentials));
+        tasks.spawn("server-certificate", identity.renew(credentials));
         let [grpc, federated] = [routes, federation.routes_for_peers()].map(GrpcService::uncounted).map(Some);
         let services = Services { grpc, http: None, federated };
-        background.spawn(federation.run());
+        tasks.spawn("federation", federation.run());
         let (security, http2) = (Security::Mesh(tls), Http2Config::default());
-        let serving = tokio::spawn(workers::serve(services, listener, security, known, http2, limits, stop.clone()));
+        let listening = supervisor.group(stop.clone());
+        listening.spawn_fallible("mesh-listener", workers::serve(services, listener, security, known, http2, limits, stop.clone()));
         stop.cancelled().await;
         // This ends all xDS streams, so that the connections can finish.
         control.shutdown().await;
         observe.flush(FLUSH_MAX).await;
-        background.shutdown().await;
-        serving.await.context("the mesh port panicked")?
+        tasks.shutdown().await;
+        listening.shutdown().await;
+        Ok(())
     }
 }
 
@@ -257,84 +247,15 @@ fn can_prove_themselves(request: Request<()>) -> Result<Request<()>, Status> {
     if request.metadata().contains_key("authorization") { Ok(request) } else { have_certificates(request) }
 }
 
-/// The server's certificate for proxies and administrators.
-struct ServerIdentity {
-    issuer: Arc<Issuer>,
-    listen: SocketAddr,
+/// The roots and revocations as proxies get them.
+fn encode_trust(trust: &ca::Trust) -> control::Trust {
+    let version = Revision::new(trust.version.cast_signed()).unwrap_or(Revision::FIRST);
+    control::Trust::new(version, &trust.roots, &trust.revocations)
 }
 
-impl ServerIdentity {
-    /// Issues the first certificate. Waits until this member knows the trust domain and the cluster has a leader.
-    async fn first_certificate(&self, custody: &KeyStore) -> anyhow::Result<Credentials> {
-        let mut waiting = false;
-        while self.issuer.ledger().genesis()?.is_none() {
-            if !std::mem::replace(&mut waiting, true) {
-                info!("mesh port waits for the log of the cluster");
-            }
-            sleep(FIRST_RETRY).await;
-        }
-        loop {
-            let adopted = self.issuer.adopt_later_authority(custody).await.map_err(anyhow::Error::from);
-            let issued = match adopted {
-                Ok(()) => self.issue().await,
-                Err(error) => Err(error),
-            };
-            match issued {
-                Ok((bundle, svid)) => return Ok(Credentials::new(bundle, Some(svid))?),
-                Err(error) if error.downcast_ref().is_some_and(is_temporary) => {
-                    if !std::mem::replace(&mut waiting, true) {
-                        info!(%error, "mesh port waits for the cluster");
-                    }
-                    sleep(FIRST_RETRY).await;
-                }
-                Err(error) => return Err(error),
-            }
-        }
-    }
-
-    /// Allows the labels that a workload's join token allows.
-    fn label_policy(&self) -> LabelPolicy {
-        let issuer = Arc::clone(&self.issuer);
-        LabelPolicy::new(move |peer, labels| check_labels(Arc::clone(&issuer), peer, labels))
-    }
-
-    async fn issue(&self) -> anyhow::Result<(tls::TrustBundle, tls::Svid)> {
-        let id = types::SpiffeId::server(self.issuer.trust_domain()?);
-        let addresses = Some(self.listen.ip()).filter(|ip| !ip.is_unspecified());
-        let names = vec!["localhost".to_owned()];
-        let credential = self.issuer.issue_own(id, names, addresses.into_iter().collect(), CERTIFICATE_TTL).await?;
-        Ok(credential.for_tls()?)
-    }
-
-    /// Renews the certificate after half of its lifetime, and when another authority has to sign it. Runs until dropped.
-    async fn renew(self, credentials: Credentials) {
-        let (mut issued, mut replaced) = (Instant::now(), credentials.replacements());
-        loop {
-            // A revoked certificate is replaced at once.
-            let _either = timeout(CERTIFICATE_CHECK, replaced.changed()).await;
-            let is_fresh = issued.elapsed() < CERTIFICATE_TTL / 2 && !credentials.is_revoked();
-            if is_fresh && self.shows_issuing(&credentials) {
-                continue;
-            }
-            let renewed = match self.issue().await {
-                Ok((_, svid)) => credentials.replace_svid(&svid).map_err(Into::into),
-                Err(error) => Err(error),
-            };
-            match renewed {
-                Ok(()) => issued = Instant::now(),
-                Err(error) => {
-                    error!(%error, "cannot renew the server's certificate, will try again");
-                    sleep(RENEWAL_RETRY).await;
-                }
-            }
-        }
-    }
-
-    /// Whether the authority that all clients know has signed the certificate. Invited members check it by the hash of that.
-    fn shows_issuing(&self, credentials: &Credentials) -> bool {
-        let Ok(authority) = self.issuer.oldest_authority() else { return true };
-        credentials.svid().is_some_and(|svid| svid.chain().iter().any(|shown| **shown == *authority.issuing))
-    }
+/// Allows the labels that a workload's join token allows.
+fn label_policy(issuer: Arc<Issuer>) -> LabelPolicy {
+    LabelPolicy::new(move |peer, labels| check_labels(Arc::clone(&issuer), peer, labels))
 }
 
 async fn check_labels(issuer: Arc<Issuer>, peer: PeerInfo, labels: Labels) -> Result<(), Status> {
@@ -344,9 +265,3 @@ async fn check_labels(issuer: Arc<Issuer>, peer: PeerInfo, labels: Labels) -> Re
     checked.map_err(|refusal| Status::permission_denied(refusal.to_string()))
 }
 
-/// Whether a certificate can be issued later: once there is a leader, the ledger's time has caught up, and another member has
-/// finished its step of a rotation.
-fn is_temporary(error: &IssueError) -> bool {
-    use Refusal::{ClockAhead, RotationUnderWay, StepTaken};
-    matches!(error, IssueError::Log(_) | IssueError::Refused(ClockAhead { .. } | RotationUnderWay | StepTaken))
-}

@@ -53,6 +53,12 @@ impl Sweeper {
         Self { shared: current.load_full(), current, progress: None }
     }
 
+    /// Makes replacements for this sweeper, to continue after a failure. Unlike an idle sweeper, it keeps no old state open.
+    pub fn factory(&self) -> impl Fn() -> Self + use<> {
+        let current = Arc::clone(&self.current);
+        move || Self::new(Arc::clone(&current))
+    }
+
     /// Sweeps whenever there is something to delete, until it is dropped or the disk fails.
     ///
     /// # Errors

@@ -1,6 +1,6 @@
 //! Notices when a long-running task panics or returns early.
 
-use std::{any::Any, collections::BTreeMap, panic::AssertUnwindSafe, sync::Arc, time::Duration};
+use std::{any::Any, collections::BTreeMap, fmt, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use futures_util::FutureExt;
 use parking_lot::Mutex;
@@ -22,6 +22,14 @@ pub enum TaskFailure {
         /// The name of the task.
         task: &'static str,
         /// The message of the panic.
+        message: String,
+    },
+    /// It returned an error.
+    #[error("task {task} failed: {message}")]
+    Failed {
+        /// The name of the task.
+        task: &'static str,
+        /// The error, with its causes.
         message: String,
     },
     /// It returned.
@@ -119,6 +127,16 @@ impl TaskGroup {
         })
     }
 
+    /// Like [`spawn_graceful`](Self::spawn_graceful), for a task whose error is the reason of the fatal failure.
+    pub fn spawn_fallible<E: fmt::Display>(&self, name: &'static str, task: impl Future<Output = Result<(), E>> + Send + 'static) {
+        let fatal = Arc::clone(&self.supervisor.fatal);
+        self.spawn_graceful(name, async move {
+            if let Err(error) = task.await {
+                let _first_wins = fatal.set(TaskFailure::Failed { task: name, message: format!("{error:#}") });
+            }
+        });
+    }
+
     /// Runs the future that `start` makes, and a new one after each failure, with backoff. For tasks whose state survives a
     /// panic, and whose absence for a while harms no traffic. The task is dropped when the group stops.
     pub fn spawn_restarting<F>(&self, name: &'static str, mut start: impl FnMut() -> F + Send + 'static)
@@ -126,18 +144,20 @@ impl TaskGroup {
         F: Future<Output = ()> + Send + 'static,
     {
         let group = self.clone();
-        self.spawn(name, async move {
+        self.supervisor.update(name, |_| ());
+        let restarting = async move {
             let mut backoff = RESTART;
             loop {
                 let started = Instant::now();
-                let (_, Some(failure)) = group.run(name, start()).await else { return };
+                let (_, Some(failure)) = group.run(name, async { start().await }).await else { return };
                 backoff.reset_if_stable(started.elapsed());
                 let delay = backoff.next_delay();
                 tracing::error!(task = name, error = %failure, delay_ms = delay.as_millis(), "restarting a failed task");
                 tokio::time::sleep(delay).await;
                 group.supervisor.update(name, |status| status.down -= 1);
             }
-        });
+        };
+        self.tracker.spawn(self.stop.clone().run_until_cancelled_owned(restarting));
     }
 
     /// Stops the group, and waits for its tasks.
@@ -149,6 +169,8 @@ impl TaskGroup {
 
     /// Runs a task once, and records its failure.
     async fn run<T>(&self, name: &'static str, task: impl Future<Output = T>) -> (Option<T>, Option<TaskFailure>) {
+        #[cfg(debug_assertions)]
+        let task = with_planted_panic(name, task);
         let (output, failure) = match AssertUnwindSafe(task).catch_unwind().await {
             Ok(output) if self.stop.is_cancelled() => return (Some(output), None),
             Ok(output) => (Some(output), TaskFailure::Exited(name)),
@@ -160,6 +182,14 @@ impl TaskGroup {
         });
         (output, Some(failure))
     }
+}
+
+/// Panics at each start of the task that `MESHSTORE_PANIC_IN_TASK` names, for tests of whole processes. Release builds do not
+/// have this.
+#[cfg(debug_assertions)]
+async fn with_planted_panic<T>(name: &str, task: impl Future<Output = T>) -> T {
+    assert!(std::env::var_os("MESHSTORE_PANIC_IN_TASK").is_none_or(|planted| planted != name), "planted panic");
+    task.await
 }
 
 fn panic_message(panic: &(dyn Any + Send)) -> String {
@@ -196,6 +226,14 @@ mod tests {
         let task = supervisor.group(CancellationToken::new()).spawn_graceful("registration", async { "refused" });
         assert_eq!(task.await.unwrap(), Some("refused"));
         assert_eq!(supervisor.fatal().await, TaskFailure::Exited("registration"));
+    }
+
+    #[tokio::test]
+    async fn an_error_is_the_reason_of_the_failure() {
+        let supervisor = Supervisor::default();
+        supervisor.group(CancellationToken::new()).spawn_fallible("listener", async { Err("port is gone") });
+        assert_eq!(supervisor.fatal().await.to_string(), "task listener failed: port is gone");
+        assert_eq!(supervisor.down(), ["listener"]);
     }
 
     #[tokio::test]

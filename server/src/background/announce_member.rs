@@ -9,7 +9,6 @@ use std::{sync::Arc, time::Duration};
 
 use raft::{ChangeError, Node};
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::{core::Core, identity::member_file::Identity};
@@ -17,9 +16,8 @@ use crate::{core::Core, identity::member_file::Identity};
 /// Pause between two tries, while there is no leader or this member has not received the log yet.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// Retries until the cluster has this member's data, or until `stop`.
-pub(crate) async fn run(core: Arc<Core>, identity: Identity, stop: CancellationToken) {
-    let announce_until_known = async {
+/// Retries until the cluster has this member's data.
+pub(crate) async fn run(core: Arc<Core>, identity: Identity) {
         let mut has_warned = false;
         loop {
             // The applied state may be older than the last change of this member's record.
@@ -39,8 +37,6 @@ pub(crate) async fn run(core: Arc<Core>, identity: Identity, stop: CancellationT
             }
             sleep(RETRY).await;
         }
-    };
-    stop.run_until_cancelled(announce_until_known).await;
 }
 
 /// Updates this member's record if it differs. The error is `None` if this member is not in the applied membership.

@@ -10,7 +10,6 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use store::{AutoCompaction, Command, Compact};
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::{auth::caller::Caller, core::Core};
@@ -22,11 +21,9 @@ const PERIOD_MAX: Duration = Duration::from_hours(1);
 /// Revisions recorded between two such compactions.
 const SAMPLES: u32 = 10;
 
-/// Compacts as configured while this member leads, until `stop`.
-pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
-    let Some(mode) = core.config.store.auto_compaction else { return };
+/// Compacts as configured while this member leads.
+pub(crate) async fn run(core: Arc<Core>, mode: AutoCompaction) {
     let mut schedule = Schedule::new(mode);
-    let keep = async {
         loop {
             let due = schedule.next(core.clock.now(), core.view.revision().get());
             if let Some(revision) = due.filter(|_| core.raft.leadership().borrow().acting)
@@ -36,8 +33,6 @@ pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
             }
             sleep(schedule.tick()).await;
         }
-    };
-    stop.run_until_cancelled(keep).await;
 }
 
 /// Returns whether everything before `revision` is compacted now.

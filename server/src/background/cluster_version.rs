@@ -9,7 +9,6 @@ use std::{sync::Arc, time::Duration};
 
 use raft::ProposeError;
 use tokio::time::{sleep, timeout};
-use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 use types::Release;
 
@@ -21,15 +20,12 @@ use crate::{
 /// How often the leader checks.
 const TICK: Duration = Duration::from_millis(250);
 
-/// Raises the version while this member leads, until `stop`.
-pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
-    let raise = async {
+/// Raises the version while this member leads.
+pub(crate) async fn run(core: Arc<Core>) {
         loop {
             sleep(TICK).await;
             raise_if_due(&core).await;
         }
-    };
-    stop.run_until_cancelled(raise).await;
 }
 
 /// Raises the version if this member leads and all members run a later release.

@@ -14,7 +14,6 @@ use proto::member::HashRequest;
 use raft::{Member, MemberId};
 use store::{Alarm, AlarmChange, AlarmKind, Command};
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 use tracing::{debug, error, warn};
 use types::Revision;
@@ -32,10 +31,8 @@ pub(crate) struct Hash {
     pub(crate) hash: u32,
 }
 
-/// Compares all members at the configured interval while this one leads, until `stop`.
-pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
-    let Some(interval) = core.config.corrupt_check_interval else { return };
-    let look = async {
+/// Compares all members at the configured interval while this one leads.
+pub(crate) async fn run(core: Arc<Core>, interval: Duration) {
         loop {
             sleep(interval).await;
             if core.raft.leadership().borrow().acting
@@ -44,8 +41,6 @@ pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
                 warn!(error = status.message(), "cannot compare the data of the members, will try again");
             }
         }
-    };
-    stop.run_until_cancelled(look).await;
 }
 
 /// Compares all members once, and raises the alarm for each that differs.

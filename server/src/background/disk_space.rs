@@ -3,7 +3,6 @@
 use std::{sync::Arc, time::Duration};
 
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::core::Core;
@@ -11,10 +10,9 @@ use crate::core::Core;
 /// Pause between two measurements.
 const TICK: Duration = Duration::from_secs(1);
 
-/// Measures the disk, raises the alarm when it is full, and reclaims space when that is worth it, until `stop`.
-pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
+/// Measures the disk, raises the alarm when it is full, and reclaims space when that is worth it.
+pub(crate) async fn run(core: Arc<Core>) {
     let (space, view) = (&core.space, &core.view);
-    let keep = async {
         loop {
             sleep(TICK).await;
             if let Err(error) = space.measure() {
@@ -30,6 +28,4 @@ pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
                 space.reclaim(view).await;
             }
         }
-    };
-    stop.run_until_cancelled(keep).await;
 }

@@ -4,7 +4,6 @@ use std::{sync::Arc, time::Duration};
 
 use raft::{ChangeError, MemberId, Role};
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::core::Core;
@@ -12,9 +11,8 @@ use crate::core::Core;
 /// How often the leader checks.
 const TICK: Duration = Duration::from_millis(250);
 
-/// Promotes learners while this member leads, until `stop`.
-pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
-    let promote = async {
+/// Promotes learners while this member leads.
+pub(crate) async fn run(core: Arc<Core>) {
         loop {
             sleep(TICK).await;
             if core.raft.leadership().borrow().acting {
@@ -23,8 +21,6 @@ pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
                 }
             }
         }
-    };
-    stop.run_until_cancelled(promote).await;
 }
 
 fn candidates(core: &Core) -> Vec<MemberId> {

@@ -1,7 +1,7 @@
 //! What a member does by itself, without a request: one task a file.
 //!
 //! - Most tasks run on every member and act only while their member leads.
-//! - Each task ends when the member stops.
+//! - Each task is supervised, and dropped when the member stops.
 
 pub(crate) mod announce_member;
 pub(crate) mod auto_compaction;

@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use proto::etcdserverpb::ResponseHeader;
 use raft::{ChangeError, ClusterId, MemberId, Raft};
 use store::{Lessor, View};
+use tasks::Supervisor;
 use tokio::sync::{Semaphore, SetOnce};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use types::Revision;
@@ -55,6 +56,8 @@ pub(crate) struct Core {
     /// The tasks that services start. Each ends with its client's stream, or when `stop` is cancelled.
     pub(crate) tasks: TaskTracker,
     pub(crate) stop: CancellationToken,
+    /// Knows the long-running tasks of the whole process.
+    pub(crate) supervisor: Supervisor,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) calls: Arc<Calls>,
     /// Set if the cluster refuses this member's name.
@@ -92,6 +95,7 @@ impl Core {
             member,
             tasks,
             stop,
+            supervisor: Supervisor::default(),
             metrics,
             calls,
             name_refused: SetOnce::new(),

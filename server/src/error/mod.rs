@@ -160,6 +160,9 @@ pub enum ServerError {
     /// Data on the disk is damaged. The text says where, and what to do.
     #[error("{0}")]
     Damaged(String),
+    /// A task has failed that cannot be restarted.
+    #[error(transparent)]
+    Task(#[from] tasks::TaskFailure),
 }
 
 impl ServerError {

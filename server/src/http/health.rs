@@ -101,7 +101,7 @@ pub(crate) async fn checks(core: &Arc<Core>, path: &str, query: &str) -> Respons
     response::text(StatusCode::OK, report)
 }
 
-/// `/health`: alarms, a leader, and a read.
+/// `/health`: tasks, alarms, a leader, and a read.
 pub(crate) async fn health(core: &Arc<Core>, query: &str) -> Response<Body> {
     let serializable = parameters(query).any(|(name, value)| (name, value) == ("serializable", "true"));
     let reason = find_problem(core, serializable, &excluded(query)).await;
@@ -117,6 +117,10 @@ pub(crate) async fn health(core: &Arc<Core>, query: &str) -> Response<Body> {
 }
 
 async fn find_problem(core: &Core, serializable: bool, excluded: &BTreeSet<&str>) -> Option<String> {
+    let down = core.supervisor.down();
+    if !down.is_empty() {
+        return Some(format!("TASK DOWN: {}", down.join(", ")));
+    }
     let alarm = alarms(core).into_iter().find(|alarm| !excluded.contains(alarm.as_str_name()));
     if let Some(alarm) = alarm {
         return Some(format!("ALARM {}", alarm.as_str_name()));

@@ -37,6 +37,7 @@ pub(crate) fn page(core: &Core) -> Page {
     write_store(core, &mut page);
     core.metrics.health.write(&mut page);
     core.calls.write(&mut page);
+    core.supervisor.write_metrics(&mut page);
     process::write(&mut page);
     page
 }

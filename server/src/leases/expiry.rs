@@ -10,7 +10,6 @@ use std::{sync::Arc, time::Duration};
 use raft::Leadership;
 use store::{Answer, Command, LeaseCheckpoint, LeaseRevoke, Lessor};
 use tokio::{sync::watch, time::sleep};
-use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 use tracing::{info, warn};
 use types::LeaseId;
@@ -22,18 +21,15 @@ const TICK: Duration = Duration::from_millis(100);
 /// Most leases in one command. Source: etcd `lease.maxLeaseCheckpointBatchSize`.
 const LEASES_PER_COMMAND: usize = 1000;
 
-/// Expires leases while this member leads, until `stop`.
-pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
+/// Expires leases while this member leads.
+pub(crate) async fn run(core: Arc<Core>) {
     let mut leadership = core.raft.leadership();
-    stop.run_until_cancelled(async {
-        loop {
-            follow_leadership(&core, &mut leadership).await;
-            if leadership.changed().await.is_err() {
-                return;
-            }
+    loop {
+        follow_leadership(&core, &mut leadership).await;
+        if leadership.changed().await.is_err() {
+            return;
         }
-    })
-    .await;
+    }
 }
 
 /// Starts or stops timing leases, and expires them as long as the leadership does not change.

@@ -6,7 +6,6 @@ use std::{sync::Arc, time::Duration};
 
 use store::Command;
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::{auth::caller::Caller, core::Core};
@@ -14,9 +13,8 @@ use crate::{auth::caller::Caller, core::Core};
 /// Pause after a failure, and while another member leads.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// Deletes what is left while this member leads, until `stop`.
-pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
-    let settle = async {
+/// Deletes what is left while this member leads.
+pub(crate) async fn run(core: Arc<Core>) {
         loop {
             core.view.lease_cleanup_needed().await;
             if !core.raft.leadership().borrow().acting {
@@ -28,6 +26,4 @@ pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
                 sleep(RETRY).await;
             }
         }
-    };
-    stop.run_until_cancelled(settle).await;
 }

@@ -17,7 +17,6 @@ use std::{
 use parking_lot::Mutex;
 use raft::Leadership;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 use types::{Durations, prometheus::Page};
 
 use crate::peers::traffic::Traffic;
@@ -50,8 +49,8 @@ impl Metrics {
         }
     }
 
-    /// Counts changes of the leader, until `stop`.
-    pub(crate) async fn watch_leaders(&self, mut leadership: watch::Receiver<Leadership>, stop: CancellationToken) {
+    /// Counts changes of the leader.
+    pub(crate) async fn watch_leaders(&self, mut leadership: watch::Receiver<Leadership>) {
         let mut last = None;
         loop {
             let leader = leadership.borrow_and_update().leader;
@@ -59,9 +58,8 @@ impl Metrics {
                 last = leader;
                 self.leader_changes.fetch_add(1, Ordering::Relaxed);
             }
-            match stop.run_until_cancelled(leadership.changed()).await {
-                Some(Ok(())) => {}
-                Some(Err(_)) | None => return,
+            if leadership.changed().await.is_err() {
+                return;
             }
         }
     }

@@ -18,7 +18,7 @@ use std::{
 };
 use tasks::Backoff;
 use tls::web::Trust;
-use tokio::time::{interval, sleep};
+use tokio::time::interval;
 use types::Revision;
 
 /// Interval at which the number of keys is printed.

@@ -101,6 +101,8 @@ impl DispatchQueue {
 
     /// Does nothing if the dispatcher is already being woken.
     fn wake(&self) {
+        // Otherwise all watches would hang. A panic of the writer stops the member.
+        assert!(!self.dispatcher.as_ref().is_some_and(JoinHandle::is_finished), "the watch dispatcher has panicked");
         if let Some(wake_up) = &self.wake_up {
             wake_up.try_send(()).ok();
         }

@@ -1,0 +1,121 @@
+//! The certificate that a server shows to proxies and administrators.
+//!
+//! - It is renewed after half of its lifetime, when it is revoked, and when the CA that signed it was removed.
+
+use std::{net::IpAddr, sync::Arc, time::Duration};
+
+use tasks::Backoff;
+use tls::{Credentials, CredentialsError, Svid, TrustBundle};
+use tokio::time::{Instant, timeout};
+use tracing::{error, info};
+use types::SpiffeId;
+
+use super::{IssueError, Issuer};
+use crate::{authority::KeyStore, ledger::Refusal};
+
+/// Lifetime of the certificate.
+const TTL: Duration = Duration::from_hours(24);
+/// How often the certificate is checked.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The delays after a failed renewal.
+const RENEWAL_RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
+/// The delays between attempts to get the first certificate, while there is no leader or no log.
+const FIRST_RETRY: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_millis(150));
+
+/// Why a server has no certificate or no roots for its mesh port.
+#[derive(Debug, thiserror::Error)]
+pub enum ServerIdentityError {
+    /// The CA failed or refused.
+    #[error(transparent)]
+    Issue(#[from] IssueError),
+    /// TLS cannot use what the CA has returned.
+    #[error(transparent)]
+    Credentials(#[from] CredentialsError),
+}
+
+/// Issues and renews the certificate of one server.
+#[derive(Debug)]
+pub struct ServerIdentity {
+    /// The CA of this member.
+    pub issuer: Arc<Issuer>,
+    /// The address of the mesh port. The certificate names it, unless it is unspecified.
+    pub address: IpAddr,
+}
+
+impl ServerIdentity {
+    /// Issues the first certificate. Waits until this member knows the trust domain and the cluster has a leader.
+    ///
+    /// # Errors
+    /// A failure that waiting does not fix, such as missing keys.
+    pub async fn first_certificate(&self, keys: &KeyStore) -> Result<Credentials, ServerIdentityError> {
+        let mut backoff = FIRST_RETRY;
+        let mut waiting = false;
+        while self.issuer.ledger().genesis().map_err(IssueError::from)?.is_none() {
+            if !std::mem::replace(&mut waiting, true) {
+                info!("mesh port waits for the log of the cluster");
+            }
+            backoff.sleep().await;
+        }
+        loop {
+            let issued = async {
+                self.issuer.adopt_later_authority(keys).await?;
+                self.issue().await
+            };
+            match issued.await {
+                Ok((bundle, svid)) => return Ok(Credentials::new(bundle, Some(svid))?),
+                Err(ServerIdentityError::Issue(error)) if is_temporary(&error) => {
+                    if !std::mem::replace(&mut waiting, true) {
+                        info!(%error, "mesh port waits for the cluster");
+                    }
+                    backoff.sleep().await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Keeps the certificate in `credentials` valid. Runs until dropped.
+    pub async fn renew(self, credentials: Credentials) {
+        let mut issued = Instant::now();
+        let mut replaced = credentials.replacements();
+        let mut backoff = RENEWAL_RETRY;
+        loop {
+            // A revoked certificate is replaced at once.
+            let _either = timeout(CHECK_INTERVAL, replaced.changed()).await;
+            let is_fresh = issued.elapsed() < TTL / 2 && !credentials.is_revoked();
+            if is_fresh && self.shows_issuing(&credentials) {
+                continue;
+            }
+            match self.issue().await.and_then(|(_, svid)| Ok(credentials.replace_svid(&svid)?)) {
+                Ok(()) => {
+                    issued = Instant::now();
+                    backoff.reset();
+                }
+                Err(error) => {
+                    error!(%error, "cannot renew the server's certificate, will try again");
+                    backoff.sleep().await;
+                }
+            }
+        }
+    }
+
+    async fn issue(&self) -> Result<(TrustBundle, Svid), ServerIdentityError> {
+        let id = SpiffeId::server(self.issuer.trust_domain()?);
+        let addresses = Some(self.address).filter(|ip| !ip.is_unspecified());
+        let names = vec!["localhost".to_owned()];
+        Ok(self.issuer.issue_own(id, names, addresses.into_iter().collect(), TTL).await?.for_tls()?)
+    }
+
+    /// Whether the CA that all clients know has signed the certificate. Invited members check it by the hash of that.
+    fn shows_issuing(&self, credentials: &Credentials) -> bool {
+        let Ok(authority) = self.issuer.oldest_authority() else { return true };
+        credentials.svid().is_some_and(|svid| svid.chain().iter().any(|shown| **shown == *authority.issuing))
+    }
+}
+
+/// Whether a certificate can be issued later: once there is a leader, the ledger's time has caught up, and another member has
+/// finished its step of a rotation.
+fn is_temporary(error: &IssueError) -> bool {
+    use Refusal::{ClockAhead, RotationUnderWay, StepTaken};
+    matches!(error, IssueError::Log(_) | IssueError::Refused(ClockAhead { .. } | RotationUnderWay | StepTaken))
+}

@@ -1,0 +1,67 @@
+//! Publishes the roots and the revocations of the ledger: to a member's own connections, and to its proxies.
+
+use std::{sync::Arc, time::Duration};
+
+use tasks::{Backoff, TaskGroup};
+use tls::{Credentials, Revocations, TrustBundle};
+use tokio::sync::watch;
+use tracing::error;
+
+use super::{IssueError, Issuer, ServerIdentityError, Trust};
+
+/// The delays after the ledger could not be read.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+
+/// Applies the present state to `credentials`, so that a port refuses revoked certificates from its start. A task of `tasks`
+/// applies later states. The receiver has each state as `encode` returns it.
+///
+/// # Errors
+/// The ledger cannot be read, or its roots and revocations are unusable.
+pub async fn publish_trust<T: Send + Sync + 'static>(
+    issuer: Arc<Issuer>,
+    credentials: Credentials,
+    encode: fn(&Trust) -> T,
+    tasks: &TaskGroup,
+) -> Result<watch::Receiver<T>, ServerIdentityError> {
+    let mut changes = issuer.ledger().trust_changes();
+    changes.mark_unchanged();
+    let mut last = read(&issuer).await?;
+    apply(&last, &credentials)?;
+    let (sender, receiver) = watch::channel(encode(&last));
+    // Its failure is fatal: without it, revoked certificates would stay valid.
+    tasks.spawn("revocations", async move {
+        let mut backoff = RETRY;
+        while changes.changed().await.is_ok() {
+            match read(&issuer).await {
+                // The version of equal content stays, so that no proxy has to acknowledge it again.
+                Ok(trust) if last.has_same_content(&trust) => {}
+                Ok(trust) => {
+                    match apply(&trust, &credentials) {
+                        Ok(()) => drop(sender.send_replace(encode(&trust))),
+                        Err(error) => error!(%error, "cannot use the roots and revocations in the ledger"),
+                    }
+                    last = trust;
+                    backoff.reset();
+                }
+                Err(error) => {
+                    error!(%error, "cannot read the roots and revocations from the ledger, will try again");
+                    backoff.sleep().await;
+                    changes.mark_changed();
+                }
+            }
+        }
+    });
+    Ok(receiver)
+}
+
+async fn read(issuer: &Arc<Issuer>) -> Result<Trust, IssueError> {
+    let issuer = Arc::clone(issuer);
+    tokio::task::spawn_blocking(move || issuer.trust()).await.map_err(|_| IssueError::Interrupted)?
+}
+
+fn apply(trust: &Trust, credentials: &Credentials) -> Result<(), ServerIdentityError> {
+    let revocations = Revocations::from_pem(trust.revocations.as_bytes())?;
+    credentials.replace_bundle(&TrustBundle::from_pem(trust.roots.as_bytes())?)?;
+    credentials.replace_revocations(&revocations);
+    Ok(())
+}
