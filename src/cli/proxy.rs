@@ -12,6 +12,7 @@ use super::{
 use crate::allocator;
 use capture::{Rules, Upgrades};
 use control::federation::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, GATEWAY_PORT_NAME};
+use futures_util::future::OptionFuture;
 use proxy::{AccessLogTarget, Config, HealthCheck, InboundPort, JoinToken, Role, ServerAddress, TcpOutbound};
 use std::{
     collections::BTreeMap,
@@ -198,11 +199,11 @@ async fn serve(
             return Ok(());
         }
         ready.cancelled().await;
-        if let Some(rules) = rules {
-            upgrades.handover.open("capture rules", || rules.install())?;
+        let rules_lost = rules.map(|rules| rules.enforce(&upgrades.handover)).transpose()?;
+        tokio::select! {
+            () = upgrades.run() => Ok(()),
+            Some(error) = OptionFuture::from(rules_lost) => Err(error),
         }
-        upgrades.run().await;
-        std::io::Result::Ok(())
     });
     tokio::select! {
         ended = proxy::run(config, stop.clone()) => ended.map_err(failed),

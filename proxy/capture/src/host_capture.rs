@@ -14,7 +14,8 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use proxy::{Capture, Config, InboundPort};
+use proxy::{Capture, Config, Handover, InboundPort};
+use tokio::io::{Interest, unix::AsyncFd};
 
 use crate::run::{PROGRAMS, feed};
 
@@ -54,8 +55,22 @@ impl Rules {
         Ok(Self { table, command })
     }
 
+    /// Installs the rules, unless `handover` has those of a predecessor. The future yields an error if they disappear, since
+    /// connections would bypass the proxy from then on.
+    ///
+    /// # Errors
+    /// `nft` cannot be run, or refuses the rules.
+    pub fn enforce(&self, handover: &Handover) -> io::Result<impl Future<Output = io::Error> + use<>> {
+        // A pipe reports an error when its reader has exited.
+        let pipe = AsyncFd::with_interest(handover.open("capture rules", || self.install())?, Interest::ERROR)?;
+        Ok(async move {
+            let failure = pipe.ready(Interest::ERROR).await.err();
+            failure.unwrap_or_else(|| io::Error::other("nft has exited, and the kernel has removed its rules"))
+        })
+    }
+
     /// Redirects the connections for as long as the returned pipe is open. Blocks for some milliseconds.
-    pub fn install(&self) -> io::Result<ChildStdin> {
+    fn install(&self) -> io::Result<ChildStdin> {
         let (answers, output) = io::pipe()?;
         // In a process group of its own, Ctrl-C does not reach it.
         let mut nft = Command::new("nft")

@@ -109,9 +109,7 @@ async fn follow(
                 is_told = true;
                 processes::signal(&child, Signal::TERM);
             }
-            () = network::lost(network.as_deref_mut()), if failure.is_none() => {
-                failure = Some(anyhow!("somebody has killed the keeper of the program's network"));
-            }
+            reason = network::lost(network.as_deref_mut()), if failure.is_none() => failure = Some(reason),
             ended = &mut *proxy, if failure.is_none() => {
                 failure = Some(early(ended));
                 processes::signal(&child, Signal::TERM);

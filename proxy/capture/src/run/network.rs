@@ -20,6 +20,7 @@ use tokio::{
     sync::{mpsc, oneshot},
     time::timeout,
 };
+use tokio_util::sync::CancellationToken;
 use types::Namespace;
 
 use super::{keeper, processes};
@@ -40,6 +41,8 @@ pub struct Network {
     keeper: Child,
     /// The other end of the keeper's standard input.
     socket: Arc<OwnedFd>,
+    /// Is cancelled when the thread that passes sockets on has exited, also by a panic.
+    passing_ended: CancellationToken,
     identity: PathBuf,
     /// Whether it also has users of its own, as somebody who is not root needs it.
     has_users: bool,
@@ -81,16 +84,26 @@ impl Network {
         let (socket, (requests, queue), (ready, first)) =
             (Arc::new(socket), mpsc::channel(REQUESTS_MAX), oneshot::channel());
         let other = socket.clone();
-        thread::Builder::new().name("program-sockets".to_owned()).spawn(move || pass_on(&other, ready, queue))?;
+        let passing_ended = CancellationToken::new();
+        let guard = passing_ended.clone().drop_guard();
+        thread::Builder::new().name("program-sockets".to_owned()).spawn(move || {
+            let _guard = guard;
+            pass_on(&other, ready, queue);
+        })?;
         let first = timeout(READY_DEADLINE, first).await.context("the network is not ready in time")?;
         let (text, files) = first.context("the keeper of the network does not answer")??;
         if text != "ready" {
             return Err(if text.is_empty() { refusal(&mut keeper).await } else { anyhow!(text) });
         }
+        if let Some(errors) = keeper.stderr.take() {
+            // From now on, only a failure or a panic of the keeper writes there.
+            let mut errors = io::PipeReader::from(errors.into_owned_fd()?);
+            thread::spawn(move || io::copy(&mut errors, &mut io::stderr()));
+        }
         let id = keeper.id().context("the keeper of the network has ended")?;
         let (capture, folder) = sort(files, requests).context("the keeper of the network has sent too little")?;
         let identity = processes::network_of(&id.to_string())?;
-        Ok(Self { keeper, socket, identity, has_users, capture: Arc::new(capture), folder })
+        Ok(Self { keeper, socket, passing_ended, identity, has_users, capture: Arc::new(capture), folder })
     }
 
     /// The sockets for the proxy.
@@ -129,12 +142,17 @@ impl Network {
     }
 }
 
-/// Waits until somebody kills the keeper of a network. Then ends all processes there, since nobody reaches them any more.
-pub(super) async fn lost(network: Option<&mut Network>) {
+/// Waits until the proxy gets no more sockets in a network, and returns why. Then ends all processes there, which are unreachable.
+pub(super) async fn lost(network: Option<&mut Network>) -> anyhow::Error {
     let Some(network) = network else { return std::future::pending().await };
-    let _status = network.keeper.wait().await;
+    let reason = tokio::select! {
+        biased;
+        _status = network.keeper.wait() => "somebody has killed the keeper of the program's network",
+        () = network.passing_ended.cancelled() => "task program-sockets exited early, or the keeper was killed",
+    };
     let identity = network.identity.clone();
     drop(tokio::task::spawn_blocking(move || processes::end_all(&identity)));
+    anyhow!(reason)
 }
 
 type First = oneshot::Sender<io::Result<(String, Vec<OwnedFd>)>>;
