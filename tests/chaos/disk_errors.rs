@@ -5,7 +5,9 @@ use std::time::Duration;
 use client::Get;
 use harness::{eventually, quick_or_long};
 
-use crate::{run::Run, strace::SyncFault};
+use harness::strace::SyncFault;
+
+use crate::{run::Run, };
 
 /// Much longer than an election takes.
 const STALL: Duration = Duration::from_secs(30);

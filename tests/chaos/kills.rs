@@ -7,9 +7,11 @@ use std::time::Duration;
 use harness::{eventually, quick_or_long};
 use rand::RngExt;
 
+use harness::strace::{self, has_strace};
+
 use crate::{
     run::{Run, random_pause},
-    strace::{self, has_strace},
+    
 };
 
 const CYCLES_QUICK: u64 = 10;

@@ -34,7 +34,6 @@ mod power_loss;
 mod relay;
 mod run;
 mod socket_owner;
-mod strace;
 mod volume;
 mod watchers;
 mod workload;

@@ -5,10 +5,12 @@ use std::time::Duration;
 use harness::{eventually, quick_or_long};
 use rand::RngExt;
 
+use harness::strace::SyncFault;
+
 use crate::{
     network::block,
     run::{Run, random_pause},
-    strace::SyncFault,
+    
     volume::Volume,
 };
 

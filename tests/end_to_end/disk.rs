@@ -1,59 +1,9 @@
 //! Failed syncs, and `--wal-dir`.
 
-use std::{
-    fs,
-    path::Path,
-    process::{Child, Command, Stdio},
-    time::Duration,
-};
+use std::{fs, path::Path};
 
 use client::{Client, Config, Get, Put};
-use harness::{Requirement, Server, eventually, free_port, meshstore, skip};
-
-/// Makes all syncs of a process fail, until this is dropped.
-struct FailingSyncs(Child);
-
-impl FailingSyncs {
-    /// `None` if strace is missing or may not attach; this is reported.
-    async fn of(process: u32) -> Option<Self> {
-        let mut command = Command::new("strace");
-        command.args(["-f", "-q", "-e", "trace=fdatasync,fsync,sync_file_range"]);
-        command.args(["-e", "inject=fdatasync,fsync:error=EIO", "-p", &process.to_string()]);
-        match command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn() {
-            Ok(child) => {
-                let tracing = Self(child);
-                let traced = || async { is_traced(process).then_some(()) };
-                let mut attached = Box::pin(eventually("strace attaches", traced));
-                let waited = tokio::time::timeout(Duration::from_secs(10), &mut attached).await;
-                if waited.is_err() {
-                    skip(Requirement::STRACE, "it cannot attach to a process here");
-                }
-                waited.is_ok().then_some(tracing)
-            }
-            Err(error) => {
-                skip(Requirement::STRACE, &format!("{error}; `scripts/setup.sh test` installs it"));
-                None
-            }
-        }
-    }
-}
-
-impl Drop for FailingSyncs {
-    fn drop(&mut self) {
-        // Both fail only if strace has exited already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-/// Whether all threads of a process are traced.
-fn is_traced(process: u32) -> bool {
-    let Ok(threads) = fs::read_dir(format!("/proc/{process}/task")) else { return false };
-    threads.flatten().all(|thread| {
-        let status = fs::read_to_string(thread.path().join("status")).unwrap_or_default();
-        status.lines().any(|line| line.strip_prefix("TracerPid:").is_some_and(|tracer| tracer.trim() != "0"))
-    })
-}
+use harness::{Server, eventually, free_port, meshstore, strace::SyncFault};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_sync_stops_the_member_and_loses_no_acknowledged_write() {
@@ -64,7 +14,7 @@ async fn a_failed_sync_stops_the_member_and_loses_no_acknowledged_write() {
         client.put(Put::new(format!("k{number:04}"), number.to_string())).await.unwrap();
         acknowledged = number;
     }
-    let Some(failing) = FailingSyncs::of(server.id()).await else { return };
+    let Some(failing) = SyncFault::fail(server.id(), "EIO").await else { return };
     for number in 200..400 {
         if client.put(Put::new(format!("k{number:04}"), number.to_string())).await.is_err() {
             break;

@@ -15,6 +15,7 @@ mod namespaces;
 mod process;
 mod requirement;
 mod server;
+pub mod strace;
 
 use std::{
     env,

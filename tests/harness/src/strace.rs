@@ -6,35 +6,35 @@ use std::{
     time::Duration,
 };
 
-use harness::{
+use super::{
     Requirement,
     commands::{or_skip, run},
     eventually, skip,
 };
 
 /// Whether strace is installed. If not, this is reported.
-pub(crate) fn has_strace() -> bool {
+pub fn has_strace() -> bool {
     let found = run("strace", &["--version"]).map_err(|error| format!("{error}; `scripts/setup.sh test` installs it"));
     or_skip(Requirement::STRACE, found).is_some()
 }
 
 /// A command prefix that kills the program at its `n`th sync. The program stays a direct child of this process.
-pub(crate) fn killed_at_sync(n: u32) -> [String; 8] {
+pub fn killed_at_sync(n: u32) -> [String; 8] {
     let when = format!("inject=fdatasync:signal=KILL:when={n}");
     ["strace", "-D", "-f", "-qq", "-o/dev/null", "-etrace=fdatasync", "-e", &when].map(str::to_owned)
 }
 
 /// A fault in every sync of a process, until this is dropped.
-pub(crate) struct SyncFault(Child);
+pub struct SyncFault(Child);
 
 impl SyncFault {
     /// Syncs fail with the named error. `None` if strace is missing or may not attach; this is reported.
-    pub(crate) async fn fail(process: u32, error: &str) -> Option<Self> {
+    pub async fn fail(process: u32, error: &str) -> Option<Self> {
         Self::inject(&format!("error={error}"), process).await
     }
 
     /// Each sync takes this much longer.
-    pub(crate) async fn stall(process: u32, longer: Duration) -> Option<Self> {
+    pub async fn stall(process: u32, longer: Duration) -> Option<Self> {
         Self::inject(&format!("delay_enter={}", longer.as_micros()), process).await
     }
 
