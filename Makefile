@@ -50,14 +50,21 @@ install: setup $(dashboard) ## Builds the optimized binary and puts it into PREF
 	$$as_root mkdir -p $$bin && $$as_root install $(BINARY) $$bin && \
 	$$as_root strip -S $$bin/meshstore && echo "Installed $$bin/meshstore"
 
+# Tests of real processes have a time limit each (tests/harness). These bound all others; cargo names those that are slow.
+TEST_TIME_LIMIT ?= 90m
+TEST_LONG_TIME_LIMIT ?= 12h
+# In the foreground, so that Ctrl-C reaches the tests.
+within = timeout --foreground --verbose --kill-after=10s $(1)
+
 test: setup $(dashboard) ## Installs what is missing, builds, runs all tests, end to end ones too
 	node control/dashboard/test.mjs
-	cargo test $(CARGO_FLAGS)
+	cargo test $(CARGO_FLAGS) --no-run
+	$(call within,$(TEST_TIME_LIMIT)) cargo test $(CARGO_FLAGS)
 
 test-long: export MESHSTORE_TEST_LONG := 1
 test-long: export MESHSTORE_SIM_SEEDS ?= 1000
 test-long: setup $(dashboard) ## The long forms of tests: 1,000 simulated clusters, all planted bugs, long runs under faults
-	cargo test $(CARGO_FLAGS) --test chaos --test end_to_end --test seeds --test planted
+	$(call within,$(TEST_LONG_TIME_LIMIT)) cargo test $(CARGO_FLAGS) --test chaos --test end_to_end --test seeds --test planted
 
 bench: export ETCD := $(or $(ETCD),$(HOME)/.cache/meshstore/bin/etcd)
 bench: setup $(dashboard) ## Runs the benchmarks beside etcd and Envoy; one alone by BENCH=store BENCH_ARGS='--cluster put:64'

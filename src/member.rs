@@ -157,15 +157,18 @@ pub(crate) async fn run(settings: Settings, stop: CancellationToken) -> anyhow::
                 None => http,
             }
         });
-        listeners.spawn_fallible("client-listener", workers::serve(
-            Services { http, ..services },
-            listener,
-            security,
-            None,
-            settings.http2,
-            settings.limits.clone(),
-            stop.clone(),
-        ));
+        listeners.spawn_fallible(
+            "client-listener",
+            workers::serve(
+                Services { http, ..services },
+                listener,
+                security,
+                None,
+                settings.http2,
+                settings.limits.clone(),
+                stop.clone(),
+            ),
+        );
     }
     if let Some(mesh) = mesh {
         listeners.spawn_fallible("mesh-port", mesh.serve(dashboard, stop.clone()));

@@ -43,8 +43,8 @@ pub use authority::{
 pub use csr::CsrError;
 pub use grpc::{authority_service, certificate_service, proof_service, token_service};
 pub use issuer::{
-    AuthorityStatus, Certificate, Credential, IssueError, Issuer, LaggingProxies, Limits, Revoked, ServerIdentity, ServerIdentityError, Trust,
-    keep_authorities, keep_ledger_time, publish_trust,
+    AuthorityStatus, Certificate, Credential, IssueError, Issuer, LaggingProxies, Limits, Revoked, ServerIdentity,
+    ServerIdentityError, Trust, keep_authorities, keep_ledger_time, publish_trust,
 };
 pub use ledger::{
     Admit, AuthorityPhase, AuthorityStep, Caller, ClaimApp, CreateToken, DecodeError, DeleteToken, EntryNumber,

@@ -5,9 +5,7 @@
 //!   the last thread that holds them. If the process ended during that, RocksDB's own static destructors would run
 //!   first, and it would abort.
 
-use std::{
-    thread::{self, Builder},
-};
+use std::thread::{self, Builder};
 
 use engine::ExecutionMode;
 use tokio::{runtime::Handle, sync::mpsc};

@@ -174,7 +174,9 @@ impl Member {
         self.spawn_restarting("learner-promotion", learner_promotion::run);
         self.spawn_restarting("cluster-version", cluster_version::run);
         self.spawn_restarting("disk-space", disk_space::run);
-        self.spawn_restarting("leader-changes", |core| async move { core.metrics.watch_leaders(core.raft.leadership()).await });
+        self.spawn_restarting("leader-changes", |core| async move {
+            core.metrics.watch_leaders(core.raft.leadership()).await
+        });
         if let Some(mode) = self.core.config.store.auto_compaction {
             self.spawn_restarting("auto-compaction", move |core| auto_compaction::run(core, mode));
         }

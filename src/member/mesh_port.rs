@@ -185,7 +185,9 @@ impl MeshPort {
         info!(address = %listener.local_addr()?, trust_domain = %credentials.trust_domain(), "mesh port is open");
         tasks.spawn("telemetry", observe.clone().run());
         let issuer = Arc::clone(&identity.issuer);
-        tasks.spawn_restarting("ca-rotation", move || ca::keep_authorities(Arc::clone(&issuer), custody.clone(), Arc::clone(&lagging_proxies)));
+        tasks.spawn_restarting("ca-rotation", move || {
+            ca::keep_authorities(Arc::clone(&issuer), custody.clone(), Arc::clone(&lagging_proxies))
+        });
         let known = Some(credentials.clone());
         tasks.spawn("server-certificate", identity.renew(credentials));
         let [grpc, federated] = [routes, federation.routes_for_peers()].map(GrpcService::uncounted).map(Some);
@@ -193,7 +195,10 @@ impl MeshPort {
         tasks.spawn("federation", federation.run());
         let (security, http2) = (Security::Mesh(tls), Http2Config::default());
         let listening = supervisor.group(stop.clone());
-        listening.spawn_fallible("mesh-listener", workers::serve(services, listener, security, known, http2, limits, stop.clone()));
+        listening.spawn_fallible(
+            "mesh-listener",
+            workers::serve(services, listener, security, known, http2, limits, stop.clone()),
+        );
         stop.cancelled().await;
         // This ends all xDS streams, so that the connections can finish.
         control.shutdown().await;
@@ -264,4 +269,3 @@ async fn check_labels(issuer: Arc<Issuer>, peer: PeerInfo, labels: Labels) -> Re
     let checked = checked.map_err(|error| Status::unavailable(error.to_string()))?;
     checked.map_err(|refusal| Status::permission_denied(refusal.to_string()))
 }
-

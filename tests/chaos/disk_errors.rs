@@ -7,7 +7,7 @@ use harness::{eventually, quick_or_long};
 
 use harness::strace::SyncFault;
 
-use crate::{run::Run, };
+use crate::run::Run;
 
 /// Much longer than an election takes.
 const STALL: Duration = Duration::from_secs(30);

@@ -9,10 +9,7 @@ use rand::RngExt;
 
 use harness::strace::{self, has_strace};
 
-use crate::{
-    run::{Run, random_pause},
-    
-};
+use crate::run::{Run, random_pause};
 
 const CYCLES_QUICK: u64 = 10;
 const CYCLES_LONG: u64 = 100;

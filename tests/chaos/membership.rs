@@ -10,7 +10,6 @@ use harness::strace::SyncFault;
 use crate::{
     network::block,
     run::{Run, random_pause},
-    
     volume::Volume,
 };
 

@@ -5,7 +5,7 @@ use harness::{Server, meshstore};
 
 async fn bootstrap(data: &str, folder: &str) -> (bool, String) {
     let words = ["cluster", "bootstrap", "--data-dir", data, "--credentials-dir", folder];
-    let output = tokio::process::Command::new(meshstore()).args(words).output().await.unwrap();
+    let output = harness::output(tokio::process::Command::new(meshstore()).args(words)).await;
     (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
 

@@ -43,7 +43,7 @@ async fn an_outsider_can_verify_that_a_certificate_is_recorded() {
     let offline = ["--mesh-endpoint", "127.0.0.1:1", "--trust-bundle", &roots, "--proof", &proof];
     let verify = async |certificate: &str| {
         let mut command = Command::new(harness::meshstore());
-        let output = command.args(["identity", "verify", certificate]).args(offline).output().await.unwrap();
+        let output = harness::output(command.args(["identity", "verify", certificate]).args(offline)).await;
         (output.status.success(), String::from_utf8(output.stderr).unwrap())
     };
     assert_eq!(verify(&certificate).await, (true, String::new()));

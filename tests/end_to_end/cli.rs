@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use harness::{Server, meshstore};
+use harness::{Log, Server, assert_no_panic, meshstore};
 
 const ETCDCTL: &str = "MESHSTORE_TEST_ETCDCTL";
 /// Most output lines that a test has not read yet.
@@ -114,6 +114,7 @@ fn run(command: &mut Command, input: &str) -> Printed {
     // A command that does not read its input may have exited already.
     let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
     let output = child.wait_with_output().unwrap();
+    assert_no_panic(&format!("{command:?}"), &output.stderr);
     let error = String::from_utf8_lossy(&output.stderr);
     let error = error.lines().rfind(|line| line.starts_with("Error: ")).map(str::to_owned);
     let out = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -363,15 +364,17 @@ async fn errors_have_the_same_exit_code() {
 struct Running {
     child: Child,
     lines: mpsc::Receiver<String>,
+    _errors: Log,
 }
 
 impl Running {
     fn start(command: &mut Command) -> Self {
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+        let errors = Log::temporary();
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(errors.stdio()).spawn().unwrap();
         let printed = BufReader::new(child.stdout.take().unwrap()).lines();
         let (sender, lines) = mpsc::sync_channel(LINES_MAX);
         thread::spawn(move || printed.map_while(Result::ok).try_for_each(|line| sender.send(line)));
-        Self { child, lines }
+        Self { child, lines, _errors: errors }
     }
 
     /// Waits for `count` lines of output.

@@ -1,9 +1,10 @@
 //! The dashboard in a real browser, on the real demo. `dashboard/drive.mjs` has the steps.
 
-use std::{fs, process::Command};
+use std::fs;
 
 use harness::{Process, eventually, meshstore};
 use rustix::process::{Pid, Signal, kill_process};
+use tokio::process::Command;
 
 use crate::demo::children_of;
 
@@ -24,7 +25,7 @@ async fn a_browser_shows_the_demo() {
     let mut driver = Command::new("node");
     driver.arg("drive.mjs").args(["--dashboard", dashboard, "--stop", &ratings.0.to_string(), "--"]);
     driver.arg(meshstore()).args(suggested(&log, "reviews-90-10.yaml")).current_dir(FOLDER);
-    let output = tokio::task::spawn_blocking(move || driver.output().unwrap()).await.unwrap();
+    let output = harness::output(&mut driver).await;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
 }

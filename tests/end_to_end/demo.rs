@@ -4,36 +4,32 @@ use std::{
     fs,
     path::Path,
     process::{Command, Stdio},
-    time::Duration,
 };
 
 use harness::{Process, eventually, meshstore};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Longest duration of the tour. It takes a minute or two on two cores.
-const TOUR_DEADLINE: Duration = Duration::from_mins(10);
 /// One server, six apps with their sidecars, one gateway.
 const CHILDREN: usize = 14;
 
-#[tokio::test]
-async fn every_step_of_the_tour_succeeds() {
-    tour("1").await;
+#[test]
+fn every_step_of_the_tour_succeeds() {
+    tour("1");
 }
 
-#[tokio::test]
-async fn one_cluster_fails_over_to_another_without_a_failed_request() {
-    tour("2").await;
+#[test]
+fn one_cluster_fails_over_to_another_without_a_failed_request() {
+    tour("2");
 }
 
-async fn tour(clusters: &str) {
-    let mut command = tokio::process::Command::new(meshstore());
-    command
-        .args(["demo", "--tour", "--no-open", "--port", "0", "--clusters", clusters])
-        .stdin(Stdio::null())
-        .kill_on_drop(true);
-    let output = tokio::time::timeout(TOUR_DEADLINE, command.output()).await.expect("the tour ends in time").unwrap();
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
+/// It takes a minute or two on two cores.
+fn tour(clusters: &str) {
+    let folder = tempfile::tempdir().unwrap();
+    let files = folder.path().join("files");
+    let arguments =
+        ["demo", "--tour", "--no-open", "--port", "0", "--clusters", clusters, "--dir", files.to_str().unwrap()];
+    let mut demo = Process::start("demo", meshstore(), arguments, folder.path());
+    assert!(demo.wait().success(), "{}", demo.log());
 }
 
 #[tokio::test]
@@ -102,10 +98,12 @@ fn stat(id: u32) -> Option<(String, u32)> {
 #[test]
 fn a_child_stops_when_its_parent_closes_the_pipe() {
     let listen = harness::free_port().to_string();
+    let errors = harness::Log::temporary();
     let mut child = Command::new(meshstore())
         .args(["demo", "app", "ratings", "--pod", "ratings-v1", "--outbound", "127.0.0.1:1", "--listen", &listen])
         .env("MESHSTORE_EXIT_WITH_PARENT", "stdin")
         .stdin(Stdio::piped())
+        .stderr(errors.stdio())
         .spawn()
         .unwrap();
     drop(child.stdin.take());

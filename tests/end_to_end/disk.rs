@@ -43,7 +43,7 @@ async fn refusal(data: &Path, flags: &[&str]) -> String {
     let url = format!("http://{}", free_port());
     let mut server = tokio::process::Command::new(meshstore());
     server.args(["server", "--listen-client-urls", &url, "--listen-mesh-addr", &free_port().to_string()]);
-    let output = server.arg("--data-dir").arg(data).args(flags).kill_on_drop(true).output().await.unwrap();
+    let output = harness::output(server.arg("--data-dir").arg(data).args(flags)).await;
     assert!(!output.status.success());
     String::from_utf8(output.stderr).unwrap()
 }

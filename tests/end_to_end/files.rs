@@ -54,7 +54,9 @@ fn analyze_needs_no_server() {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, route("web")).unwrap();
     let analyze = |flags: &[&str]| {
-        Command::new(meshstore()).args(["mesh", "analyze"]).arg(file.path()).args(flags).output().unwrap()
+        let output = Command::new(meshstore()).args(["mesh", "analyze"]).arg(file.path()).args(flags).output().unwrap();
+        harness::assert_no_panic("mesh analyze", &output.stderr);
+        output
     };
     let output = analyze(&["-o", "json"]);
     let messages: Value = serde_json::from_slice(&output.stdout).unwrap();

@@ -12,16 +12,11 @@ async fn the_commands_for_identities_work_as_documented() {
     let guide = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/identities.md")).unwrap();
     let commands: Vec<_> = guide.split("```sh\n").skip(1).map(|block| block.split("```").next().unwrap()).collect();
     assert!(commands.len() > 5, "{commands:?}");
-    let programs = Path::new(meshstore()).parent().unwrap().display().to_string();
     for command in commands {
-        let output = Command::new("sh")
-            .args(["-e", "-c", command])
-            .current_dir(mesh.path(""))
-            .env("PATH", format!("{programs}:{}", std::env::var("PATH").unwrap()))
-            .env("MESHSTORE_MESH_ENDPOINT", mesh.address().to_string())
-            .output()
-            .await
-            .unwrap();
+        let mut shell = Command::new("sh");
+        shell.args(["-e", "-c", command]).current_dir(mesh.path(""));
+        shell.env("PATH", harness::search_path()).env("MESHSTORE_MESH_ENDPOINT", mesh.address().to_string());
+        let output = harness::output(&mut shell).await;
         assert!(output.status.success(), "{command}\n{output:?}");
     }
 
@@ -32,7 +27,7 @@ async fn the_commands_for_identities_work_as_documented() {
     let refused = mesh.command("identity", &["issue", "default/batch", "--out", &folder]).await.unwrap_err();
     assert!(refused.contains("somebody may have its key"), "{refused}");
     let other = ["bootstrap", "--data-dir", &mesh.path("other"), "--credentials-dir", &mesh.path("credentials")];
-    let output = Command::new(meshstore()).arg("cluster").args(other).output().await.unwrap();
+    let output = harness::output(Command::new(meshstore()).arg("cluster").args(other)).await;
     let refused = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && refused.contains("credentials of another mesh, cluster.local"), "{refused}");
 }

@@ -38,6 +38,7 @@ mod observe;
 mod run;
 mod samples;
 mod snapshot;
+mod tasks;
 mod telemetry;
 mod traces;
 mod watch;

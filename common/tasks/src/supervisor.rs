@@ -128,7 +128,11 @@ impl TaskGroup {
     }
 
     /// Like [`spawn_graceful`](Self::spawn_graceful), for a task whose error is the reason of the fatal failure.
-    pub fn spawn_fallible<E: fmt::Display>(&self, name: &'static str, task: impl Future<Output = Result<(), E>> + Send + 'static) {
+    pub fn spawn_fallible<E: fmt::Display>(
+        &self,
+        name: &'static str,
+        task: impl Future<Output = Result<(), E>> + Send + 'static,
+    ) {
         let fatal = Arc::clone(&self.supervisor.fatal);
         self.spawn_graceful(name, async move {
             if let Err(error) = task.await {

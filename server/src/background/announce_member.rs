@@ -18,25 +18,25 @@ const RETRY: Duration = Duration::from_millis(200);
 
 /// Retries until the cluster has this member's data.
 pub(crate) async fn run(core: Arc<Core>, identity: Identity) {
-        let mut has_warned = false;
-        loop {
-            // The applied state may be older than the last change of this member's record.
-            let outcome = if core.confirm_read().await.is_ok() { announce(&core, &identity).await } else { Err(None) };
-            match outcome {
-                Ok(()) => return,
-                Err(Some(error @ ChangeError::NameTaken { .. })) => {
-                    // Set only here, once.
-                    let _set = core.name_refused.set(error);
-                    return;
-                }
-                Err(Some(error)) if !has_warned => {
-                    warn!(%error, "cannot update the name and addresses of this member, will try again");
-                    has_warned = true;
-                }
-                Err(_) => {}
+    let mut has_warned = false;
+    loop {
+        // The applied state may be older than the last change of this member's record.
+        let outcome = if core.confirm_read().await.is_ok() { announce(&core, &identity).await } else { Err(None) };
+        match outcome {
+            Ok(()) => return,
+            Err(Some(error @ ChangeError::NameTaken { .. })) => {
+                // Set only here, once.
+                let _set = core.name_refused.set(error);
+                return;
             }
-            sleep(RETRY).await;
+            Err(Some(error)) if !has_warned => {
+                warn!(%error, "cannot update the name and addresses of this member, will try again");
+                has_warned = true;
+            }
+            Err(_) => {}
         }
+        sleep(RETRY).await;
+    }
 }
 
 /// Updates this member's record if it differs. The error is `None` if this member is not in the applied membership.

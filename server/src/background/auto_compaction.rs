@@ -24,15 +24,15 @@ const SAMPLES: u32 = 10;
 /// Compacts as configured while this member leads.
 pub(crate) async fn run(core: Arc<Core>, mode: AutoCompaction) {
     let mut schedule = Schedule::new(mode);
-        loop {
-            let due = schedule.next(core.clock.now(), core.view.revision().get());
-            if let Some(revision) = due.filter(|_| core.raft.leadership().borrow().acting)
-                && compact(&core, revision).await
-            {
-                schedule.compacted(core.clock.now(), revision);
-            }
-            sleep(schedule.tick()).await;
+    loop {
+        let due = schedule.next(core.clock.now(), core.view.revision().get());
+        if let Some(revision) = due.filter(|_| core.raft.leadership().borrow().acting)
+            && compact(&core, revision).await
+        {
+            schedule.compacted(core.clock.now(), revision);
         }
+        sleep(schedule.tick()).await;
+    }
 }
 
 /// Returns whether everything before `revision` is compacted now.

@@ -22,10 +22,10 @@ const TICK: Duration = Duration::from_millis(250);
 
 /// Raises the version while this member leads.
 pub(crate) async fn run(core: Arc<Core>) {
-        loop {
-            sleep(TICK).await;
-            raise_if_due(&core).await;
-        }
+    loop {
+        sleep(TICK).await;
+        raise_if_due(&core).await;
+    }
 }
 
 /// Raises the version if this member leads and all members run a later release.

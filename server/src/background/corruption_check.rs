@@ -33,14 +33,14 @@ pub(crate) struct Hash {
 
 /// Compares all members at the configured interval while this one leads.
 pub(crate) async fn run(core: Arc<Core>, interval: Duration) {
-        loop {
-            sleep(interval).await;
-            if core.raft.leadership().borrow().acting
-                && let Err(status) = compare(&core).await
-            {
-                warn!(error = status.message(), "cannot compare the data of the members, will try again");
-            }
+    loop {
+        sleep(interval).await;
+        if core.raft.leadership().borrow().acting
+            && let Err(status) = compare(&core).await
+        {
+            warn!(error = status.message(), "cannot compare the data of the members, will try again");
         }
+    }
 }
 
 /// Compares all members once, and raises the alarm for each that differs.

@@ -13,19 +13,19 @@ const TICK: Duration = Duration::from_secs(1);
 /// Measures the disk, raises the alarm when it is full, and reclaims space when that is worth it.
 pub(crate) async fn run(core: Arc<Core>) {
     let (space, view) = (&core.space, &core.view);
-        loop {
-            sleep(TICK).await;
-            if let Err(error) = space.measure() {
-                warn!(%error, "cannot measure the space of the store");
-            }
-            if space.is_disk_full()
-                && let Err(error) = core.raise_no_space().await
-            {
-                warn!(error = error.message(), "cannot raise the alarm for a full disk");
-            }
-            if space.is_worth_reclaiming(view) {
-                view.swept().await;
-                space.reclaim(view).await;
-            }
+    loop {
+        sleep(TICK).await;
+        if let Err(error) = space.measure() {
+            warn!(%error, "cannot measure the space of the store");
         }
+        if space.is_disk_full()
+            && let Err(error) = core.raise_no_space().await
+        {
+            warn!(error = error.message(), "cannot raise the alarm for a full disk");
+        }
+        if space.is_worth_reclaiming(view) {
+            view.swept().await;
+            space.reclaim(view).await;
+        }
+    }
 }

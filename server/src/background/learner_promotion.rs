@@ -13,14 +13,14 @@ const TICK: Duration = Duration::from_millis(250);
 
 /// Promotes learners while this member leads.
 pub(crate) async fn run(core: Arc<Core>) {
-        loop {
-            sleep(TICK).await;
-            if core.raft.leadership().borrow().acting {
-                for learner in candidates(&core) {
-                    promote(&core, learner).await;
-                }
+    loop {
+        sleep(TICK).await;
+        if core.raft.leadership().borrow().acting {
+            for learner in candidates(&core) {
+                promote(&core, learner).await;
             }
         }
+    }
 }
 
 fn candidates(core: &Core) -> Vec<MemberId> {

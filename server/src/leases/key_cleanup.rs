@@ -15,15 +15,15 @@ const RETRY: Duration = Duration::from_millis(200);
 
 /// Deletes what is left while this member leads.
 pub(crate) async fn run(core: Arc<Core>) {
-        loop {
-            core.view.lease_cleanup_needed().await;
-            if !core.raft.leadership().borrow().acting {
-                sleep(RETRY).await;
-                continue;
-            }
-            if let Err(error) = core.propose(&Command::CleanUpLeases, &Caller::ControlPlane, &core.config.store).await {
-                warn!(error = error.message(), "cannot delete the keys of a lease that has ended, will try again");
-                sleep(RETRY).await;
-            }
+    loop {
+        core.view.lease_cleanup_needed().await;
+        if !core.raft.leadership().borrow().acting {
+            sleep(RETRY).await;
+            continue;
         }
+        if let Err(error) = core.propose(&Command::CleanUpLeases, &Caller::ControlPlane, &core.config.store).await {
+            warn!(error = error.message(), "cannot delete the keys of a lease that has ended, will try again");
+            sleep(RETRY).await;
+        }
+    }
 }

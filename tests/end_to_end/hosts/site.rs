@@ -3,15 +3,15 @@
 use std::{
     cell::RefCell,
     collections::BTreeMap,
-    env, fs,
+    fs,
     net::Ipv4Addr,
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::Arc,
     thread::{self, JoinHandle},
     time::Duration,
 };
 
-use harness::{Namespaces, Process, eventually, meshstore, tools};
+use harness::{Namespaces, Process, eventually, search_path};
 use tempfile::TempDir;
 use tokio::process::Command;
 
@@ -55,9 +55,8 @@ impl Site {
 
     /// The words that run a shell script on a host, in its folder.
     fn words(&self, host: Ipv4Addr, script: &str) -> Vec<String> {
-        let path = [Path::new(meshstore()).parent().unwrap().to_owned(), tools()].into_iter();
-        let path = env::join_paths(path.chain(env::split_paths(&env::var_os("PATH").unwrap()))).unwrap();
-        let script = format!("cd '{}'\nexport PATH='{}'\n{script}", self.folder(host).display(), path.display());
+        let path = search_path();
+        let script = format!("cd '{}'\nexport PATH='{path}'\n{script}", self.folder(host).display());
         self.network
             .within(self.index(host))
             .into_iter()
@@ -122,9 +121,7 @@ impl Site {
     /// Runs a command on a host. Returns its output, or its error output if it fails.
     pub(super) async fn run(&self, host: Ipv4Addr, command: &str) -> Result<String, String> {
         let words = self.words(host, command);
-        let output = Command::new(&words[0]).args(&words[1..]).kill_on_drop(true).output().await.unwrap();
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+        harness::outcome(Command::new(&words[0]).args(&words[1..])).await
     }
 
     /// Repeats a command until it succeeds and `expected` accepts its output.

@@ -132,9 +132,7 @@ impl Host {
     /// Runs a command, and returns its output, or its error output if it fails.
     pub(crate) async fn run(&self, command: &str) -> Result<String, String> {
         let words = self.words(command);
-        let output = Command::new(&words[0]).args(&words[1..]).kill_on_drop(true).output().await.unwrap();
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+        harness::outcome(Command::new(&words[0]).args(&words[1..])).await
     }
 
     /// A process that [`start`](Self::start) has started.

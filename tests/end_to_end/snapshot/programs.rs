@@ -20,8 +20,7 @@ fn installed(name: &str) -> PathBuf {
 /// Runs a program and waits until it exits.
 pub(crate) async fn program(name: &str, arguments: &[&str]) -> Output {
     let mut command = Command::new(installed(name));
-    let output = command.args(arguments).env("ETCDCTL_API", "3").output().await;
-    output.unwrap_or_else(|error| panic!("{name}: {error}: run scripts/setup.sh test"))
+    harness::output(command.args(arguments).env("ETCDCTL_API", "3")).await
 }
 
 /// Runs a program that must succeed.

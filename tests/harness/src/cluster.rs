@@ -359,8 +359,6 @@ impl Cluster {
 
     /// Runs `meshstore` with these arguments. Returns its output, or its error output if it fails.
     pub async fn run(&self, words: &[&str]) -> Result<String, String> {
-        let output = Command::new(meshstore()).args(words).current_dir(self.folder.path()).output().await.unwrap();
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+        super::outcome(Command::new(meshstore()).args(words).current_dir(self.folder.path())).await
     }
 }

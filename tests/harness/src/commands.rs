@@ -1,8 +1,25 @@
-//! Runs system commands, some of which need privileges.
+//! Runs commands to their end: ours, and those of the system, some of which need privileges.
 
-use std::process::Command;
+use std::process::{Command, Output};
 
-use super::{Requirement, skip};
+use super::{Requirement, assert_no_panic, skip, watchdog};
+
+/// Runs a command, and fails the test if it prints a panic.
+pub async fn output(command: &mut tokio::process::Command) -> Output {
+    watchdog::arm();
+    let source = format!("{:?}", command.as_std());
+    let output = command.kill_on_drop(true).output().await.unwrap_or_else(|error| panic!("{source}: {error}"));
+    // A shell may have redirected the errors.
+    assert_no_panic(&source, &[&output.stdout[..], &output.stderr].concat());
+    output
+}
+
+/// Like [`output`]. Returns the standard output, or the standard error if the command fails.
+pub async fn outcome(command: &mut tokio::process::Command) -> Result<String, String> {
+    let output = output(command).await;
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+}
 
 /// Runs a program. Returns its output, or why it failed.
 pub fn run(program: &str, arguments: &[&str]) -> Result<String, String> {

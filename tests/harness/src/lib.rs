@@ -1,4 +1,7 @@
 //! Starts and stops real processes for tests and benchmarks.
+//!
+//! - A test fails if a process logs a panic. Start programs by [`Process`] or [`output`], or give them a [`Log`].
+//! - A test that uses the harness has a time limit: 10 minutes, 2 hours in a long run, or `MESHSTORE_TEST_TIME_LIMIT`.
 
 #![expect(
     clippy::unwrap_used,
@@ -10,12 +13,16 @@
 pub mod certificates;
 mod cluster;
 pub mod commands;
+mod log;
 mod mesh;
 mod namespaces;
 mod process;
 mod requirement;
 mod server;
 pub mod strace;
+#[cfg(test)]
+mod tests;
+mod watchdog;
 
 use std::{
     env,
@@ -29,6 +36,8 @@ use std::{
 pub use self::{
     certificates::peer_certificates,
     cluster::Cluster,
+    commands::{outcome, output},
+    log::{Log, assert_no_panic},
     mesh::Mesh,
     namespaces::Namespaces,
     process::Process,
@@ -46,6 +55,7 @@ pub fn meshstore() -> &'static str {
     // Cargo puts test programs into the folder `deps`, next to the binaries.
     static BINARY: LazyLock<PathBuf> =
         LazyLock::new(|| env::current_exe().unwrap().ancestors().nth(2).unwrap().join("meshstore"));
+    watchdog::arm();
     BINARY.to_str().unwrap()
 }
 
@@ -60,6 +70,13 @@ pub fn tools() -> PathBuf {
     cache.unwrap_or_else(|| PathBuf::from(env::var_os("HOME").unwrap()).join(".cache/meshstore")).join("bin")
 }
 
+/// `PATH` for shell commands: the binary under test and the [`tools`] come first.
+pub fn search_path() -> String {
+    let own = [Path::new(meshstore()).parent().unwrap().to_owned(), tools()].into_iter();
+    let path = env::join_paths(own.chain(env::split_paths(&env::var_os("PATH").unwrap())));
+    path.unwrap().into_string().unwrap()
+}
+
 /// `long` in a long run, which `MESHSTORE_TEST_LONG=1` asks for; otherwise `quick`, in CI too.
 pub fn quick_or_long<T>(quick: T, long: T) -> T {
     let is_long = env::var("MESHSTORE_TEST_LONG").is_ok_and(|value| !matches!(value.as_str(), "" | "0"));
@@ -69,11 +86,13 @@ pub fn quick_or_long<T>(quick: T, long: T) -> T {
 /// A free port of 127.0.0.1 that no other test uses.
 pub fn free_port() -> SocketAddr {
     static PORTS: LazyLock<Mutex<demo::ports::Ports>> = LazyLock::new(Mutex::default);
+    watchdog::arm();
     PORTS.lock().unwrap().next().unwrap()
 }
 
 /// Waits until `condition` returns `Some`. After a minute the test fails, and names the condition as `what`.
 pub async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, condition: impl Fn() -> F) -> T {
+    watchdog::arm();
     let polling = async {
         loop {
             if let Some(value) = condition().await {

@@ -222,10 +222,7 @@ impl Mesh {
     }
 
     async fn run(&self, arguments: impl IntoIterator<Item = String>) -> Result<String, String> {
-        let output =
-            Command::new(&self.program).args(arguments).current_dir(self.folder.path()).output().await.unwrap();
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+        super::outcome(Command::new(&self.program).args(arguments).current_dir(self.folder.path())).await
     }
 }
 

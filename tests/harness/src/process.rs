@@ -1,8 +1,8 @@
-//! A child process. It is killed on drop, and its log is printed if the test fails.
+//! A child process. It is killed on drop, and the test fails if it has logged a panic.
 
 use std::{
-    ffi::OsStr,
-    fs::{self, File},
+    ffi::{OsStr, OsString},
+    fs,
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
     thread,
@@ -10,12 +10,17 @@ use std::{
 
 use rustix::process::{Pid, Signal};
 
-/// Bytes of the log that a failed test prints.
-const TAIL_BYTES: usize = 4_000;
+use super::{
+    log::{Log, assert_no_panic_below},
+    watchdog,
+};
 
+/// A running program, with its [`Log`].
 pub struct Process {
     child: Child,
-    log: PathBuf,
+    log: Log,
+    /// The folder of a demo, whose processes have log files of their own.
+    demo: Option<PathBuf>,
 }
 
 impl Process {
@@ -26,14 +31,24 @@ impl Process {
         arguments: impl IntoIterator<Item = A>,
         folder: &Path,
     ) -> Self {
-        let log = folder.join(format!("{name}.log"));
-        let output = File::create(&log).unwrap();
+        watchdog::arm();
+        let arguments: Vec<OsString> = arguments.into_iter().map(|word| word.as_ref().to_owned()).collect();
+        let demo = arguments.iter().skip_while(|word| *word != "demo").skip_while(|word| *word != "--dir").nth(1);
+        let log = Log::create(folder.join(format!("{name}.log")));
         let mut command = Command::new(program.as_ref());
-        command.args(arguments).stdin(Stdio::null()).stdout(output.try_clone().unwrap()).stderr(output);
+        command.args(&arguments).stdin(Stdio::null()).stdout(log.stdio()).stderr(log.stdio());
         let child = command.spawn().unwrap_or_else(|error| panic!("cannot start {name}: {error}"));
-        Self { child, log }
+        Self { child, log, demo: demo.map(PathBuf::from) }
     }
 
+    /// Lets it log panics, for a test that plants one.
+    #[must_use]
+    pub fn expecting_panic(mut self) -> Self {
+        self.log.expect_panic();
+        self
+    }
+
+    /// The process ID.
     pub fn id(&self) -> u32 {
         self.child.id()
     }
@@ -67,7 +82,7 @@ impl Process {
 
     /// Its output so far.
     pub fn log(&self) -> String {
-        fs::read_to_string(&self.log).unwrap_or_default()
+        self.log.text()
     }
 }
 
@@ -81,12 +96,16 @@ impl Drop for Process {
         for child in started {
             let _ = rustix::process::kill_process(child, Signal::KILL);
         }
-        if thread::panicking() {
-            let log = self.log();
-            let start = log.floor_char_boundary(log.len().saturating_sub(TAIL_BYTES));
-            eprintln!("---- end of {}:\n{}", self.log.display(), &log[start..]);
+        if let Some(folder) = self.demo.as_ref().filter(|_| !thread::panicking()) {
+            assert_no_panic_below(folder);
         }
     }
+}
+
+/// The children of a process, their children, and so on.
+pub(crate) fn descendants(id: u32) -> Vec<Pid> {
+    let with_descendants = |child: Pid| [child].into_iter().chain(descendants(child.as_raw_pid().cast_unsigned()));
+    children(id).into_iter().flat_map(with_descendants).collect()
 }
 
 /// The processes that all threads of a process have started. Empty on systems without `/proc`.

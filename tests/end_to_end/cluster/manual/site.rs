@@ -3,12 +3,11 @@
 use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, HashMap},
-    env,
-    path::{Path, PathBuf},
+    path::PathBuf,
     time::Duration,
 };
 
-use harness::{Process, eventually, free_port, listening, meshstore, peer_certificates, tools};
+use harness::{Process, eventually, free_port, listening, peer_certificates, search_path};
 use tempfile::TempDir;
 use tokio::process::Command;
 
@@ -37,9 +36,8 @@ impl Site {
     pub(super) fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
         peer_certificates(folder.path());
-        let path = [Path::new(meshstore()).parent().unwrap().to_owned(), tools()].into_iter();
-        let path = env::join_paths(path.chain(env::split_paths(&env::var_os("PATH").unwrap()))).unwrap();
-        let variables = [("PATH", path.to_str().unwrap()), ("ETCDCTL_API", "3")];
+        let path = search_path();
+        let variables = [("PATH", path.as_str()), ("ETCDCTL_API", "3")];
         let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
         Self {
             folder,
@@ -134,10 +132,8 @@ impl Site {
     /// Runs a command on a host. Returns its output, or its error output if it fails.
     pub(super) async fn run(&self, host: usize, command: &str) -> Result<String, String> {
         let mut shell = Command::new("sh");
-        shell.args(["-e", "-c", &self.script(host, command)]).envs(self.variables.borrow().iter()).kill_on_drop(true);
-        let output = shell.output().await.unwrap();
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+        shell.args(["-e", "-c", &self.script(host, command)]).envs(self.variables.borrow().iter());
+        harness::outcome(&mut shell).await
     }
 
     /// Runs a command that must succeed.

@@ -1,0 +1,69 @@
+//! A server notices a task that has panicked, and so does the harness. Only debug builds can plant the panic.
+
+#![cfg(debug_assertions)]
+
+use std::{net::SocketAddr, path::Path};
+
+use harness::{Process, eventually, free_port, meshstore};
+use tokio::process::Command;
+
+/// A server with a mesh, in which `task` panics at each start. Returns its client port, too.
+async fn server_with_panic(task: &str, folder: &Path) -> (Process, SocketAddr) {
+    let bootstrap = ["cluster", "bootstrap", "--data-dir", "data"];
+    harness::outcome(Command::new(meshstore()).args(bootstrap).current_dir(folder)).await.unwrap();
+    let clients = free_port();
+    let words = [
+        format!("MESHSTORE_PANIC_IN_TASK={task}"),
+        meshstore().to_owned(),
+        "server".to_owned(),
+        format!("--data-dir={}", folder.join("data").display()),
+        format!("--listen-client-urls=http://{clients}"),
+        format!("--advertise-client-urls=http://{clients}"),
+        format!("--listen-peer-urls=https://{}", free_port()),
+        format!("--listen-mesh-addr={}", free_port()),
+    ];
+    (Process::start("server", "env", words, folder), clients)
+}
+
+/// Waits until a page has `text`.
+async fn page_with(address: SocketAddr, path: &str, text: &str) -> String {
+    let url = format!("http://{address}{path}");
+    let page = || async {
+        let page = harness::outcome(Command::new("curl").args(["--silent", "--include", "--noproxy", "*", &url])).await;
+        page.ok().filter(|page| page.contains(text))
+    };
+    eventually(&format!("{text} in {path}"), page).await
+}
+
+#[tokio::test]
+async fn a_task_that_panics_is_restarted_and_shows_in_health_and_metrics() {
+    let folder = tempfile::tempdir().unwrap();
+    let (server, clients) = server_with_panic("ca-rotation", folder.path()).await;
+    let server = server.expecting_panic();
+    let health = page_with(clients, "/health", r#"{"health":"false","reason":"TASK DOWN: ca-rotation"}"#).await;
+    assert!(health.starts_with("HTTP/1.1 503"), "{health}");
+    let metrics = page_with(clients, "/metrics", r#"meshstore_task_up{task="ca-rotation"} 0"#).await;
+    assert!(metrics.contains(r#"meshstore_task_up{task="lease-expiry"} 1"#), "{metrics}");
+    assert!(metrics.contains(r#"meshstore_task_failures_total{task="ca-rotation"} "#), "{metrics}");
+    let restarted = || async { (server.log().matches("restarting a failed task").count() > 1).then_some(()) };
+    eventually("a second failure", restarted).await;
+    page_with(clients, "/readyz", "200 OK").await;
+}
+
+#[tokio::test]
+async fn a_vital_task_that_panics_ends_the_server() {
+    for task in ["lease-expiry", "revocations", "server-certificate", "mesh-listener", "peer-listener"] {
+        let folder = tempfile::tempdir().unwrap();
+        let mut server = server_with_panic(task, folder.path()).await.0.expecting_panic();
+        assert_eq!(server.wait().code(), Some(1), "{task}");
+        assert!(server.log().contains(&format!("Error: task {task} panicked: planted panic")), "{task}");
+    }
+}
+
+#[tokio::test]
+#[should_panic(expected = "a process has logged a panic")]
+async fn a_test_fails_if_its_server_has_panicked() {
+    let folder = tempfile::tempdir().unwrap();
+    let (_server, clients) = server_with_panic("disk-space", folder.path()).await;
+    page_with(clients, "/health", "disk-space").await;
+}

@@ -1,0 +1,56 @@
+//! The time limit of a test.
+//!
+//! - Rust's test runner gives each test a thread with the test's name, and has no time limit. Here the time of a test starts
+//!   when its thread first uses the harness, and stops when that thread exits.
+//! - A thread cannot be killed. So a test that takes too long fails by name, and ends the test program and its processes.
+
+use std::{
+    cell::OnceCell,
+    env,
+    io::{self, Write},
+    process,
+    sync::mpsc::{self, RecvTimeoutError, Sender},
+    thread,
+    time::Duration,
+};
+
+use rustix::process::{Signal, kill_process};
+
+use super::{process::descendants, quick_or_long};
+
+/// Another limit, such as `30s`.
+const VARIABLE: &str = "MESHSTORE_TEST_TIME_LIMIT";
+/// The exit code of Rust's test runner after a failure.
+const FAILED: i32 = 101;
+
+thread_local! {
+    /// Is dropped with the thread, which disarms its watchdog.
+    static ALIVE: OnceCell<Sender<()>> = const { OnceCell::new() };
+}
+
+/// Starts the time of the calling test, unless it runs already. Does nothing in benchmarks and on other threads than a test's.
+pub(crate) fn arm() {
+    let thread = thread::current();
+    let Some(test) = thread.name().filter(|name| name.contains("::")) else { return };
+    ALIVE.with(|alive| {
+        alive.get_or_init(|| watch(test.to_owned()));
+    });
+}
+
+fn watch(test: String) -> Sender<()> {
+    let default = quick_or_long(Duration::from_mins(10), Duration::from_hours(2));
+    let limit = env::var(VARIABLE).map_or(default, |text| types::parse_duration(&text).unwrap());
+    let (alive, ended) = mpsc::channel();
+    thread::spawn(move || {
+        if ended.recv_timeout(limit) == Err(RecvTimeoutError::Timeout) {
+            // The test runner would capture `eprintln!`, and never print it.
+            let _ = writeln!(io::stderr(), "\ntest {test} ... FAILED: it still runs after {limit:?} ({VARIABLE})");
+            for process in descendants(process::id()) {
+                // Fails only if it has exited.
+                let _ = kill_process(process, Signal::KILL);
+            }
+            process::exit(FAILED);
+        }
+    });
+    alive
+}
