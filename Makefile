@@ -39,9 +39,9 @@ $(dashboard): $(shell find control/dashboard/app -type f) control/dashboard/bund
 demo: build ## Installs what is missing, builds, runs Bookinfo at http://127.0.0.1:8080/productpage
 	@$(BINARY) demo $(DEMO_ARGS)
 
-# `--test rooms` turns on the dependency features that tests need. Without it, `make test` would rebuild most crates.
+# `--test architecture` turns on the dependency features that tests need. Without it, `make test` would rebuild most crates.
 build: setup $(dashboard) ## Installs what is missing and builds the binary
-	cargo build $(CARGO_FLAGS) --bin meshstore --test rooms
+	cargo build $(CARGO_FLAGS) --bin meshstore --test architecture
 
 install: PROFILE := release
 install: setup $(dashboard) ## Builds the optimized binary and puts it into PREFIX/bin, by default /usr/local/bin
