@@ -1,61 +1,151 @@
-//! The table of rooms in ARCHITECTURE.md has exactly the dependencies that the crates have.
+//! The crates are as ARCHITECTURE.md says: their dependencies, their size, and no import cycles inside them.
+//!
+//! `make demo` builds this program, too. So it uses no crate of the workspace, and reads tokens instead of syntax trees.
+
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking; all of this is tests")]
+
+#[path = "architecture/sources.rs"]
+mod sources;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fs,
+    path::{Path, PathBuf},
     process::Command,
 };
 
 use serde_json::Value;
+use sources::Sources;
 
-/// Each room with the rooms that it depends on.
-type Rooms = BTreeMap<String, BTreeSet<String>>;
-
-const ARCHITECTURE: &str = include_str!("../ARCHITECTURE.md");
-const PREFIX: &str = "meshstore-";
+const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+/// Most lines of a crate, without tests and generated code.
+const LINES_MAX: usize = 21_000;
+/// Crates that are functions of their input, and what they must not depend on.
+const PURE: [&str; 3] = ["config", "compiler", "xds"];
+const IMPURE: [&str; 3] = ["tokio", "tonic", "client"];
 
 #[test]
-fn the_table_of_rooms_has_the_real_dependencies() {
-    let mut crates = crates_of_the_workspace();
-    // The binary may use all rooms, and no room uses the simulation.
-    for package in ["meshstore", "sim"] {
-        crates.remove(package).unwrap_or_else(|| panic!("the workspace has no package {package}"));
-    }
-    assert_eq!(documented_rooms(), crates, "left: ARCHITECTURE.md, right: the Cargo.toml files");
+fn the_table_of_crates_has_the_real_dependencies() {
+    let crates = product_crates();
+    let names: BTreeSet<_> = crates.iter().map(|one| one.name.clone()).collect();
+    let row = |one: &Crate| {
+        let all = one.dependencies.union(&one.test_dependencies);
+        (one.folder.clone(), all.filter(|name| names.contains(*name) && **name != one.name).cloned().collect())
+    };
+    // The binary may use all crates.
+    let real: BTreeMap<_, _> = crates.iter().filter(|one| !one.folder.is_empty()).map(row).collect();
+    assert_eq!(documented_crates(), real, "left: ARCHITECTURE.md, right: the Cargo.toml files");
 }
 
-/// The rows of the table: room, contents, dependencies. The binary's row, `src/`, is left out.
-fn documented_rooms() -> Rooms {
-    let section = ARCHITECTURE.split("\n## ").find(|section| section.starts_with("Rooms\n")).expect("a section Rooms");
-    let rows = section.lines().skip_while(|line| !line.starts_with("| room |")).skip(2);
+#[test]
+fn pure_crates_have_no_runtime_and_no_client() {
+    let crates = product_crates();
+    for name in PURE {
+        let pure = crates.iter().find(|one| one.name == name).unwrap_or_else(|| panic!("there is no crate {name}"));
+        for impure in IMPURE {
+            assert!(!pure.dependencies.contains(impure), "{name} depends on {impure}");
+        }
+    }
+}
+
+#[test]
+fn no_crate_is_too_large() {
+    let sizes = product_crates().into_iter().map(|one| (one.name, Sources::read(&one.root).lines));
+    let large: Vec<_> = sizes.filter(|(_, lines)| *lines > LINES_MAX).collect();
+    assert!(large.is_empty(), "split these crates, which have more than {LINES_MAX} lines: {large:?}");
+}
+
+#[test]
+fn top_level_modules_form_no_cycle() {
+    let cycles = |one: &Crate| {
+        Sources::read(&one.root)
+            .imports_in_cycles()
+            .into_iter()
+            .map(|import| format!("{}: {import}\n", one.name))
+            .collect::<String>()
+    };
+    let found: String = product_crates().iter().map(cycles).collect();
+    assert!(found.is_empty(), "these imports form cycles; move what is shared into a lower module:\n{found}");
+}
+
+#[test]
+fn a_planted_cycle_is_found() {
+    let files = [
+        (
+            "lib.rs",
+            "mod a; mod b; mod c; mod d; #[cfg(feature = \"fuzzing\")] mod absent; pub use {a::Inner as Renamed, d::D};",
+        ),
+        ("a.rs", "use crate::{b::{self, B}, D};"),
+        ("b/mod.rs", "mod deep; use super::d;"),
+        ("b/deep.rs", "fn f() { assert!(super::super::c::g::<u8>()); }"),
+        ("c.rs", "mod inline { fn g(_: crate::Renamed) {} }"),
+        ("d.rs", "// crate::a\nconst S: &str = \"crate::a\";\n#[cfg(test)]\nmod tests {\n    use crate::a;\n}\n"),
+    ];
+    let folder = tempfile::tempdir().unwrap();
+    fs::create_dir(folder.path().join("b")).unwrap();
+    for (name, text) in files {
+        fs::write(folder.path().join(name), text).unwrap();
+    }
+    let sources = Sources::read(&folder.path().join("lib.rs"));
+    let expected = ["a -> b (a uses b::self)", "b -> c (b::deep uses c::g)", "c -> a (c::inline uses Renamed)"];
+    assert_eq!(sources.imports_in_cycles(), expected);
+    assert_eq!(sources.lines, 7);
+}
+
+/// The folder of each row, with the names in its last cell. The rows of the binary and of tests are left out.
+fn documented_crates() -> BTreeMap<String, BTreeSet<String>> {
+    let text = fs::read_to_string(Path::new(ROOT).join("ARCHITECTURE.md")).unwrap();
+    let section = text.split("\n## ").find(|section| section.starts_with("Crates\n")).expect("a section Crates");
+    let rows = section.lines().skip_while(|line| *line != "| crate | contains | depends on |").skip(2);
     let rows = rows.take_while(|line| line.starts_with('|')).map(|row| {
         let cells: Vec<_> = row.trim_matches('|').split('|').map(|cell| cell.trim().trim_matches('`')).collect();
-        let [room, _, dependencies] = <[&str; 3]>::try_from(cells).expect("a row has three cells");
+        let [folder, _, dependencies] = <[&str; 3]>::try_from(cells).expect("a row has three cells");
         let dependencies = dependencies.split(' ').filter(|name| *name != "–").map(str::to_owned).collect();
-        (room.trim_end_matches('/').to_owned(), dependencies)
+        (folder.trim_end_matches('/').to_owned(), dependencies)
     });
-    rows.filter(|(room, _)| room != "src").collect()
+    rows.filter(|(folder, _)| folder != "src" && !folder.starts_with("tests/")).collect()
 }
 
-/// Each crate without its prefix, and the workspace's crates that it depends on, also for its tests.
-fn crates_of_the_workspace() -> Rooms {
+/// A package of the workspace. Names are without the prefix `meshstore-`.
+struct Crate {
+    name: String,
+    /// From the root of the repository; empty for the binary.
+    folder: String,
+    /// Its `lib.rs` or `main.rs`.
+    root: PathBuf,
+    dependencies: BTreeSet<String>,
+    test_dependencies: BTreeSet<String>,
+}
+
+/// All crates outside `tests/`.
+fn product_crates() -> Vec<Crate> {
     let output = Command::new(env!("CARGO"))
-        .args(["metadata", "--no-deps", "--format-version", "1", "--offline", "--manifest-path"])
-        .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml"))
+        .args(["metadata", "--no-deps", "--format-version", "1", "--offline"])
+        .current_dir(ROOT)
         .output()
         .expect("cargo runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let metadata: Value = serde_json::from_slice(&output.stdout).expect("cargo metadata prints JSON");
-    let packages = metadata["packages"].as_array().expect("packages are a list");
-    packages.iter().map(|package| (room(&package["name"]), dependencies(package))).collect()
+    let workspace = metadata["workspace_root"].as_str().unwrap();
+    let crates = metadata["packages"].as_array().unwrap().iter().map(|package| {
+        let folder = Path::new(package["manifest_path"].as_str().unwrap()).parent().unwrap();
+        let dependencies = |for_tests: bool| {
+            let all = package["dependencies"].as_array().unwrap().iter();
+            all.filter(|one| (one["kind"] == "dev") == for_tests).map(short_name).collect()
+        };
+        let library = folder.join("src/lib.rs");
+        Crate {
+            name: short_name(package),
+            folder: folder.strip_prefix(workspace).unwrap().display().to_string(),
+            root: if library.exists() { library } else { folder.join("src/main.rs") },
+            dependencies: dependencies(false),
+            test_dependencies: dependencies(true),
+        }
+    });
+    crates.filter(|one| !one.folder.starts_with("tests/")).collect()
 }
 
-fn dependencies(package: &Value) -> BTreeSet<String> {
-    let dependencies = package["dependencies"].as_array().expect("dependencies are a list");
-    // Only crates of this workspace are dependencies by path.
-    dependencies.iter().filter(|one| one["path"].is_string()).map(|one| room(&one["name"])).collect()
-}
-
-fn room(name: &Value) -> String {
-    let name = name.as_str().expect("a package has a name");
-    name.strip_prefix(PREFIX).unwrap_or(name).to_owned()
+fn short_name(package: &Value) -> String {
+    let name = package["name"].as_str().unwrap();
+    name.strip_prefix("meshstore-").unwrap_or(name).to_owned()
 }
