@@ -57,15 +57,11 @@ fn no_crate_is_too_large() {
 
 #[test]
 fn top_level_modules_form_no_cycle() {
-    let cycles = |one: &Crate| {
-        Sources::read(&one.root)
-            .imports_in_cycles()
-            .into_iter()
-            .map(|import| format!("{}: {import}\n", one.name))
-            .collect::<String>()
-    };
-    let found: String = product_crates().iter().map(cycles).collect();
-    assert!(found.is_empty(), "these imports form cycles; move what is shared into a lower module:\n{found}");
+    let mut found = Vec::new();
+    for Crate { name, root, .. } in product_crates() {
+        found.extend(Sources::read(&root).imports_in_cycles().iter().map(|import| format!("{name}: {import}")));
+    }
+    assert!(found.is_empty(), "these imports form cycles; move what is shared into a lower module: {found:#?}");
 }
 
 #[test]

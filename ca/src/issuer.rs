@@ -48,7 +48,6 @@ use crate::{
         Profile, Refusal, TrustedAuthority, WITH_LABELS, is_server,
     },
     log::{Log, LogError},
-    profile,
     time::Time,
     token::JoinToken,
 };
@@ -338,7 +337,7 @@ impl Issuer {
         let authority = self.authority.clone();
         let leaf = self.compute(move || authority.sign(entry_number)).await??;
         let record = self.ledger.issued(entry_number)?.ok_or(SignError::NotIssued(entry_number))?;
-        let serial = const_hex::encode(&record.serial);
+        let serial = const_hex::encode(record.serial);
         info!(spiffe_id = %record.spiffe_id, serial, %entry_number, index = record.log_index, "certificate issued");
         let mut roots: Vec<_> = self.ledger.authorities()?;
         // The own one first.

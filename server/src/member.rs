@@ -175,7 +175,7 @@ impl Member {
         self.spawn_restarting("cluster-version", cluster_version::run);
         self.spawn_restarting("disk-space", disk_space::run);
         self.spawn_restarting("leader-changes", |core| async move {
-            core.metrics.watch_leaders(core.raft.leadership()).await
+            core.metrics.watch_leaders(core.raft.leadership()).await;
         });
         if let Some(mode) = self.core.config.store.auto_compaction {
             self.spawn_restarting("auto-compaction", move |core| auto_compaction::run(core, mode));

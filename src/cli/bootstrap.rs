@@ -1,8 +1,6 @@
 //! `cluster bootstrap`: creates a cluster and its mesh.
 
-use super::{
-    cluster, failed, failure::Failure, logging::Logging, mesh::default_mesh_address, server::MemberFlags, token,
-};
+use super::{cluster, failure::Failure, logging::Logging, mesh::default_mesh_address, server::MemberFlags, token};
 use crate::bootstrap::{self, Settings};
 use std::{
     io::{self, Write},
@@ -55,7 +53,7 @@ impl Args {
         self.logging.start()?;
         let endpoint = self.join_endpoint.clone();
         let settings = self.resolve()?;
-        let done = bootstrap::run(&settings).await.map_err(failed)?;
+        let done = bootstrap::run(&settings).await?;
         writeln!(io::stderr(), "The mesh's trust domain is {}. Its credentials:", done.trust_domain)?;
         let mut stdout = io::stdout().lock();
         for path in done.credentials.iter().chain(&done.tokens) {

@@ -125,7 +125,7 @@ impl KeyStore {
     /// The disk's error. The keys of the earlier authority are still there then.
     pub(crate) fn follow(&self, active: &TrustedAuthority, pkcs8: &[u8]) -> Result<(), AuthorityError> {
         let kek = self.read_kek()?;
-        let folder = self.dir.join(const_hex::encode(&active.issuer_key));
+        let folder = self.dir.join(const_hex::encode(active.issuer_key));
         if self.current()? != folder {
             let shared = self.dir.join(SHARED_SECRET);
             if shared.symlink_metadata().is_err() {
@@ -140,7 +140,7 @@ impl KeyStore {
                 })?;
             }
             let path = self.dir.join(ACTIVE);
-            tls::write_private(&path, const_hex::encode(&active.issuer_key).as_bytes()).map_err(io_error(&path))?;
+            tls::write_private(&path, const_hex::encode(active.issuer_key).as_bytes()).map_err(io_error(&path))?;
             sync_dir(&self.dir)?;
         }
         for entry in fs::read_dir(&self.dir).map_err(io_error(&self.dir))? {

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     ledger::{AuthorityPhase, Genesis, PublishAuthority, TrustedAuthority},
-    profile::{self, KeyId, Tier},
+    profile::{KeyId, Tier},
     time::Time,
 };
 

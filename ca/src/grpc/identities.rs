@@ -52,7 +52,7 @@ pub(super) async fn list_issued(
 fn listed(issued: &Issued) -> IssuedCertificate {
     let record = &issued.record;
     IssuedCertificate {
-        serial: const_hex::encode(&record.serial),
+        serial: const_hex::encode(record.serial),
         spiffe_id: record.spiffe_id.to_string(),
         log_index: record.log_index,
         not_before: record.not_before.to_wire(),
@@ -60,8 +60,8 @@ fn listed(issued: &Issued) -> IssuedCertificate {
         entry_number: record.entry_number.get(),
         evidence: issued.caller.as_ref().map(|caller| Evidence { kind: Some(evidence(caller, &record.spiffe_id)) }),
         labels: record.labels.clone().into_iter().collect(),
-        key_hash: const_hex::encode(&record.spki_hash),
-        issuer_key: const_hex::encode(&record.issuer_key),
+        key_hash: const_hex::encode(record.spki_hash),
+        issuer_key: const_hex::encode(record.issuer_key),
         revoked: issued.revocation.as_ref().map(revocation::note).unwrap_or_default(),
     }
 }

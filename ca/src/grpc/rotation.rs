@@ -6,7 +6,6 @@ use types::SpiffeId;
 use crate::{
     issuer::{AuthorityStatus, IssueError, Issuer, LaggingProxies},
     ledger::{AuthorityPhase, AuthorityStep},
-    profile,
 };
 
 /// The most names in an answer.
@@ -49,7 +48,7 @@ fn listed(status: AuthorityStatus) -> TrustedAuthority {
         AuthorityPhase::Draining => Phase::Draining,
     };
     TrustedAuthority {
-        key: const_hex::encode(&authority.issuer_key),
+        key: const_hex::encode(authority.issuer_key),
         phase: phase.into(),
         since: authority.since.to_wire(),
         not_after: authority.issuer_not_after.to_wire(),

@@ -38,7 +38,7 @@ impl Served {
     async fn start() -> Self {
         let setup = TestAuthority::new();
         let day = Duration::from_hours(24);
-        let own = setup.issuer.issue_own(types::SpiffeId::server(trust_domain()), vec![], vec![], day).await.unwrap();
+        let own = setup.issuer.issue_own(SpiffeId::server(trust_domain()), vec![], vec![], day).await.unwrap();
         let (bundle, svid) = own.for_tls().unwrap();
         let credentials = Credentials::new(bundle.clone(), Some(svid)).unwrap();
         let security =
@@ -56,7 +56,7 @@ impl Served {
     /// A channel of a caller who shows `svid`.
     fn channel(&self, svid: Option<Svid>) -> Channel {
         let credentials = Credentials::new(self.bundle.clone(), svid).unwrap();
-        let server = Expect::OneOf(vec![types::SpiffeId::server(trust_domain())]);
+        let server = Expect::OneOf(vec![SpiffeId::server(trust_domain())]);
         let connector = Connector::tls(tls::client_config(&credentials, server, tls::H2));
         let endpoint = Endpoint::from_shared(format!("https://{}", self.addr)).unwrap();
         endpoint.connect_with_connector_lazy(connector)
@@ -173,7 +173,7 @@ async fn an_expired_certificate_is_not_renewed_on_an_old_connection() {
 async fn administration_is_for_the_administrator() {
     let served = Served::start().await;
     let workload = served.setup.issuer.renew(id("default", "a"), None, csr(), None).await.unwrap();
-    let member = types::SpiffeId::server(trust_domain());
+    let member = SpiffeId::server(trust_domain());
     let member = served.setup.issuer.issue_own(member, vec![], vec![], Duration::from_hours(1)).await.unwrap();
     let member = member.for_tls().unwrap().1;
     for (svid, expected) in [(None, Code::Unauthenticated), (Some(member), Code::PermissionDenied)] {
@@ -186,7 +186,7 @@ async fn administration_is_for_the_administrator() {
     let ListIssuedResponse { certificates: listed, next } = admin.list_issued(three).await.unwrap().into_inner();
     assert_eq!((listed.len(), listed[2].entry_number), (3, next));
     let row = listed.iter().find(|row| row.spiffe_id == workload.record.spiffe_id.to_string()).unwrap();
-    assert_eq!(row.serial, const_hex::encode(&workload.record.serial));
+    assert_eq!(row.serial, const_hex::encode(workload.record.serial));
     assert!(listed.windows(2).all(|pair| pair[0].log_index > pair[1].log_index), "newest first");
 
     let refused = [

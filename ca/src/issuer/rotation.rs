@@ -22,7 +22,6 @@ use crate::{
         AuthorityPhase, AuthorityStep, IssuedRecord, LedgerCommand, Refusal, StepAuthority, TrustedAuthority,
         WITH_LABELS,
     },
-    profile,
     time::Time,
 };
 
@@ -116,7 +115,7 @@ impl Issuer {
         }
         let (genesis, authority) = (self.genesis()?, Arc::clone(&self.authority));
         let new = self.compute(move || authority.successor(&genesis, Time::now(), asked, reason)).await??;
-        let (key, reason) = (const_hex::encode(&new.issuer_key), new.reason.clone());
+        let (key, reason) = (const_hex::encode(new.issuer_key), new.reason.clone());
         self.log.propose(LedgerCommand::PublishAuthority(new)).await??;
         info!(authority = key, reason, "a new certificate authority is published");
         Ok(())
@@ -161,7 +160,7 @@ impl Issuer {
     ) -> Result<(), IssueError> {
         let command = StepAuthority { time: Time::now(), issuer_key, step, reason: reason.clone() };
         self.log.propose(LedgerCommand::StepAuthority(command)).await??;
-        let authority = const_hex::encode(&issuer_key);
+        let authority = const_hex::encode(issuer_key);
         match step {
             AuthorityStep::Activate => info!(authority, reason, "another certificate authority issues from now on"),
             AuthorityStep::Remove => info!(authority, reason, "a certificate authority is no longer trusted"),

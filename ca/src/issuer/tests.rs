@@ -199,7 +199,7 @@ async fn openssl_accepts_what_we_issue() {
     let setup = TestAuthority::new();
     let dns = vec!["node-1.example".to_owned()];
     let ips = vec![IpAddr::from([127, 0, 0, 1]), "::1".parse().unwrap()];
-    let server = types::SpiffeId::server(trust_domain());
+    let server = SpiffeId::server(trust_domain());
     let credential = setup.issuer.issue_own(server, dns, ips, Duration::from_hours(24)).await.unwrap();
     let path = |name: &str| setup.dir.path().join(name).display().to_string();
     let certificate = credential.certificate();
@@ -295,7 +295,7 @@ async fn rotate(issuer: &Issuer) {
 async fn certificates_are_valid_while_one_authority_replaces_another() {
     let setup = TestAuthority::new();
     let renew = async |issuer: &Issuer| issuer.renew(id("default", "a"), None, csr(), None).await.unwrap();
-    let admin = types::SpiffeId::server(trust_domain());
+    let admin = SpiffeId::server(trust_domain());
     let server = async |issuer: &Issuer| {
         issuer.issue_own(admin.clone(), vec![], vec![], Duration::from_hours(1)).await.unwrap().certificate().clone()
     };

@@ -3,7 +3,7 @@
 use tracing::warn;
 
 use super::{IssueError, Issuer};
-use crate::{authority::SignError, ledger::AuthorityPhase, profile};
+use crate::{authority::SignError, ledger::AuthorityPhase};
 
 /// The roots and the revocation lists.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ impl Issuer {
             match self.authority.revocation_list(authority, version, &revoked) {
                 Ok(list) => revocations += &list,
                 Err(SignError::NotOurKey) => warn!(
-                    key = const_hex::encode(&authority.issuer_key),
+                    key = const_hex::encode(authority.issuer_key),
                     "no revocation list of an authority, whose key is lost: no Envoy accepts its certificates"
                 ),
                 Err(error) => return Err(error.into()),

@@ -45,7 +45,7 @@ impl TokenId {
 
 impl fmt::Display for TokenId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&const_hex::encode(&self.0))
+        f.write_str(&const_hex::encode(self.0))
     }
 }
 

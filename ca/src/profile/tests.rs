@@ -34,7 +34,7 @@ const GOLDEN: &str = "\
 
 #[test]
 fn the_bytes_of_a_leaf_never_change() {
-    assert_eq!(const_hex::encode(&leaf()), GOLDEN);
+    assert_eq!(const_hex::encode(leaf()), GOLDEN);
 }
 
 #[test]

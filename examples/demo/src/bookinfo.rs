@@ -54,7 +54,7 @@ impl Bookinfo {
     /// `page`: address of the web page; port 0 for any free port. `cluster`: its name, if there are several.
     pub(crate) async fn prepare(root: &Path, page: SocketAddr, cluster: Option<&'static str>) -> anyhow::Result<Self> {
         let mut ports = Ports::default();
-        let page = if page.port() == 0 { ports.next()? } else { page };
+        let page = if page.port() == 0 { ports.pick()? } else { page };
         let taken = || format!("{page} is taken by another process: stop it, or give another --port");
         TcpListener::bind(page).await.with_context(taken)?;
         let topology = Topology::pick(cluster, page, &mut ports)?;
@@ -151,7 +151,7 @@ impl Bookinfo {
             self.command(&["cluster", "token", "create", &format!("{GATEWAY_NAMESPACE}/{GATEWAY_ACCOUNT}")]).await?;
         let file = self.dir.credentials().join("tokens").join(GATEWAY_ACCOUNT);
         tls::write_private(&file, token.as_bytes())?;
-        let addresses = [self.ports.next()?, self.ports.next()?];
+        let addresses = [self.ports.pick()?, self.ports.pick()?];
         self.processes.start(&command_lines::east_west_gateway(&self.dir, &self.topology, &file, addresses))
     }
 

@@ -25,7 +25,7 @@ pub struct Ports {
 
 impl Ports {
     /// A free address that was not returned before.
-    pub fn next(&mut self) -> anyhow::Result<SocketAddr> {
+    pub fn pick(&mut self) -> anyhow::Result<SocketAddr> {
         for _ in 0..ATTEMPTS_MAX {
             match self.left.pop().map(loopback) {
                 Some(address) if TcpListener::bind(address).is_ok() => return Ok(address),
@@ -65,7 +65,7 @@ mod tests {
             });
             attempts.find_map(Result::ok).unwrap()
         };
-        let listeners: Vec<_> = (0..50).map(|_| bind(ports.next().unwrap())).collect();
+        let listeners: Vec<_> = (0..50).map(|_| bind(ports.pick().unwrap())).collect();
         assert_eq!(listeners.len(), 50);
     }
 }

@@ -6,7 +6,7 @@
 use std::{
     env,
     io::{IsTerminal, Write, stdout},
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 const BOLD: &str = "1";

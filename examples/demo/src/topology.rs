@@ -93,11 +93,11 @@ impl Topology {
     pub(crate) fn pick(cluster: Option<&'static str>, page: SocketAddr, ports: &mut Ports) -> anyhow::Result<Self> {
         let mut pods = Vec::with_capacity(WORKLOADS.len());
         for workload in WORKLOADS {
-            let (app, inbound) = (ports.next()?, ports.next()?);
-            pods.push(Pod { workload, app, inbound, outbound: ports.next()?, admin: ports.next()? });
+            let (app, inbound) = (ports.pick()?, ports.pick()?);
+            pods.push(Pod { workload, app, inbound, outbound: ports.pick()?, admin: ports.pick()? });
         }
-        let (etcd, mesh) = (ports.next()?, ports.next()?);
-        Ok(Self { cluster, page, secure_page: ports.next()?, gateway_admin: ports.next()?, etcd, mesh, pods })
+        let (etcd, mesh) = (ports.pick()?, ports.pick()?);
+        Ok(Self { cluster, page, secure_page: ports.pick()?, gateway_admin: ports.pick()?, etcd, mesh, pods })
     }
 
     pub(crate) fn trust_domain(&self) -> String {

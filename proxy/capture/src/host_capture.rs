@@ -15,7 +15,7 @@ use std::{
 
 use anyhow::{Context, bail};
 use proxy::{Capture, Config, Handover, InboundPort};
-use tokio::io::{Interest, unix::AsyncFd};
+use tokio::{io::Interest, net::unix::pipe};
 
 use crate::run::{PROGRAMS, feed};
 
@@ -61,12 +61,8 @@ impl Rules {
     /// # Errors
     /// `nft` cannot be run, or refuses the rules.
     pub fn enforce(&self, handover: &Handover) -> io::Result<impl Future<Output = io::Error> + use<>> {
-        // A pipe reports an error when its reader has exited.
-        let pipe = AsyncFd::with_interest(handover.open("capture rules", || self.install())?, Interest::ERROR)?;
-        Ok(async move {
-            let failure = pipe.ready(Interest::ERROR).await.err();
-            failure.unwrap_or_else(|| io::Error::other("nft has exited, and the kernel has removed its rules"))
-        })
+        let pipe: ChildStdin = handover.open("capture rules", || self.install())?;
+        Ok(reader_exited(pipe::Sender::from_owned_fd(pipe.into())?))
     }
 
     /// Redirects the connections for as long as the returned pipe is open. Blocks for some milliseconds.
@@ -92,6 +88,12 @@ impl Rules {
         }
         Err(io::Error::other("nft has ended"))
     }
+}
+
+/// Waits until `nft` has exited: then its pipe reports an error.
+async fn reader_exited(commands: pipe::Sender) -> io::Error {
+    let failure = commands.ready(Interest::ERROR).await.err();
+    failure.unwrap_or_else(|| io::Error::other("nft has exited, and the kernel has removed its rules"))
 }
 
 /// The port where the proxy takes the connections to a port of the service.
@@ -160,4 +162,22 @@ fn chains(inbound: &[(u16, u16)], outbound: Option<&Outbound>) -> String {
          chain from_this_host {{ type nat hook output priority -100; {except_loopback} {arriving} }}; \
          chain guard {{ type filter hook output priority 0; {guard} }};"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{pin::pin, time::Duration};
+
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_exit_of_nft_is_noticed() {
+        let (commands, nft) = pipe::pipe().unwrap();
+        let mut exited = pin!(reader_exited(commands));
+        assert!(timeout(Duration::from_millis(20), &mut exited).await.is_err());
+        drop(nft);
+        assert!(timeout(Duration::from_mins(1), exited).await.unwrap().to_string().starts_with("nft has exited"));
+    }
 }

@@ -148,7 +148,7 @@ mod tests {
         let leader = |id: Option<u64>, term| Leadership { term, leader: id.map(MemberId), acting: false };
         let (sender, leadership) = watch::channel(leader(None, 1));
         let metrics = Metrics::new(Arc::default());
-        let watching = metrics.watch_leaders(leadership, CancellationToken::new());
+        let watching = metrics.watch_leaders(leadership);
         let steps = async {
             for (id, term) in [(Some(1), 1), (Some(1), 2), (None, 3), (Some(1), 3), (Some(2), 4)] {
                 sender.send_replace(leader(id, term));

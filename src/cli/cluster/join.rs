@@ -12,7 +12,6 @@ use types::{Namespace, ServiceAccount};
 
 use super::member_name;
 use crate::cli::{
-    failed,
     failure::{Exit, Failure},
     logging::Logging,
 };
@@ -75,9 +74,7 @@ fn authority(text: &str) -> Result<AuthorityHash, String> {
 impl JoinArgs {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         self.logging.start()?;
-        if let Some(server::LastStart { name, .. }) =
-            server::last_start(&self.data_dir).map_err(|error| failed(error.into()))?
-        {
+        if let Some(server::LastStart { name, .. }) = server::last_start(&self.data_dir).map_err(anyhow::Error::from)? {
             let failure = Failure::bad_args(format!(
                 "data directory {} belongs to member {name} already",
                 self.data_dir.display()
@@ -89,7 +86,7 @@ impl JoinArgs {
             None => vec![self.own_url()?],
         };
         let client = self.client()?;
-        let nonce = server::join_nonce(&self.data_dir).map_err(|error| failed(error.into()))?;
+        let nonce = server::join_nonce(&self.data_dir).map_err(anyhow::Error::from)?;
         let request = JoinRequest {
             token: self.token.0.clone(),
             nonce: nonce.to_vec().into(),
@@ -98,7 +95,7 @@ impl JoinArgs {
         };
         let answer = client.join_cluster(request).await.map_err(join_failed)?;
         let joined = server::create_joined_member(&self.data_dir, &self.name, &peer_urls, &answer);
-        let joined = joined.map_err(|error| failed(error.into()))?;
+        let joined = joined.map_err(anyhow::Error::from)?;
         let (data_dir, name) = (self.data_dir.display(), &self.name);
         let vote = if answer.learner {
             "stays a learner until 'meshstore cluster promote'"

@@ -1,6 +1,6 @@
 //! Prints the members as a table, JSON or YAML.
 
-use std::{io::Write, time::Duration};
+use std::io::Write;
 
 use client::StatusResponse;
 use serde_json::{Value, json};
@@ -159,6 +159,8 @@ fn member(cluster: &Cluster, report: &Report) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use std::collections::BTreeMap;
 
     use client::{Header, MemberInfo, Versions};

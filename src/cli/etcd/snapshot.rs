@@ -11,7 +11,7 @@ use std::path::Path;
 use ::server::SnapshotError;
 
 use super::run_command;
-use crate::cli::{connection::Flags, failed, failure::Failure};
+use crate::cli::{connection::Flags, failure::Failure};
 
 /// The commands of `snapshot`.
 #[derive(Debug, clap::Subcommand)]
@@ -52,7 +52,7 @@ fn snapshot_failure(file: &Path, error: SnapshotError) -> Failure {
         error,
         File(_) | NoDigest | DigestDiffers | Entry { .. } | Newer(_) | LaterRelease { .. } | Load(_) | UncheckedKeys(_)
     );
-    let failure = failed(error.into());
+    let failure = Failure::from(anyhow::Error::from(error));
     let text = if is_about_file { format!("{}: {}", file.display(), failure.text) } else { failure.text };
     Failure { text, hint: hint.map(str::to_owned), exit: failure.exit }
 }

@@ -238,14 +238,18 @@ impl Cluster {
         self.run(&[&words[..], &flags].concat()).await
     }
 
+    /// The member with this index.
     pub fn member(&self, at: usize) -> &Member {
         &self.members[at]
     }
 
+    /// The same, to change it.
     pub fn member_mut(&mut self, at: usize) -> &mut Member {
         &mut self.members[at]
     }
 
+    /// The number of members, also of those that do not run.
+    #[expect(clippy::len_without_is_empty, reason = "a cluster has members")]
     pub fn len(&self) -> usize {
         self.members.len()
     }

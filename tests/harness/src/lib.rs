@@ -87,7 +87,7 @@ pub fn quick_or_long<T>(quick: T, long: T) -> T {
 pub fn free_port() -> SocketAddr {
     static PORTS: LazyLock<Mutex<demo::ports::Ports>> = LazyLock::new(Mutex::default);
     watchdog::arm();
-    PORTS.lock().unwrap().next().unwrap()
+    PORTS.lock().unwrap().pick().unwrap()
 }
 
 /// Waits until `condition` returns `Some`. After a minute the test fails, and names the condition as `what`.

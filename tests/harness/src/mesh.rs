@@ -13,6 +13,7 @@ use tokio::process::Command;
 
 use super::{DEADLINE, Process, eventually, free_port, listening, meshstore, repository};
 
+/// A server with a mesh, and the processes that use it.
 pub struct Mesh {
     /// The binary of all processes.
     program: PathBuf,
@@ -74,6 +75,7 @@ impl Mesh {
         eventually("the mesh API", || async { self.mesh(&["status"]).await.ok() }).await;
     }
 
+    /// The binary of all processes.
     pub fn program(&self) -> &Path {
         &self.program
     }
@@ -88,6 +90,7 @@ impl Mesh {
             .unwrap()
     }
 
+    /// SIGKILL.
     pub fn kill_server(&mut self) {
         self.processes[0].kill();
     }

@@ -14,6 +14,7 @@ use super::{Process, eventually, free_port, listening, meshstore};
 /// behaviour: `MESHSTORE_TEST_ETCD=/usr/bin/etcd cargo test --test end_to_end etcdctl`.
 const TESTED_PROGRAM: &str = "MESHSTORE_TEST_ETCD";
 
+/// A running member without a mesh.
 pub struct Server {
     process: Process,
     folder: TempDir,

@@ -8,7 +8,7 @@ use super::{
 };
 
 /// Replays the log once, and compares each answer with the state at its revision.
-pub fn check(log: &Log, operations: &[Operation]) -> Vec<Violation> {
+pub(crate) fn check(log: &Log, operations: &[Operation]) -> Vec<Violation> {
     let mut answered: Vec<_> =
         operations.iter().filter_map(|operation| Some((operation, operation.response()?))).collect();
     answered.sort_by_key(|(operation, response)| subject(operation, response));

@@ -76,6 +76,7 @@ pub enum Rule {
 /// A broken rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
+    /// The rule.
     pub rule: Rule,
     /// Names the operation or watch by its index in the history, with the actual and the expected value.
     pub what: String,

@@ -20,7 +20,7 @@ use super::{
 type Timed<'a> = porcupine_rs::Operation<StoreModel<'a>>;
 
 /// Searches for an order. If there is none, the violation says how far the search came.
-pub fn check(log: &Log, operations: &[Operation], found: &Assignment) -> Option<Violation> {
+pub(crate) fn check(log: &Log, operations: &[Operation], found: &Assignment) -> Option<Violation> {
     let ended: Vec<_> = found.ended.iter().map(|revision| (*revision, deletions(log.at(*revision)))).collect();
     let answered = operations.iter().filter_map(|operation| Step::of(operation, found));
     let steps: Vec<_> =

@@ -96,7 +96,7 @@ impl Log {
 }
 
 /// Whether two lists of events have the same changes, ignoring previous values.
-pub fn same(one: &[Event], other: &[Event]) -> bool {
+pub(crate) fn same(one: &[Event], other: &[Event]) -> bool {
     one.len() == other.len() && one.iter().zip(other).all(|(one, other)| one.change == other.change)
 }
 

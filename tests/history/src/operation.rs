@@ -1,5 +1,7 @@
 //! Requests of clients, and their answers.
 
+#![expect(missing_docs, reason = "a field or variant without a docstring is that of the same name in etcd's API")]
+
 use serde::{Deserialize, Serialize};
 
 use super::recorder::Moment;
@@ -32,6 +34,7 @@ pub enum Keys {
 }
 
 impl Keys {
+    /// Whether `key` is one of them.
     pub fn contain(&self, key: &str) -> bool {
         match self {
             Self::One(one) => one == key,
@@ -164,6 +167,7 @@ pub struct Operation {
 }
 
 impl Operation {
+    /// The response, if the call has succeeded.
     pub fn response(&self) -> Option<&Response> {
         match &self.outcome {
             Outcome::Answered(response) => Some(response),

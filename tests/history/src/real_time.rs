@@ -10,16 +10,16 @@ use super::{
 
 /// For each operation, by its index: the greatest revision that any client knew when the operation was called. Clients
 /// learn revisions from answers and watches, which contain only committed data.
-pub struct KnownRevisions(Vec<i64>);
+pub(crate) struct KnownRevisions(Vec<i64>);
 
 impl KnownRevisions {
-    pub fn of(&self, operation: &Operation) -> i64 {
+    pub(crate) fn of(&self, operation: &Operation) -> i64 {
         self.0[operation.id]
     }
 }
 
 /// Computes the known revision for all operations.
-pub fn known_revisions(history: &History) -> KnownRevisions {
+pub(crate) fn known_revisions(history: &History) -> KnownRevisions {
     let notifications = history.watches.iter().flat_map(|watch| &watch.notifications);
     let learned = notifications.filter_map(|(at, notification)| Some((*at, notification.revision()?)));
     let mut known_revisions = vec![0; history.operations.len()];
@@ -30,13 +30,13 @@ pub fn known_revisions(history: &History) -> KnownRevisions {
 }
 
 /// Linearizable answers and writes must not be older than what any client knew.
-pub fn fresh(history: &History, known_revisions: &KnownRevisions) -> Vec<Violation> {
+pub(crate) fn fresh(history: &History, known_revisions: &KnownRevisions) -> Vec<Violation> {
     let stale = |operation: &Operation| stale(Rule::Fresh, operation, known_revisions.of(operation));
     history.operations.iter().filter_map(stale).collect()
 }
 
 /// Checks the answers to each client alone. This works even if the log is incomplete.
-pub fn forward(operations: &[Operation]) -> Vec<Violation> {
+pub(crate) fn forward(operations: &[Operation]) -> Vec<Violation> {
     let mut clients = BTreeMap::<u32, Vec<&Operation>>::new();
     for operation in operations {
         clients.entry(operation.client).or_default().push(operation);

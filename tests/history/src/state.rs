@@ -9,7 +9,7 @@ use super::{
 
 /// All keys at one revision.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct State {
+pub(crate) struct State {
     pub revision: i64,
     keys: BTreeMap<String, KeyValue>,
 }
@@ -22,12 +22,12 @@ impl Default for State {
 }
 
 impl State {
-    pub fn get(&self, key: &str) -> Option<&KeyValue> {
+    pub(crate) fn get(&self, key: &str) -> Option<&KeyValue> {
         self.keys.get(key)
     }
 
     /// The existing keys among `keys`, in order.
-    pub fn select(&self, keys: &Keys) -> Vec<KeyValue> {
+    pub(crate) fn select(&self, keys: &Keys) -> Vec<KeyValue> {
         match keys {
             Keys::One(key) => self.get(key).cloned().into_iter().collect(),
             Keys::Prefix(_) | Keys::All => self.keys.values().filter(|kv| keys.contain(&kv.key)).cloned().collect(),
@@ -35,12 +35,12 @@ impl State {
     }
 
     /// All keys of a lease, in order.
-    pub fn leased(&self, lease: i64) -> Vec<String> {
+    pub(crate) fn leased(&self, lease: i64) -> Vec<String> {
         self.keys.values().filter(|kv| kv.lease == lease).map(|kv| kv.key.clone()).collect()
     }
 
     /// Applies the events of the next revision.
-    pub fn apply(&mut self, events: &[Event]) {
+    pub(crate) fn apply(&mut self, events: &[Event]) {
         for event in events {
             self.revision = event.revision;
             self.change(&event.change);
@@ -48,7 +48,7 @@ impl State {
     }
 
     /// Applies a request. Returns the answer and the events. Reads ignore their revision.
-    pub fn run(&mut self, request: &Request) -> (Response, Vec<Event>) {
+    pub(crate) fn run(&mut self, request: &Request) -> (Response, Vec<Event>) {
         let mut events = Vec::new();
         let answer = self.step(request, self.revision + 1, &mut events);
         if !events.is_empty() {
@@ -115,7 +115,7 @@ impl State {
 }
 
 /// The answer to a read with these results.
-pub fn range(mut kvs: Vec<KeyValue>, limit: i64) -> Answer {
+pub(crate) fn range(mut kvs: Vec<KeyValue>, limit: i64) -> Answer {
     let count = i64::try_from(kvs.len()).expect("a test has few keys");
     if limit > 0 {
         kvs.truncate(usize::try_from(limit).expect("a limit is positive"));

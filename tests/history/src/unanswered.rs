@@ -13,7 +13,7 @@ use super::{
 
 /// The origin of all revisions that no acknowledged operation made.
 #[derive(Default)]
-pub struct Assignment {
+pub(crate) struct Assignment {
     /// The revision of each unanswered operation, by its index. Operations that are missing here were not applied.
     pub revisions: BTreeMap<usize, i64>,
     /// The revisions at which a lease expired, without a request.
@@ -32,7 +32,7 @@ struct UnclaimedRevision<'a> {
 
 /// Assigns each unclaimed revision to an unanswered write that was called earlier and makes exactly these changes. Each
 /// write is used at most once. Puts have unique values; a deletion can fit several revisions, which needs a matching.
-pub fn assign(log: &Log, operations: &[Operation], known_revisions: &KnownRevisions) -> Assignment {
+pub(crate) fn assign(log: &Log, operations: &[Operation], known_revisions: &KnownRevisions) -> Assignment {
     let claimed: BTreeSet<_> = operations.iter().filter_map(Operation::changed).collect();
     let candidates = Candidates::new(operations);
     let mut unclaimed = Vec::new();

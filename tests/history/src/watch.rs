@@ -1,5 +1,7 @@
 //! Watches of clients, and the responses to them.
 
+#![expect(missing_docs, reason = "a field or variant without a docstring is that of the same name in etcd's API")]
+
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -26,6 +28,7 @@ pub enum Change {
 }
 
 impl Event {
+    /// The key that has changed.
     pub fn key(&self) -> &str {
         match &self.change {
             Change::Put(kv) => &kv.key,

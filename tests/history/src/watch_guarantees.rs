@@ -9,7 +9,7 @@ use super::{
 };
 
 /// Checks all guarantees for all watches.
-pub fn check(log: &Log, watches: &[Watch]) -> Vec<Violation> {
+pub(crate) fn check(log: &Log, watches: &[Watch]) -> Vec<Violation> {
     watches.iter().flat_map(|watch| check_one(log, watch)).collect()
 }
 

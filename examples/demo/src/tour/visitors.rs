@@ -227,7 +227,7 @@ mod tests {
         let visit = |pod: &str| Ok(Visit { reviews: pod.to_owned(), stars: Stars::None });
         let mut visits = Visits::default();
         for (milliseconds, outcome) in [(1, visit("a")), (9, visit("a")), (5, visit("b")), (7, Err("x".to_owned()))] {
-            visits.add(Duration::from_millis(types::rounded_duration), outcome);
+            visits.add(Duration::from_millis(milliseconds), outcome);
         }
         let mut twice = visits.clone();
         twice.merge(visits.clone());
