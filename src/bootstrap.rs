@@ -158,7 +158,7 @@ async fn write_admin(
     ttl: Duration,
     settings: &Settings,
 ) -> anyhow::Result<[PathBuf; 3]> {
-    let id = Issuer::admin_id(trust_domain);
+    let id = types::SpiffeId::admin(trust_domain.clone());
     let admin = issuer.issue_own(id, Vec::new(), Vec::new(), ttl).await?;
     let paths = ["admin.crt", "admin.key", "ca.crt"].map(|name| settings.credentials_dir.join(name));
     write_private(&paths[0], admin.certificate().shown_pem().as_bytes())?;

@@ -194,11 +194,6 @@ impl Issuer {
         self.genesis().map(|genesis| genesis.trust_domain)
     }
 
-    /// The identity of the cluster's administrator.
-    pub fn admin_id(trust_domain: &TrustDomain) -> SpiffeId {
-        SpiffeId::new(trust_domain.clone(), Namespace::system(), ServiceAccount::parse("admin").expect("a DNS label"))
-    }
-
     /// Issues a certificate to the bearer of a join token. `from`: the bearer's address; `csr`: PEM; `ttl`: the longest
     /// allowed if `None`.
     pub async fn join(

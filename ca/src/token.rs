@@ -49,7 +49,7 @@ impl JoinToken {
     }
 
     /// The hash by which the ledger finds it. So no comparison takes a time that depends on the secret.
-    pub(crate) fn hash(&self) -> [u8; 32] {
+    pub fn hash(&self) -> [u8; 32] {
         Sha256::digest(self.0.as_bytes()).into()
     }
 }

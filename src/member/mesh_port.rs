@@ -212,7 +212,7 @@ impl MeshPort {
 /// The mesh API as an administrator, for this process.
 fn mesh_client(control: &Control, credentials: &Credentials) -> Client {
     let peer = PeerInfo {
-        spiffe_id: Some(Issuer::admin_id(&credentials.trust_domain())),
+        spiffe_id: Some(types::SpiffeId::admin(credentials.trust_domain())),
         ..PeerInfo::without_certificate(SocketAddr::from(([127, 0, 0, 1], 0)))
     };
     let as_administrator = move |mut request: Request<()>| {

@@ -17,7 +17,6 @@ use types::{SpiffeId, TrustDomain};
 
 use super::{AuthorityError, KeyStore, generate, public_half, random_serial, sign_checked};
 use crate::{
-    issuer::Issuer,
     ledger::Genesis,
     profile::{self, Leaf, Tier},
     time::Time,
@@ -100,7 +99,7 @@ impl MemberAuthority {
 /// [`AuthorityError`] if the keys cannot be read.
 pub fn recovery_credential(keys: &KeyStore, now: Time) -> Result<(TrustBundle, Svid), AuthorityError> {
     let authority = MemberAuthority { key: keys.issuing_key()?, genesis: keys.genesis()? };
-    authority.issue(&Issuer::admin_id(&authority.genesis.trust_domain), RECOVERY_LIFE, now)
+    authority.issue(&SpiffeId::admin(authority.genesis.trust_domain.clone()), RECOVERY_LIFE, now)
 }
 
 impl std::fmt::Debug for MemberAuthority {

@@ -14,7 +14,7 @@ use super::{
     merkle::TreeHead,
     record::{EntryNumber, Head, IssuedRecord, Token, key},
 };
-use crate::{codec::DecodeError, time::Time, token::JoinToken};
+use crate::{codec::DecodeError, time::Time};
 
 /// Reads the ledger. Clones share its state.
 #[derive(Clone, Debug)]
@@ -75,9 +75,9 @@ impl LedgerView {
         Ok(token.filter(|token| token.used || token.expires > now).map(|token| token.spiffe_id))
     }
 
-    /// The invitation with this secret; `None` if there is none, or if it was deleted after it expired.
-    pub fn invitation(&self, token: &JoinToken) -> Result<Option<Invitation>, LedgerError> {
-        let row = self.engine().get(SPACE, &key::invitation(&token.hash()))?;
+    /// The invitation whose secret has this hash; `None` if there is none, or if it was deleted after it expired.
+    pub fn invitation(&self, hash: &[u8; 32]) -> Result<Option<Invitation>, LedgerError> {
+        let row = self.engine().get(SPACE, &key::invitation(hash))?;
         Ok(row.as_deref().map(Invitation::decode).transpose()?)
     }
 

@@ -158,6 +158,11 @@ impl SpiffeId {
         }
     }
 
+    /// The identity of a mesh's first administrator.
+    pub fn admin(trust_domain: TrustDomain) -> Self {
+        Self::new(trust_domain, Namespace::system(), ServiceAccount("admin".to_owned()))
+    }
+
     /// The identity that all servers of a mesh show to proxies and administrators.
     pub fn server(trust_domain: TrustDomain) -> Self {
         Self::new(trust_domain, Namespace::system(), ServiceAccount::server())

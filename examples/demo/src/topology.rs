@@ -7,6 +7,9 @@ use super::{
     ports::Ports,
 };
 
+/// The names of the clusters of `--clusters 2`.
+pub(crate) const EAST: &str = "east";
+pub(crate) const WEST: &str = "west";
 /// Namespace of everything in the demo.
 pub(crate) const NAMESPACE: &str = "default";
 /// Trust domain of the demo with one cluster.

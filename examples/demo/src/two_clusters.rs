@@ -13,11 +13,9 @@ use super::{
     bookinfo::{Bookinfo, eventually},
     command_lines, dashboard_url, examples, light_traffic, page_url, report_ends, stop_signal,
     terminal::Terminal,
+    topology::{EAST, WEST},
     tour,
 };
-
-const EAST: &str = "east";
-pub(super) const WEST: &str = "west";
 
 /// Runs both clusters with their files below `root`, and stops them.
 pub(super) async fn run(root: &Path, terminal: Terminal, args: &Args) -> anyhow::Result<()> {

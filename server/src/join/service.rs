@@ -125,7 +125,7 @@ impl Membership for JoinService {
         self.issuer.admit_token_from(from).map_err(|error| invitation_error(&error))?;
         self.core.confirm_read().await?;
         let ledger = self.issuer.ledger();
-        let invitation = ledger.invitation(&token).map_err(|error| Status::unknown(error.to_string()))?;
+        let invitation = ledger.invitation(&token.hash()).map_err(|error| Status::unknown(error.to_string()))?;
         let invitation = invitation.ok_or_else(unknown_invitation)?;
         if invitation.name != name {
             let text = format!("this invitation is for a member named {}, not {name}", invitation.name);

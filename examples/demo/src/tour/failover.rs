@@ -8,8 +8,8 @@ use super::{
 use crate::{
     apps::App,
     bookinfo::{Bookinfo, eventually},
+    topology::WEST,
     topology::WORKLOADS,
-    two_clusters::WEST,
 };
 
 /// Visits that show who serves.
