@@ -96,13 +96,7 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let listener = TcpListener::bind(args.listen).await.with_context(|| format!("cannot listen on {}", args.listen))?;
     let router = router(args.app, args.version, args.pod.into(), Upstream::new(args.outbound));
-    let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
-    let stop = async move {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = tokio::signal::ctrl_c() => {}
-        }
-    };
+    let stop = crate::stop_signal()?;
     axum::serve(listener, router).with_graceful_shutdown(stop).await.context("cannot serve")
 }
 

@@ -102,9 +102,9 @@ impl Bookinfo {
     fn start_pods(&mut self) -> anyhow::Result<()> {
         for pod in &self.topology.pods {
             self.processes.start(&command_lines::app(&self.topology, pod))?;
-            self.processes.start(&command_lines::sidecar(&self.dir, &self.topology, pod)?)?;
+            self.processes.start(&command_lines::sidecar(&self.dir, &self.topology, pod))?;
         }
-        self.processes.start(&command_lines::gateway(&self.dir, &self.topology)?)
+        self.processes.start(&command_lines::gateway(&self.dir, &self.topology))
     }
 
     /// Waits until the client port and the mesh API respond.
@@ -157,7 +157,7 @@ impl Bookinfo {
 
     /// Kills the sidecars of all versions of an app with SIGKILL.
     pub(crate) async fn kill_sidecars(&mut self, app: App) -> anyhow::Result<()> {
-        for sidecar in self.sidecars(app)? {
+        for sidecar in self.sidecars(app) {
             self.processes.kill(&sidecar.name).await?;
         }
         Ok(())
@@ -165,10 +165,10 @@ impl Bookinfo {
 
     /// Starts the killed sidecars again.
     pub(crate) fn restart_sidecars(&mut self, app: App) -> anyhow::Result<()> {
-        self.sidecars(app)?.iter().try_for_each(|sidecar| self.processes.start(sidecar))
+        self.sidecars(app).iter().try_for_each(|sidecar| self.processes.start(sidecar))
     }
 
-    fn sidecars(&self, app: App) -> anyhow::Result<Vec<CommandLine>> {
+    fn sidecars(&self, app: App) -> Vec<CommandLine> {
         let pods = self.topology.pods.iter().filter(|pod| pod.workload.app == app);
         pods.map(|pod| command_lines::sidecar(&self.dir, &self.topology, pod)).collect()
     }

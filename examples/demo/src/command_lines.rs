@@ -56,18 +56,9 @@ impl DemoDir {
         self.logs().join(format!("{name}.access.json"))
     }
 
-    /// The file of the `index`th join token for `service_account`.
-    fn token(&self, service_account: &str, index: usize) -> anyhow::Result<PathBuf> {
-        let folder = self.credentials().join("tokens");
-        let prefix = format!("{NAMESPACE}.{service_account}.");
-        let entries = fs::read_dir(&folder).with_context(|| format!("cannot read {}", folder.display()))?;
-        let paths = entries.map(|entry| entry.map(|entry| entry.path())).collect::<Result<Vec<_>, _>>()?;
-        let is_ours = |path: &PathBuf| {
-            path.file_name().and_then(|name| name.to_str()).is_some_and(|name| name.starts_with(&prefix))
-        };
-        let mut ours: Vec<_> = paths.into_iter().filter(is_ours).collect();
-        ours.sort();
-        ours.into_iter().nth(index).with_context(|| format!("there are too few join tokens for {service_account}"))
+    /// The file in which `cluster bootstrap` has written the `index`th join token for `service_account`.
+    fn token(&self, service_account: &str, index: usize) -> PathBuf {
+        self.credentials().join(format!("tokens/{NAMESPACE}.{service_account}.{}", index + 1))
     }
 }
 
@@ -137,31 +128,31 @@ pub(crate) fn app(topology: &Topology, pod: &Pod) -> CommandLine {
 }
 
 /// The sidecar of a workload.
-pub(crate) fn sidecar(dir: &DemoDir, topology: &Topology, pod: &Pod) -> anyhow::Result<CommandLine> {
+pub(crate) fn sidecar(dir: &DemoDir, topology: &Topology, pod: &Pod) -> CommandLine {
     let (name, account) = (pod.workload.name(), pod.workload.service_account());
     let before = WORKLOADS.iter().take_while(|workload| **workload != pod.workload);
-    let token = dir.token(&account, before.filter(|workload| workload.service_account() == account).count())?;
+    let token = dir.token(&account, before.filter(|workload| workload.service_account() == account).count());
     let labels = format!("app={},version={}", pod.workload.app.name(), pod.workload.version.name());
-    let line = proxy(dir, topology, "sidecar", &name)
+    proxy(dir, topology, "sidecar", &name)
         .flag("token-file", token)
         .flag("service-account", account)
         .flag("labels", labels)
         .flag("address", pod.inbound.ip().to_string())
         .flag("inbound", format!("http={}:{}", pod.inbound, pod.app.port()))
         .flag("http-outbound", pod.outbound.port().to_string())
-        .flag("admin", pod.admin.to_string());
-    Ok(line.build(format!("{name}-sidecar")))
+        .flag("admin", pod.admin.to_string())
+        .build(format!("{name}-sidecar"))
 }
 
 /// The gateway.
-pub(crate) fn gateway(dir: &DemoDir, topology: &Topology) -> anyhow::Result<CommandLine> {
-    let line = proxy(dir, topology, "gateway", GATEWAY)
-        .flag("token-file", dir.token(GATEWAY, 0)?)
+pub(crate) fn gateway(dir: &DemoDir, topology: &Topology) -> CommandLine {
+    proxy(dir, topology, "gateway", GATEWAY)
+        .flag("token-file", dir.token(GATEWAY, 0))
         .flag("service-account", GATEWAY)
         .flag("labels", GATEWAY_LABELS)
         .flag("address", topology.page.ip().to_string())
-        .flag("admin", topology.gateway_admin.to_string());
-    Ok(line.build("gateway"))
+        .flag("admin", topology.gateway_admin.to_string())
+        .build("gateway")
 }
 
 /// The gateway for the callers of the other cluster.

@@ -106,7 +106,7 @@ async fn one_cluster(root: &Path, terminal: Terminal, args: &Args) -> anyhow::Re
 
     let result = tokio::select! {
         result = show(&mut bookinfo, terminal, args) => result,
-        result = stop_signal() => result,
+        () = stop_signal()? => Ok(()),
     };
     let since = Instant::now();
     let stopped = bookinfo.stop().await;
@@ -142,12 +142,16 @@ async fn report_ends(bookinfo: &mut Bookinfo, terminal: Terminal) -> anyhow::Res
     }
 }
 
-async fn stop_signal() -> anyhow::Result<()> {
+/// Completes on SIGTERM or Ctrl-C.
+fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
     let mut terminate = signal(SignalKind::terminate())?;
-    tokio::select! {
-        _ = terminate.recv() => Ok(()),
-        interrupted = tokio::signal::ctrl_c() => Ok(interrupted?),
-    }
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    })
 }
 
 fn page_url(bookinfo: &Bookinfo) -> String {

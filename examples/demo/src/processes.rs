@@ -34,13 +34,8 @@ impl Processes {
     pub(crate) async fn watch<T>(&mut self, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
         tokio::select! {
             done = work => done,
-            failure = self.failure() => Err(failure),
+            (index, status) = self.first_end() => Err(self.report(index, status)),
         }
-    }
-
-    async fn failure(&mut self) -> anyhow::Error {
-        let (index, status) = self.first_end().await;
-        self.report(index, status)
     }
 
     /// Waits until a process other than the server ends by itself. Returns its name, and forgets it.
@@ -65,12 +60,12 @@ impl Processes {
     }
 
     fn report(&self, index: usize, status: anyhow::Result<ExitStatus>) -> anyhow::Error {
-        let (process, status) = match (self.processes.get(index), status) {
-            (Some(process), Ok(status)) => (process, status),
-            (_, Err(error)) => return error,
-            (None, Ok(status)) => return anyhow!("a process stopped unexpectedly ({status})"),
-        };
-        anyhow!("{} stopped unexpectedly ({status}). The end of its log:\n{}", process.name(), process.log_tail())
+        let process = &self.processes[index];
+        let log = process.log_tail();
+        status.map_or_else(
+            |error| error,
+            |status| anyhow!("{} stopped unexpectedly ({status}). The end of its log:\n{log}", process.name()),
+        )
     }
 
     /// Kills a process with SIGKILL, and forgets it.

@@ -24,7 +24,7 @@ pub(super) async fn run(root: &Path, terminal: Terminal, args: &Args) -> anyhow:
     let mut west = Bookinfo::prepare(&root.join(WEST), page(0), Some(WEST)).await?;
     let result = tokio::select! {
         result = Box::pin(show(&mut east, &mut west, terminal, args)) => result,
-        result = stop_signal() => result,
+        () = stop_signal()? => Ok(()),
     };
     let since = Instant::now();
     let (east, west) = tokio::join!(east.stop(), west.stop());
