@@ -18,7 +18,7 @@ pub(crate) use status::proxy_name;
 
 use self::outcome::Outcome;
 use super::{
-    cluster::credential::{self, Renewal},
+    cluster::credential,
     document::Output,
     failure::{Exit, Failure},
 };
@@ -108,10 +108,8 @@ impl Administration {
         let credentials = read_credentials(&folder)?;
         credential::check_end(&credentials, &folder)?;
         let client = self.client_with(&credentials)?;
-        match credential::renew_if_due(&client, &credentials, &folder).await {
-            Renewal::NotDue => Ok(client),
-            Renewal::Renewed => self.client_with(&read_credentials(&folder)?),
-        }
+        let is_renewed = credential::renew_if_due(&client, &credentials, &folder).await;
+        if is_renewed { self.client_with(&read_credentials(&folder)?) } else { Ok(client) }
     }
 
     /// Replaces the administrator's certificate and roots by those of the authority that issues now. Returns a client with them.

@@ -35,17 +35,6 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Simple => "simple",
-            Self::Json => "json",
-            Self::Fields => "fields",
-            Self::Table => "table",
-            Self::Wide => "wide",
-            Self::Yaml => "yaml",
-        }
-    }
-
     /// Parses the name of a format.
     pub(crate) fn named(name: &str) -> Result<Self, String> {
         <Self as clap::ValueEnum>::from_str(name, false).map_err(|_| format!("unknown output format {name:?}"))
@@ -126,8 +115,8 @@ impl Printer {
     /// Fails if the format is one of `formats`, which the command does not support.
     pub(crate) fn reject_formats(self, formats: &[Format]) -> Result<Self, Failure> {
         if formats.contains(&self.format) {
-            let failure =
-                Failure::new(Exit::BadFeature, format!("{} not supported as output format", self.format.name()));
+            let name = format!("{:?}", self.format).to_lowercase();
+            let failure = Failure::new(Exit::BadFeature, format!("{name} not supported as output format"));
             return Err(failure.hint("all commands support -w simple and -w json"));
         }
         Ok(self)

@@ -94,13 +94,6 @@ fn recovery(data_dir: &Path) -> Result<Credentials, Failure> {
     Credentials::new(roots, Some(svid)).map_err(|error| Failure::bad_args(format!("--data-dir: {error}")))
 }
 
-/// Whether the administrator's certificate was replaced.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Renewal {
-    NotDue,
-    Renewed,
-}
-
 /// Refuses an expired certificate, with which no server accepts a connection.
 pub(crate) fn check_end(credentials: &Credentials, folder: &Path) -> Result<(), Failure> {
     let end = credentials.svid().map(|svid| svid.validity().not_after);
@@ -112,16 +105,17 @@ pub(crate) fn check_end(credentials: &Credentials, folder: &Path) -> Result<(), 
     ))
 }
 
-/// Renews the certificate in `folder` after half of its lifetime. A failure is reported only if the certificate ends soon.
-pub(crate) async fn renew_if_due(client: &Client, credentials: &Credentials, folder: &Path) -> Renewal {
-    let Some(svid) = credentials.svid() else { return Renewal::NotDue };
+/// Renews the certificate in `folder` after half of its lifetime, and returns whether it did. A failure is reported only if the
+/// certificate expires soon.
+pub(crate) async fn renew_if_due(client: &Client, credentials: &Credentials, folder: &Path) -> bool {
+    let Some(svid) = credentials.svid() else { return false };
     let now = SystemTime::now();
     let end = svid.validity().not_after;
     if now < svid.validity().half_life() || now >= end {
-        return Renewal::NotDue;
+        return false;
     }
     match renew(client, &svid, folder).await {
-        Ok(()) => Renewal::Renewed,
+        Ok(()) => true,
         Err(failure) => {
             if end.duration_since(now).is_ok_and(|left| left < WARNING) {
                 let end = types::rfc3339(end);
@@ -132,7 +126,7 @@ pub(crate) async fn renew_if_due(client: &Client, credentials: &Credentials, fol
                     failure.text
                 ));
             }
-            Renewal::NotDue
+            false
         }
     }
 }

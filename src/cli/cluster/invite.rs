@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use client::{ClientError, invitation::Invite};
+use client::invitation::Invite;
 
 use super::{display_name, find, member_name};
 use crate::cli::{
@@ -14,8 +14,8 @@ use crate::cli::{
     duration,
     etcd::{Context, EtcdCommand},
     expiry,
-    failure::{Exit, Failure},
-    mesh::Administration,
+    failure::Failure,
+    mesh::{Administration, failed},
 };
 
 /// Invites a new member, and prints the command to run on its host
@@ -92,16 +92,6 @@ impl InvitationFlags {
         let (token, authority) = (&invitation.token, &invitation.authority);
         Ok(writeln!(io::stdout(), "{}", JoinLine { endpoint: &endpoint, name: &name, token, authority })?)
     }
-}
-
-/// Adds the hints of the mesh port to an error.
-fn failed(error: ClientError) -> Failure {
-    let hint = match &error {
-        ClientError::Unavailable { .. } => "is the server running? use --mesh-endpoint for another address",
-        ClientError::Denied { .. } => "are the files in --credentials those of this cluster's administrator?",
-        _ => return error.into(),
-    };
-    Failure::new(Exit::Error, error.to_string()).hint(hint)
 }
 
 /// The command that an invited member joins with.

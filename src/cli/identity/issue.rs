@@ -56,8 +56,9 @@ impl IssueArgs {
         }
         let [certificate, key_file, roots] = ["tls.crt", "tls.key", "ca.crt"].map(|name| self.out.join(name));
         let client = self.administration.client().await?;
-        check_owner(&certificate, &format!("{namespace}/{service_account}"))?;
-        check_not_revoked(&client, &certificate).await?;
+        if certificate.exists() {
+            check_renewable(&client, &certificate, &format!("{namespace}/{service_account}")).await?;
+        }
         let (key, key_text) = key(&key_file)?;
         let csr = request(&key)?;
         let ttl_seconds = self.ttl.map_or(0, |ttl| i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX));
@@ -77,28 +78,17 @@ impl IssueArgs {
     }
 }
 
-/// Refuses a folder with the certificate of another identity: its program would get a new one.
-fn check_owner(certificate: &Path, account: &str) -> Result<(), Failure> {
-    if !certificate.exists() {
-        return Ok(());
-    }
+/// Refuses the certificate of another identity, whose program would get a new one, and a revoked one: others may know its key,
+/// which stays in the folder.
+async fn check_renewable(client: &Client, certificate: &Path, account: &str) -> Result<(), Failure> {
     let chain = tls::certificates_in_file(certificate).map_err(|error| Failure::bad_args(error.to_string()))?;
     let owner =
         tls::peer_id(&chain).map_err(|error| Failure::bad_args(format!("{}: {error}", certificate.display())))?;
     let owner = text::account(&owner.to_string());
-    if owner == account {
-        return Ok(());
+    if owner != account {
+        let failure = Failure::bad_args(format!("{} is the certificate of {owner}", certificate.display()));
+        return Err(failure.hint("give another --out"));
     }
-    let failure = Failure::bad_args(format!("{} is the certificate of {owner}", certificate.display()));
-    Err(failure.hint("give another --out"))
-}
-
-/// Refuses a folder whose certificate was revoked: others may know its key, which stays there.
-async fn check_not_revoked(client: &Client, certificate: &Path) -> Result<(), Failure> {
-    if !certificate.exists() {
-        return Ok(());
-    }
-    let chain = tls::certificates_in_file(certificate).map_err(|error| Failure::bad_args(error.to_string()))?;
     let Some(serial) = chain.first().and_then(|one| ca::proof::serial(one).ok()) else { return Ok(()) };
     match show::with_serial(client, serial).await?.filter(|one| !one.revoked.is_empty()) {
         None => Ok(()),

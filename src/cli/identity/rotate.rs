@@ -6,7 +6,6 @@ use std::{
     time::Duration,
 };
 
-use ca::Time;
 use client::{
     Client,
     ca::{AuthorityPhase, RotationStep, TrustedAuthority},
@@ -14,6 +13,7 @@ use client::{
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
+use super::text::moment;
 use crate::cli::{
     document::Output,
     failure::Failure,
@@ -119,7 +119,13 @@ fn print(all: &[TrustedAuthority], output: Output, out: &mut dyn Write) -> Resul
         let shown = if output == Output::Wide { usize::MAX } else { NAMES_SHOWN };
         let rows = all.iter().map(|one| {
             let waits = if one.waits_for_total > 0 { names(one, shown) } else { "-".to_owned() };
-            vec![short(&one.key).to_owned(), phase(one.phase()).to_owned(), time(one.since), time(one.not_after), waits]
+            vec![
+                short(&one.key).to_owned(),
+                phase(one.phase()).to_owned(),
+                moment(one.since),
+                moment(one.not_after),
+                waits,
+            ]
         });
         let header = ["AUTHORITY", "PHASE", "SINCE", "ENDS", "WAITS FOR"];
         columns(&header, &rows.collect::<Vec<_>>(), out)
@@ -130,8 +136,8 @@ fn document(one: &TrustedAuthority) -> Value {
     json!({
         "key": one.key,
         "phase": phase(one.phase()),
-        "since": time(one.since),
-        "notAfter": time(one.not_after),
+        "since": moment(one.since),
+        "notAfter": moment(one.not_after),
         "waitsFor": one.waits_for,
         "waitsForTotal": one.waits_for_total,
     })
@@ -161,8 +167,4 @@ fn names(one: &TrustedAuthority, shown: usize) -> String {
 
 fn short(key: &str) -> &str {
     key.get(..KEY_SHOWN).unwrap_or(key)
-}
-
-fn time(seconds: i64) -> String {
-    u64::try_from(seconds).ok().and_then(Time::new).map_or_else(|| "-".to_owned(), Time::rfc3339)
 }

@@ -6,12 +6,12 @@ use std::{
     time::Duration,
 };
 
-use client::mesh::{ObserveRequest, Party, Traffic, TrafficResponse};
+use client::mesh::{Party, Traffic, TrafficResponse};
 use serde_json::{Value, json};
 use types::{names::PASSTHROUGH_CLUSTER, rounded_duration};
 
 use super::{Administration, failed, status::member_problem, watch::Watch};
-use crate::cli::{document::Output, duration, failure::Failure, output::table};
+use crate::cli::{document::Output, failure::Failure, output::table};
 
 const FORMATS: [(&str, Output); 5] = [
     ("table", Output::Table),
@@ -29,9 +29,6 @@ const FORMATS: [(&str, Output); 5] = [
   meshstore mesh graph --since 15m
   meshstore mesh graph -o dot | dot -Tsvg > mesh.svg")]
 pub(crate) struct GraphArgs {
-    /// Length of the time that is shown, up to 6h
-    #[arg(long, value_name = "TIME", default_value = "1m", value_parser = duration::parse)]
-    since: Duration,
     #[command(flatten)]
     watch: Watch,
     /// Output format; dot is a graph for Graphviz
@@ -44,10 +41,8 @@ pub(crate) struct GraphArgs {
 impl GraphArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let client = self.administration.client().await?;
-        let seconds = u32::try_from(self.since.as_secs()).unwrap_or(u32::MAX);
-        let request = ObserveRequest { seconds, ..ObserveRequest::default() };
-        let show = async |out: &mut Vec<u8>| {
-            let response = client.mesh_traffic(request.clone()).await.map_err(failed)?;
+        let show = async |request, out: &mut Vec<u8>| {
+            let response = client.mesh_traffic(request).await.map_err(failed)?;
             print(&response, self.output, out)
         };
         self.watch.show(show).await

@@ -5,11 +5,11 @@ use std::{
     time::Duration,
 };
 
-use client::mesh::{ObserveRequest, ServiceState, ServicesResponse, Traffic};
+use client::mesh::{ServiceState, ServicesResponse, Traffic};
 use serde_json::{Value, json};
 
 use super::{Administration, failed, status::member_problem, watch::Watch};
-use crate::cli::{document::Output, duration, failure::Failure, output::table};
+use crate::cli::{document::Output, failure::Failure, output::table};
 
 /// Shows the services of the mesh, busiest first: rate, success, latency and endpoints
 #[derive(Debug, clap::Args)]
@@ -18,9 +18,6 @@ use crate::cli::{document::Output, duration, failure::Failure, output::table};
   meshstore mesh top --watch
   meshstore mesh top --since 1h -o json")]
 pub(crate) struct TopArgs {
-    /// Length of the time that is shown, up to 6h
-    #[arg(long, value_name = "TIME", default_value = "1m", value_parser = duration::parse)]
-    since: Duration,
     #[command(flatten)]
     watch: Watch,
     /// Output format
@@ -33,10 +30,8 @@ pub(crate) struct TopArgs {
 impl TopArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let client = self.administration.client().await?;
-        let seconds = u32::try_from(self.since.as_secs()).unwrap_or(u32::MAX);
-        let request = ObserveRequest { seconds, ..ObserveRequest::default() };
-        let show = async |out: &mut Vec<u8>| {
-            let mut response = client.mesh_services(request.clone()).await.map_err(failed)?;
+        let show = async |request, out: &mut Vec<u8>| {
+            let mut response = client.mesh_services(request).await.map_err(failed)?;
             response.services.sort_by_key(|service| std::cmp::Reverse(observe::requests(&counts(service))));
             print(&response, self.output, out)
         };

@@ -1,11 +1,13 @@
-//! Output that is printed again each second.
+//! Output about a window of time, which is printed once or each second.
 
 use std::{
     io::{self, IsTerminal, Write},
     time::Duration,
 };
 
-use crate::cli::failure::Failure;
+use client::mesh::ObserveRequest;
+
+use crate::cli::{duration, failure::Failure};
 
 /// Time between two updates.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -14,6 +16,9 @@ const CLEAR: &str = "\x1b[H\x1b[2J\x1b[3J";
 
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(super) struct Watch {
+    /// Length of the time that is shown, up to 6h
+    #[arg(long, value_name = "TIME", default_value = "1m", value_parser = duration::parse)]
+    since: Duration,
     /// Print it again each second, until Ctrl-C
     #[arg(long)]
     watch: bool,
@@ -21,10 +26,14 @@ pub(super) struct Watch {
 
 impl Watch {
     /// Prints what `show` writes, once or again and again.
-    pub(super) async fn show(self, show: impl AsyncFn(&mut Vec<u8>) -> Result<(), Failure>) -> Result<(), Failure> {
+    pub(super) async fn show(
+        self,
+        show: impl AsyncFn(ObserveRequest, &mut Vec<u8>) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let seconds = u32::try_from(self.since.as_secs()).unwrap_or(u32::MAX);
         loop {
             let mut text = Vec::new();
-            show(&mut text).await?;
+            show(ObserveRequest { seconds, ..ObserveRequest::default() }, &mut text).await?;
             let mut stdout = io::stdout().lock();
             if self.watch && stdout.is_terminal() {
                 write!(stdout, "{CLEAR}")?;
