@@ -63,7 +63,7 @@ impl Served {
     }
 
     async fn admin(&self) -> CertificateAuthorityClient<Channel> {
-        let admin = Issuer::admin_id(&trust_domain());
+        let admin = SpiffeId::admin(trust_domain());
         let own = self.setup.issuer.issue_own(admin, vec![], vec![], Duration::from_hours(1)).await.unwrap();
         CertificateAuthorityClient::new(self.channel(Some(own.for_tls().unwrap().1)))
     }

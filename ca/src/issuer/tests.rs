@@ -64,7 +64,7 @@ async fn strangers_never_reach_the_log() {
 async fn of_a_request_only_the_key_is_used() {
     let setup = TestAuthority::new();
     let mut params = rcgen::CertificateParams::new(vec!["admin.example".to_owned()]).unwrap();
-    let admin = Issuer::admin_id(&trust_domain()).to_string();
+    let admin = SpiffeId::admin(trust_domain()).to_string();
     params.subject_alt_names.push(rcgen::SanType::URI(admin.as_str().try_into().unwrap()));
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let csr = csr_of(&rcgen::KeyPair::generate().unwrap(), &params);
@@ -232,7 +232,7 @@ async fn openssl_accepts_what_we_issue() {
 #[tokio::test]
 async fn what_is_issued_is_a_credential_for_tls() {
     let setup = TestAuthority::new();
-    let admin = Issuer::admin_id(&trust_domain());
+    let admin = SpiffeId::admin(trust_domain());
     let credential = setup.issuer.issue_own(admin.clone(), vec![], vec![], Duration::from_hours(1)).await.unwrap();
     let (bundle, svid) = credential.for_tls().unwrap();
     assert_eq!((bundle.trust_domain(), svid.id()), (&trust_domain(), &admin));
@@ -404,7 +404,7 @@ async fn an_authority_is_replaced_by_itself() {
 #[tokio::test]
 async fn openssl_reads_our_revocation_lists() {
     let setup = TestAuthority::new();
-    let admin = Issuer::admin_id(&trust_domain());
+    let admin = SpiffeId::admin(trust_domain());
     let mut issued = Vec::new();
     for account in ["a", "b"] {
         let id = id("default", account);
