@@ -14,12 +14,7 @@ mod dashboard;
 mod dispatch;
 mod lagging_proxies;
 mod mesh_port;
-mod preface_timeout;
 mod raft_thread;
-mod request_body;
-mod workers;
-
-pub(crate) use workers::Http2Config;
 
 use std::{
     collections::BTreeSet,
@@ -32,14 +27,15 @@ use std::{
 use anyhow::{anyhow, bail};
 use dashboard::DashboardSite;
 use dispatch::Services;
+use net::{Http2Config, HttpServer, RequestLimits, Security};
 use server::{GrpcService, HttpAccess, HttpEndpoints, Member, PeerPort, member_ca_keys};
 use tasks::systemd::{self, NotifyState};
-use tls::{Policy, Security, web::ServerFiles};
+use tls::{Policy, web::ServerFiles};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use self::{mesh_port::MeshPort, raft_thread::RaftThread, request_body::RequestLimits};
+use self::{mesh_port::MeshPort, raft_thread::RaftThread};
 
 /// How long requests and streams may take to finish at a shutdown.
 const DRAIN: Duration = Duration::from_secs(5);
@@ -81,7 +77,7 @@ pub(crate) struct Settings {
 /// All limits of a server that have no flag of their own.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ServerLimits {
-    ports: tls::Limits,
+    ports: net::Limits,
     requests: RequestLimits,
     issuing: ca::Limits,
     control: control::Limits,
@@ -90,6 +86,11 @@ pub(crate) struct ServerLimits {
 }
 
 impl ServerLimits {
+    /// A port with these limits.
+    fn http_server(&self, security: Security) -> HttpServer {
+        HttpServer { limits: self.ports, request_limits: Some(self.requests), ..HttpServer::new(security) }
+    }
+
     pub(crate) fn sets(&mut self) -> [&mut dyn types::Limits; 6] {
         [
             &mut self.ports,
@@ -157,18 +158,9 @@ pub(crate) async fn run(settings: Settings, stop: CancellationToken) -> anyhow::
                 None => http,
             }
         });
-        listeners.spawn_fallible(
-            "client-listener",
-            workers::serve(
-                Services { http, ..services },
-                listener,
-                security,
-                None,
-                settings.http2,
-                settings.limits.clone(),
-                stop.clone(),
-            ),
-        );
+        let server = HttpServer { http2: settings.http2, ..settings.limits.http_server(security) };
+        listeners
+            .spawn_fallible("client-listener", server.serve(Services { http, ..services }, listener, stop.clone()));
     }
     if let Some(mesh) = mesh {
         listeners.spawn_fallible("mesh-port", mesh.serve(dashboard, stop.clone()));
@@ -217,7 +209,7 @@ fn serve_peers(member: &Member, ports: Vec<TcpListener>, raft_thread: &RaftThrea
         info!(address = %listener.local_addr()?, "peer port is open");
         let security = if proves_members { Security::Mesh(tls.clone()) } else { Security::Web(tls.clone()) };
         let services = Services::new(Some(GrpcService::uncounted(routes.clone())), None);
-        let serve = workers::serve_on_this_thread(services, listener, security, CancellationToken::new());
+        let serve = HttpServer::new(security).serve_on_this_thread(services, listener, CancellationToken::new());
         tasks.spawn_fallible("peer-listener", serve);
     }
     Ok(())

@@ -13,15 +13,15 @@ use arc_swap::ArcSwap;
 use tokio::{task::JoinHandle, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::Status;
+use xds::Workload;
 
 use crate::{
+    ads::{self, AwaitedHosts, Client, Snapshot, SnapshotBuilder},
     capture::{self, AppNetwork, Captured},
-    config::Workload,
     envoy,
     health::HealthChecker,
     http::MirrorBudget,
     identity::{Identity, IdentityError},
-    listener::OpenConnections,
     register::Registration,
     resolve::{Names, RequestedHosts, Resolver},
     servers::{Servers, keep_connected},
@@ -31,7 +31,6 @@ use crate::{
     upstream::ClusterBuilder,
     worker::{Shared, Workers},
     workload_api::Programs,
-    xds::{self, AwaitedHosts, Client, Snapshot, SnapshotBuilder},
 };
 
 /// How often idle upstream connections are closed, and those that the endpoint has closed.
@@ -51,7 +50,7 @@ pub enum ProxyError {
         source: io::Error,
     },
     /// The port of the admin server cannot be opened.
-    #[error("cannot listen on the admin address {address}: {}", tls::listen_error(.source))]
+    #[error("cannot listen on the admin address {address}: {}", net::listen_error(.source))]
     Admin {
         /// The address.
         address: SocketAddr,
@@ -103,7 +102,7 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyErr
         telemetry: telemetry.clone(),
         requested_hosts: RequestedHosts::new(resolver.clone(), clusters.clone(), config.limits.requested_hosts_max),
         credentials: credentials.clone(),
-        connections: OpenConnections::new(config.limits.client_connections()),
+        connections: net::ConnectionTable::new("connections-max", config.limits.client_connections()),
         limits: config.limits.clone(),
         mirrors: MirrorBudget::new(&config.limits),
         own_id,
@@ -156,7 +155,7 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyErr
     );
     let (from, telemetry, until) = (servers.clone(), shared.telemetry.clone(), end.clone());
     let mut renewal = tasks.spawn(async move { identity.renew(&from, &telemetry.gauges, until).await });
-    tasks.spawn(xds::keep_on_disk(dir, client.resources.clone(), end.clone()));
+    tasks.spawn(ads::keep_on_disk(dir, client.resources.clone(), end.clone()));
     tasks.spawn(sweep(shared.clone(), end.clone()));
     let accept = CancellationToken::new();
     let serving = tasks.spawn(client.run(links, accept.clone()));

@@ -11,13 +11,12 @@ use tokio::{runtime, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
+    ads::{AwaitedHosts, Snapshot},
     capture::Captured,
     http::MirrorBudget,
-    listener::OpenConnections,
     resolve::RequestedHosts,
     settings::Limits,
     telemetry::Telemetry,
-    xds::{AwaitedHosts, Snapshot},
 };
 
 /// The state that all workers share.
@@ -27,7 +26,7 @@ pub(crate) struct Shared {
     pub(crate) telemetry: Arc<Telemetry>,
     pub(crate) credentials: Credentials,
     /// Client connections of all listeners.
-    pub(crate) connections: Arc<OpenConnections>,
+    pub(crate) connections: Arc<net::ConnectionTable>,
     pub(crate) limits: Limits,
     pub(crate) mirrors: MirrorBudget,
     /// Hosts outside of the mesh.

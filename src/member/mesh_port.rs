@@ -11,10 +11,11 @@ use ca::{Authority, Issuer, KeyStore, Labels, RegistrationPolicy, ServerIdentity
 use client::Client;
 use control::{Cipher, CipherError, Control, LabelPolicy, OwnServer, ServerEntry};
 use federation::Federation;
+use net::{HttpServer, Security};
 use observe::DashboardAccess;
 use server::{CONTROL_PLANE_TXN_OPS_MAX, GrpcService, Member, MoreMetrics, workload_ca_keys};
 use tasks::{Supervisor, TaskGroup};
-use tls::{ClientAuth, Credentials, PeerInfo, Security};
+use tls::{ClientAuth, Credentials, PeerInfo};
 use tokio_util::sync::CancellationToken;
 use tonic::{
     Request, Status,
@@ -24,11 +25,10 @@ use tracing::info;
 use types::Revision;
 
 use super::{
-    Http2Config, ServerLimits, Settings, bind,
+    ServerLimits, Settings, bind,
     dashboard::DashboardSite,
     dispatch::Services,
     lagging_proxies::{all_proxies, lagging_proxies},
-    workers,
 };
 
 /// How long a stopping member waits until back ends have taken the last telemetry.
@@ -183,7 +183,7 @@ impl MeshPort {
             .add_service(for_callers(have_certificates, observe.spans().server()));
         let tls = tls::server_config(&credentials, ClientAuth::Optional, federation.clients(), tls::H2);
         info!(address = %listener.local_addr()?, trust_domain = %credentials.trust_domain(), "mesh port is open");
-        tasks.spawn("telemetry", observe.clone().run());
+        observe.start(&tasks);
         let issuer = Arc::clone(&identity.issuer);
         tasks.spawn_restarting("ca-rotation", move || {
             ca::keep_authorities(Arc::clone(&issuer), custody.clone(), Arc::clone(&lagging_proxies))
@@ -192,13 +192,10 @@ impl MeshPort {
         tasks.spawn("server-certificate", identity.renew(credentials));
         let [grpc, federated] = [routes, federation.routes_for_peers()].map(GrpcService::uncounted).map(Some);
         let services = Services { grpc, http: None, federated };
-        tasks.spawn("federation", federation.run());
-        let (security, http2) = (Security::Mesh(tls), Http2Config::default());
+        federation.start(&tasks);
+        let server = HttpServer { credentials: known, ..limits.http_server(Security::Mesh(tls)) };
         let listening = supervisor.group(stop.clone());
-        listening.spawn_fallible(
-            "mesh-listener",
-            workers::serve(services, listener, security, known, http2, limits, stop.clone()),
-        );
+        listening.spawn_fallible("mesh-listener", server.serve(services, listener, stop.clone()));
         stop.cancelled().await;
         // This ends all xDS streams, so that the connections can finish.
         control.shutdown().await;

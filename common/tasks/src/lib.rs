@@ -8,9 +8,11 @@
 //! - Tasks of one connection or one request are not supervised: their owner closes what they served.
 
 mod backoff;
+mod children;
 pub mod exit_with_parent;
 mod supervisor;
 pub mod systemd;
 
 pub use backoff::Backoff;
+pub use children::propagate_failure;
 pub use supervisor::{Supervisor, TaskFailure, TaskGroup};

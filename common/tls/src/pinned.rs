@@ -7,19 +7,18 @@ use std::{fmt, sync::Arc};
 
 use aws_lc_rs::digest::{SHA256, digest};
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, OtherError, RootCertStore, SignatureScheme,
+    CertificateError, ClientConfig, Error, OtherError, RootCertStore,
     client::{
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+        danger::{ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor,
     },
-    crypto::{verify_tls12_signature, verify_tls13_signature},
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::ParsedCertificate,
     version::TLS13,
 };
 use types::{Namespace, ServiceAccount};
 
-use crate::{PeerError, config, peer};
+use crate::{PeerError, config, peer, provider};
 
 /// The SHA-256 hash of an authority's certificate in DER. Printed in lower-case hexadecimal.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -33,21 +32,13 @@ impl AuthorityHash {
 
     /// Reads 64 hexadecimal digits.
     pub fn parse(text: &str) -> Option<Self> {
-        let nibble = |digit: u8| char::from(digit).to_digit(16).and_then(|nibble| u8::try_from(nibble).ok());
-        let mut hash = [0; 32];
-        if text.len() != 2 * hash.len() {
-            return None;
-        }
-        for (byte, pair) in hash.iter_mut().zip(text.as_bytes().chunks(2)) {
-            *byte = nibble(pair[0])? << 4 | nibble(pair[1])?;
-        }
-        Some(Self(hash))
+        const_hex::decode_to_array(text).ok().map(Self)
     }
 }
 
 impl fmt::Display for AuthorityHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&const_hex::encode(self.0))
     }
 }
 
@@ -65,7 +56,7 @@ pub fn pinned_client_config(
     account: ServiceAccount,
     alpn: &[&[u8]],
 ) -> Arc<ClientConfig> {
-    let builder = ClientConfig::builder_with_provider(config::provider())
+    let builder = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
         .expect("the provider has TLS 1.3 suites")
         .dangerous()
@@ -101,7 +92,7 @@ impl ServerCertVerifier for Pinned {
         let pinned = pinned.ok_or(Error::InvalidCertificate(CertificateError::UnknownIssuer))?;
         let mut anchor = RootCertStore::empty();
         anchor.add(pinned.clone())?;
-        let (parsed, algorithms) = (ParsedCertificate::try_from(leaf)?, config::provider());
+        let (parsed, algorithms) = (ParsedCertificate::try_from(leaf)?, provider());
         let algorithms = algorithms.signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&parsed, &anchor, &[], now, algorithms)?;
         let refused = |error| Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(error))));
@@ -109,27 +100,7 @@ impl ServerCertVerifier for Pinned {
         Ok(ServerCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &config::provider().signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &config::provider().signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        config::provider().signature_verification_algorithms.supported_schemes()
-    }
+    crate::verify_handshake_signatures!();
 }
 
 #[cfg(test)]

@@ -21,7 +21,6 @@ mod headers;
 mod http2;
 mod layers;
 mod mirror;
-pub(crate) mod normalize;
 mod replay;
 mod reply;
 mod report;
@@ -30,8 +29,7 @@ mod tunnel;
 
 pub(crate) use ask::ask;
 pub(crate) use body::{BodyError, ClientBody, RequestBody, ResponseBody};
-pub(crate) use connection::{Activity, Downstream, HttpConnection};
+pub(crate) use connection::{Downstream, HttpConnection};
 pub(crate) use handler::{handle, refuse};
 pub(crate) use mirror::MirrorBudget;
-pub(crate) use normalize::{Rules, normalize};
 pub(crate) use tunnel::{ExtendedConnect, Tunnel};

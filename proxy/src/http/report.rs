@@ -3,17 +3,17 @@
 use std::{sync::Arc, time::Instant};
 
 use http::{Extensions, HeaderMap, Method, Request, StatusCode, Uri, Version, header, request::Parts};
+use xds::{Audited, DryRun, Flags, HttpRecord, Record, is_grpc};
 
 use super::{
     body::Meter,
-    connection::{Active, HttpConnection},
+    connection::HttpConnection,
     exchange::AttemptStats,
     grpc_messages::GrpcMessages,
     headers::{X_REQUEST_ID, client_at_edge, client_behind_proxies},
 };
-use crate::{
-    config::{Audited, DryRun, Flags, HttpRecord, Record, is_grpc},
-    telemetry::{Measured, PeerLabelsId, RequestKey, RequestProtocol, SentSpans, TagsId, Telemetry, Trace, trace_of},
+use crate::telemetry::{
+    Measured, PeerLabelsId, RequestKey, RequestProtocol, SentSpans, TagsId, Telemetry, Trace, trace_of,
 };
 
 /// Collects the data of a request and records it when dropped, so that a request whose client disconnects is recorded
@@ -33,7 +33,7 @@ pub(crate) struct Report {
     bytes_tunnelled: u64,
     meter: Option<Arc<Meter>>,
     complete: bool,
-    _active: Active,
+    _active: net::Active,
     /// Only if a log, a trace or somebody who watches needs it.
     record: Option<Box<Record>>,
     trace: Option<Box<Trace>>,
@@ -41,7 +41,7 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    pub(crate) fn begin<B>(connection: &Arc<HttpConnection>, request: &Request<B>, active: Active) -> Self {
+    pub(crate) fn begin<B>(connection: &Arc<HttpConnection>, request: &Request<B>, active: net::Active) -> Self {
         let mut report = Self {
             connection: connection.clone(),
             started: Instant::now(),

@@ -3,28 +3,28 @@
 use std::{io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
-use tls::{LivePeer, Revocable};
+use net::{Revocable, Slot};
+use tls::LivePeer;
 use tokio::{
     net::{TcpListener, TcpStream},
     time::{sleep, timeout},
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use types::SpiffeId;
+use xds::{
+    Admission, ClientCertificate, ClientStart, ConnectionInfo, FilterChain, Notes, PeerLabels, TerminalFilter,
+    TransportProtocol,
+};
 
 use super::{
     Generation,
     captured::{self, Carries},
     detect::detect,
-    open_connections::Place,
     proxy_protocol,
     serve::Admitted,
 };
 use crate::{
     capture::Captured,
-    config::{
-        Admission, ClientCertificate, ClientStart, ConnectionInfo, FilterChain, Notes, PeerLabels, TerminalFilter,
-        TransportProtocol,
-    },
     http::{self, Downstream},
     upstream::Io,
     worker::Shared,
@@ -86,7 +86,7 @@ impl Accept {
         }
     }
 
-    async fn serve(&self, mut stream: TcpStream, mut address: SocketAddr, place: &Place) -> Result<(), Rejected> {
+    async fn serve(&self, mut stream: TcpStream, mut address: SocketAddr, place: &Slot) -> Result<(), Rejected> {
         stream.set_nodelay(true)?;
         let local = stream.local_addr()?;
         let generation = self.current.load_full();

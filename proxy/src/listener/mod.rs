@@ -14,7 +14,6 @@ mod accept;
 mod captured;
 mod current_secret;
 mod detect;
-mod open_connections;
 mod proxy_protocol;
 mod serve;
 mod tls_acceptor;
@@ -32,16 +31,17 @@ use socket2::{Domain, Socket, Type};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use xds::{DownstreamTls, ListenerConfig};
 
-pub(crate) use self::open_connections::OpenConnections;
 use self::tls_acceptor::tls_acceptor;
 use crate::{
-    config::{DownstreamTls, ListenerConfig},
     handover::Handover,
     settings::Config,
     telemetry::Part,
     worker::{Shared, Workers},
 };
+
+pub(crate) use self::open_connections::OpenConnections;
 
 /// Connections that the kernel queues for one worker.
 const BACKLOG: i32 = 1_024;
@@ -131,7 +131,7 @@ impl Listeners {
                         self.failed.remove(&config.name);
                         self.open.insert(config.name.clone(), listener);
                     }
-                    Err(error) => self.note_failure(config, tls::listen_error(&error), now),
+                    Err(error) => self.note_failure(config, net::listen_error(&error), now),
                 },
             }
         }

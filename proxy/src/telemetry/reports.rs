@@ -13,14 +13,14 @@ use futures_util::{Stream, stream};
 use proto::mesh::{AvoidedEndpoint, Party, ProxyReport, observe_client::ObserveClient};
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
+use xds::PeerLabels;
 
 use super::{Telemetry, edges::party};
 use crate::{
-    config::PeerLabels,
+    ads::node,
     servers::{Link, Links},
     settings::Config,
     worker::Shared,
-    xds::node,
 };
 
 /// Time between two reports.
@@ -73,7 +73,7 @@ impl Reporter {
                     tracing::debug!("the server is of an older release and takes no reports");
                     std::future::pending::<()>().await;
                 }
-                Err(status) => tracing::debug!(error = tls::call_error(&status), "reports to the server ended"),
+                Err(status) => tracing::debug!(error = net::call_error(&status), "reports to the server ended"),
                 Ok(_) => {}
             }
             tokio::time::sleep(INTERVAL).await;

@@ -12,8 +12,8 @@ use std::{
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme,
-    client::{danger::HandshakeSignatureValid, verify_server_name},
+    CertificateError, DistinguishedName, Error, ServerConfig,
+    client::verify_server_name,
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::{
         ClientHello, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier,
@@ -27,7 +27,7 @@ use super::{
     certificates::{CertificateFiles, Certificates},
     roots,
 };
-use crate::{CredentialsError, Policy, config, peer, pem};
+use crate::{CredentialsError, Policy, config, peer, pem, provider};
 
 /// How often, at most, the files are checked for changes.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -98,7 +98,7 @@ impl Loaded {
 }
 
 fn clients_of(ca: &Path, crl: Option<&Path>) -> Result<Arc<dyn ClientCertVerifier>, CredentialsError> {
-    let builder = WebPkiClientVerifier::builder_with_provider(roots(ca)?, config::provider());
+    let builder = WebPkiClientVerifier::builder_with_provider(roots(ca)?, provider());
     let builder = match crl {
         None => builder,
         // As in etcd: the list is checked for the clients' own certificates only, and need not cover every authority.
@@ -241,25 +241,5 @@ impl ClientCertVerifier for Clients {
         Ok(verified)
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.current()?.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.current()?.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        config::provider().signature_verification_algorithms.supported_schemes()
-    }
+    crate::verify_handshake_signatures!();
 }

@@ -2,7 +2,7 @@
 //!
 //! Owns: the paths below `/dashboard/` and `/v1/`.
 //! In:   HTTP requests of the client port.
-//! Out:  the files of the crate `dashboard`, and JSON as `control/dashboard/app/api.ts` describes it.
+//! Out:  the files of the crate `dashboard`, and JSON as [`types`] describes it.
 //!
 //! - An answer covers the whole mesh, and is used for a second, however many browsers ask.
 //! - Everything but the files and the metrics needs a session: see [`access`].
@@ -16,6 +16,7 @@ mod handlers;
 mod health;
 mod json;
 mod pages;
+mod peer;
 mod search;
 mod series;
 mod service_page;
@@ -39,12 +40,12 @@ use tower::ServiceExt;
 
 use self::{
     answers::Answers,
-    error::ApiError,
-    json::Document,
+    json::DocumentCache,
     view::{Time, View},
 };
 use crate::{Shared, metrics::OBJECTIVES};
 
+pub use peer::PeerDescription;
 pub(crate) use service_page::ServiceHealth;
 #[cfg(test)]
 pub(crate) use {
@@ -57,14 +58,13 @@ pub(crate) use {
 pub(crate) struct RecentAnswers {
     views: Answers<Time, Result<Arc<View>, Status>>,
     proxies: Answers<(), Arc<ProxiesResponse>>,
-    /// By path and query.
-    documents: Answers<String, Result<Document, ApiError>>,
+    documents: DocumentCache,
 }
 
 impl RecentAnswers {
     /// `max`: different questions in a second.
     pub(crate) fn new(max: usize) -> Self {
-        Self { views: Answers::new(max), proxies: Answers::new(1), documents: Answers::new(max) }
+        Self { views: Answers::new(max), proxies: Answers::new(1), documents: DocumentCache::new(max) }
     }
 }
 

@@ -3,14 +3,18 @@
 //! - `/mesh/objectives/NAMESPACE/NAME/hours/HOUR`: the requests of an hour of Unix time.
 //! - `/mesh/objectives/NAMESPACE/NAME/state`: what a [`Record`] has.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, iter::once};
 
-use client::{Client, ClientError, Delete, Get, Op, Txn};
-use control::ObjectiveSettings;
+use client::{Client, ClientError, Comparison, Delete, Get, Op};
+use control::{Goal, ObjectiveSettings};
 use serde::{Deserialize, Serialize};
 use types::KeyRange;
 
 use super::{goal::Counts, sums::Sums};
+
+const PREFIX: &str = "/mesh/objectives/";
+/// The most operations in one transaction.
+const TXN_OPS_MAX: usize = 100;
 
 /// The state of an objective, beside its counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,13 +43,16 @@ struct Hour {
     until: u64,
 }
 
-/// What the counts are of. Counts of something else are worth nothing.
+/// What the counts are of. Counts of something else are deleted, so this text must never change.
 pub(super) fn counted(settings: &ObjectiveSettings) -> String {
-    format!("{} {:?}", settings.host, settings.goal)
+    match settings.goal {
+        Goal::Availability => format!("{} availability", settings.host),
+        Goal::Latency(limit) => format!("{} latency {}us", settings.host, limit.as_micros()),
+    }
 }
 
 fn prefix((namespace, name): &(String, String)) -> String {
-    format!("/mesh/objectives/{namespace}/{name}/")
+    format!("{PREFIX}{namespace}/{name}/")
 }
 
 fn hour_key(id: &(String, String), hour: u64) -> String {
@@ -55,6 +62,7 @@ fn hour_key(id: &(String, String), hour: u64) -> String {
 /// Reads what is stored of an objective.
 pub(super) async fn read(
     store: &Client,
+    fence: &Comparison,
     id: &(String, String),
     settings: &ObjectiveSettings,
 ) -> Result<(Record, Sums), ClientError> {
@@ -75,28 +83,90 @@ pub(super) async fn read(
     if record.counted == wanted {
         return Ok((record, Sums::stored(hours, until)));
     }
-    store.delete(Delete::new(KeyRange::prefix(prefix(id)))).await?;
+    store.write_fenced(fence, vec![Op::Delete(Delete::new(KeyRange::prefix(prefix(id))))]).await?;
     Ok((Record { counted: wanted, ..Record::default() }, Sums::default()))
 }
 
 /// Writes the state and the changed hours, and removes those that are older than the window.
 pub(super) async fn write(
     store: &Client,
+    fence: &Comparison,
     id: &(String, String),
     record: &Record,
     sums: &mut Sums,
 ) -> Result<(), ClientError> {
     let text = |value: serde_json::Result<Vec<u8>>| value.expect("numbers and texts are written as JSON");
-    let mut txn = Txn::new().then(Op::put(format!("{}state", prefix(id)), text(serde_json::to_vec(record))));
+    let mut ops = vec![Op::put(format!("{}state", prefix(id)), text(serde_json::to_vec(record)))];
     for (hour, counts) in sums.unsaved() {
-        txn =
-            txn.then(Op::put(hour_key(id, hour), text(serde_json::to_vec(&Hour { counts, until: sums.open_from() }))));
+        ops.push(Op::put(hour_key(id, hour), text(serde_json::to_vec(&Hour { counts, until: sums.open_from() }))));
     }
     if let Some(first) = sums.first_hour() {
         let old = KeyRange::Between(hour_key(id, 0).into(), hour_key(id, first).into());
-        txn = txn.then(Op::Delete(Delete::new(old)));
+        ops.push(Op::Delete(Delete::new(old)));
     }
-    store.txn(txn).await?;
+    store.write_fenced(fence, ops).await?;
     sums.saved();
     Ok(())
+}
+
+/// Deletes what is stored of all objectives but `kept`.
+pub(super) async fn delete_others(
+    store: &Client,
+    fence: &Comparison,
+    kept: &[(String, String)],
+) -> Result<(), ClientError> {
+    for ranges in ranges_of_others(kept).chunks(TXN_OPS_MAX) {
+        store.write_fenced(fence, ranges.iter().cloned().map(Delete::new).map(Op::Delete).collect()).await?;
+    }
+    Ok(())
+}
+
+/// The gaps between the keys of `kept`. Deleting them needs no list of the keys, of which each objective has hundreds.
+fn ranges_of_others(kept: &[(String, String)]) -> Vec<KeyRange> {
+    // In ASCII, 0 follows the slash.
+    let end_of = |prefix: &str| format!("{}0", &prefix[..prefix.len() - 1]);
+    let mut prefixes: Vec<_> = kept.iter().map(prefix).collect();
+    prefixes.sort();
+    let starts = once(PREFIX.to_owned()).chain(prefixes.iter().map(|prefix| end_of(prefix)));
+    let ends = prefixes.iter().cloned().chain(once(end_of(PREFIX)));
+    starts.zip(ends).map(|(start, end)| KeyRange::Between(start.into(), end.into())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn the_stored_identity_is_spelled_out() {
+        let identity = |goal| {
+            counted(&ObjectiveSettings {
+                host: "orders".into(),
+                goal,
+                target: 0.99,
+                window: Duration::ZERO,
+                rollback: None,
+            })
+        };
+        assert_eq!(identity(Goal::Availability), "orders availability");
+        assert_eq!(identity(Goal::Latency(Duration::from_millis(300))), "orders latency 300000us");
+    }
+
+    #[test]
+    fn only_the_keys_of_deleted_objectives_are_deleted() {
+        let ranges = ranges_of_others(&["a", "a-b", "c"].map(|name| ("shop".to_owned(), name.to_owned())));
+        for (key, is_deleted) in [
+            ("/mesh/objectives/shop/a/state", false),
+            ("/mesh/objectives/shop/a-b/hours/0000000001", false),
+            ("/mesh/objectives/shop/c/state", false),
+            ("/mesh/objectives-member/1", false),
+            ("/mesh/objectives/other/a/state", true),
+            ("/mesh/objectives/shop/a0/state", true),
+            ("/mesh/objectives/shop/b/state", true),
+            ("/mesh/objectives/shop/d/state", true),
+        ] {
+            assert_eq!(ranges.iter().any(|range| range.contains(key.as_bytes())), is_deleted, "{key}");
+        }
+    }
 }

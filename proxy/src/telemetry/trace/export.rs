@@ -17,9 +17,10 @@ use tonic::{
     metadata::{AsciiMetadataKey, AsciiMetadataValue},
     transport::Channel,
 };
+use xds::SpanTarget;
 
 use super::span::Attributes;
-use crate::{config::SpanTarget, servers::Links, telemetry::Telemetry};
+use crate::{servers::Links, telemetry::Telemetry};
 
 /// Time for one call.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -52,7 +53,7 @@ impl Telemetry {
             match timeout(TIMEOUT, export(channel, target, message.clone())).await {
                 Ok(Ok(())) => return true,
                 Ok(Err(status)) if !is_temporary(&status) => {
-                    tracing::debug!(error = tls::call_error(&status), "the server refuses spans");
+                    tracing::debug!(error = net::call_error(&status), "the server refuses spans");
                     return false;
                 }
                 _ => sleep(PAUSE).await,

@@ -1,0 +1,314 @@
+//! Serves HTTP/1.1 and HTTP/2 on a listener, with one thread per core.
+//!
+//! Owns: the threads. Each has its own runtime and accepts connections from the shared socket.
+//!
+//! - A connection stays on the thread that accepted it. No work moves between cores.
+//! - The thread with the fewest connections accepts the next.
+//! - A connection ends with its client's certificate, so that a stream proves at any time who reads it. The client connects
+//!   again with its renewed certificate. After a revocation, the connection ends at once.
+
+mod preface_timeout;
+mod request_body;
+
+use std::{
+    convert::Infallible,
+    io,
+    net::TcpListener,
+    sync::Arc,
+    thread,
+    time::{Duration, SystemTime},
+};
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use http::{Request, Response};
+use hyper::service::Service;
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo, TokioTimer},
+    server::conn::auto,
+};
+use tls::{Credentials, LivePeer};
+use tokio::{
+    pin, runtime, select,
+    sync::oneshot,
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tracing::debug;
+
+pub use self::request_body::{BodyKind, ConnectionBudget, RequestBody, RequestLimits};
+use self::{preface_timeout::PrefaceTimeout, request_body::Budget};
+use crate::{
+    balance::{AcceptBalance, AcceptThread},
+    incoming::{Incoming, Limits, PortConnections, Security},
+    stream::Connection,
+};
+
+/// HTTP/2 flow control window of a connection.
+const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
+/// HTTP/2 flow control window of a stream.
+const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+/// Timeout for the first bytes of a connection, and for the headers of an HTTP/1.1 request.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
+/// HTTP/2 flow control window of a connection without a certificate, and of its streams.
+const STRANGER_WINDOW_BYTES: u32 = 64 << 10;
+/// How long the open requests may take after the client's certificate has expired.
+const LAST_REQUESTS: Duration = Duration::from_secs(5);
+/// The longest sleep. After it the clock is looked at again, since it may have been set.
+const CLOCK_CHECK: Duration = Duration::from_mins(1);
+
+/// HTTP/2 limits and keepalive of connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Http2Config {
+    /// Most concurrent streams on one connection.
+    pub streams_max: u32,
+    /// Interval of pings on an idle connection. `None`: no pings.
+    pub keepalive_interval: Option<Duration>,
+    /// A connection is closed if a ping is not answered for this long.
+    pub keepalive_timeout: Duration,
+}
+
+impl Default for Http2Config {
+    fn default() -> Self {
+        Self {
+            streams_max: 10_000,
+            keepalive_interval: Some(Duration::from_secs(30)),
+            keepalive_timeout: Duration::from_secs(20),
+        }
+    }
+}
+
+/// Chooses the service for each connection of an [`HttpServer`].
+pub trait Router: Clone + Send + 'static {
+    /// The body of responses.
+    type Body: http_body::Body<Data = Bytes, Error = tonic::Status> + Send + 'static;
+    /// Handles the requests of one connection.
+    type Service: Service<
+            Request<hyper::body::Incoming>,
+            Response = Response<Self::Body>,
+            Error = Infallible,
+            Future: Send + 'static,
+        > + Send
+        + 'static;
+
+    /// The router of one worker thread. Is called once on that thread, in its runtime.
+    #[must_use]
+    fn start_thread(self) -> Self;
+
+    /// `is_federated`: the client belongs to another trust domain. `budget`: for [`RequestBody::wrap`].
+    fn service(
+        &self,
+        connection: &Connection,
+        is_federated: bool,
+        budget: Option<Arc<ConnectionBudget>>,
+    ) -> Self::Service;
+}
+
+/// The settings of a port that serves HTTP.
+#[derive(Clone)]
+pub struct HttpServer {
+    /// Plain text or TLS.
+    pub security: Security,
+    /// Those of a port for the mesh. They tell which clients' certificates are revoked.
+    pub credentials: Option<Credentials>,
+    /// For authenticated connections.
+    pub http2: Http2Config,
+    /// The limits of connections.
+    pub limits: Limits,
+    /// The limits of unfinished requests. `None` if the clients are trusted.
+    pub request_limits: Option<RequestLimits>,
+}
+
+impl HttpServer {
+    /// A port with the default limits, for trusted clients.
+    pub fn new(security: Security) -> Self {
+        Self {
+            security,
+            credentials: None,
+            http2: Http2Config::default(),
+            limits: Limits::default(),
+            request_limits: None,
+        }
+    }
+
+    /// Serves on all cores until `stop`, then finishes the open connections.
+    ///
+    /// # Errors
+    /// If a thread cannot be started or panics, or the listener fails.
+    pub async fn serve(self, router: impl Router, listener: TcpListener, stop: CancellationToken) -> io::Result<()> {
+        let count = thread::available_parallelism().map_or(1, usize::from);
+        let balance = AcceptBalance::default();
+        let connections = PortConnections::new(&self.limits);
+        let budget = self.request_limits.map(Budget::new);
+        let mut workers = JoinSet::new();
+        for number in 0..count {
+            let worker = Worker {
+                server: self.clone(),
+                budget: budget.clone(),
+                thread: Some((balance.join(), connections.clone())),
+                stop: stop.clone(),
+            };
+            let router = router.clone();
+            let listener = listener.try_clone()?;
+            let (ended, outcome) = oneshot::channel();
+            let work = move || {
+                // The receiver is gone when the process is ending.
+                drop(ended.send(worker.run(router, listener)));
+            };
+            thread::Builder::new().name(format!("serve-{number}")).spawn(work)?;
+            workers.spawn(outcome);
+        }
+        while let Some(outcome) = workers.join_next().await {
+            outcome?.map_err(|_| io::Error::other("a worker thread panicked"))??;
+        }
+        Ok(())
+    }
+
+    /// Serves on the current runtime only, until `stop`.
+    ///
+    /// # Errors
+    /// If the listener fails.
+    pub async fn serve_on_this_thread(
+        self,
+        router: impl Router,
+        listener: TcpListener,
+        stop: CancellationToken,
+    ) -> io::Result<()> {
+        let budget = self.request_limits.map(Budget::new);
+        Worker { server: self, budget, thread: None, stop }.accept(router, listener).await
+    }
+}
+
+struct Worker {
+    server: HttpServer,
+    /// For requests that have not arrived completely. `None` if the callers are trusted.
+    budget: Option<Budget>,
+    /// What the threads share that accept from the same socket.
+    thread: Option<(AcceptThread, PortConnections)>,
+    stop: CancellationToken,
+}
+
+impl Worker {
+    fn run(self, router: impl Router, listener: TcpListener) -> io::Result<()> {
+        let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(async { self.accept(router.start_thread(), listener).await })
+    }
+
+    async fn accept<R: Router>(self, router: R, listener: TcpListener) -> io::Result<()> {
+        let HttpServer { security, credentials, http2, limits, .. } = self.server;
+        listener.set_nonblocking(true)?;
+        let incoming = Incoming::new(tokio::net::TcpListener::from_std(listener)?, security, limits);
+        let mut incoming = match self.thread {
+            Some((thread, connections)) => incoming.balanced(thread, connections),
+            None => incoming,
+        };
+        let (for_clients, for_strangers) = (protocols(http2), self.budget.as_ref().map(protocols_for_strangers));
+        let connections = TaskTracker::new();
+        while let Some(Some(accepted)) = self.stop.run_until_cancelled(incoming.next()).await {
+            let connection = accepted?;
+            let is_client = connection.is_client();
+            let budget = self.budget.as_ref().map(|budget| budget.connection(is_client));
+            let protocols = if is_client { &for_clients } else { for_strangers.as_ref().unwrap_or(&for_clients) };
+            let time_max = self.budget.as_ref().filter(|_| !is_client).map(Budget::stranger_time_max);
+            let peer = connection.peer();
+            let proven = credentials.as_ref().zip(peer.spiffe_id.as_ref());
+            let is_federated = proven.is_some_and(|(own, id)| *id.trust_domain() != own.trust_domain());
+            let service = router.service(&connection, is_federated, budget);
+            let live = proven.map(|(own, id)| own.live_peer_by(id.trust_domain(), peer.serial.unwrap_or_default()));
+            let until = Until { time_max, live, stop: self.stop.clone() };
+            let serving = serve_connection::<R>(connection, service, protocols.clone(), until);
+            connections.spawn(serving);
+        }
+        // From now on, the kernel refuses new connections.
+        drop(incoming);
+        connections.close();
+        connections.wait().await;
+        Ok(())
+    }
+}
+
+fn protocols(http2: Http2Config) -> auto::Builder<TokioExecutor> {
+    let mut protocols = auto::Builder::new(TokioExecutor::new());
+    protocols.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
+    protocols
+        .http2()
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(http2.streams_max)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .keep_alive_interval(http2.keepalive_interval)
+        .keep_alive_timeout(http2.keepalive_timeout);
+    protocols
+}
+
+/// HTTP/2 limits of a connection that has shown no certificate to a port that asks for one.
+fn protocols_for_strangers(budget: &Budget) -> auto::Builder<TokioExecutor> {
+    let mut protocols = protocols(Http2Config { streams_max: budget.stranger_streams_max(), ..Http2Config::default() });
+    protocols
+        .http2()
+        .initial_connection_window_size(STRANGER_WINDOW_BYTES)
+        .initial_stream_window_size(STRANGER_WINDOW_BYTES);
+    protocols
+}
+
+/// When a connection ends.
+struct Until {
+    /// How long it may last; `None`: until the client's certificate expires.
+    time_max: Option<Duration>,
+    /// The client, whose certificate may be revoked.
+    live: Option<LivePeer>,
+    /// The server stops. Open requests are finished.
+    stop: CancellationToken,
+}
+
+/// Serves one connection.
+async fn serve_connection<R: Router>(
+    mut connection: Connection,
+    service: R::Service,
+    protocols: auto::Builder<TokioExecutor>,
+    Until { time_max, live, stop }: Until,
+) {
+    let peer = connection.peer().clone();
+    let evicted = connection.evicted.take().expect("a connection is served once");
+    let time_is_up = async {
+        match time_max {
+            Some(time) => sleep(time).await,
+            None => expiry(peer.not_after).await,
+        }
+    };
+    let revoked = async {
+        match live {
+            Some(live) => live.revoked().await,
+            None => std::future::pending().await,
+        }
+    };
+    let io = TokioIo::new(PrefaceTimeout::new(connection, HEADER_TIMEOUT));
+    let served = protocols.serve_connection(io, service);
+    pin!(served);
+    let ended = select! {
+        ended = served.as_mut() => ended,
+        _ = evicted => return debug!(peer = %peer.addr, "connection evicted"),
+        () = revoked => return debug!(peer = %peer.addr, "connection closed, the client's certificate is revoked"),
+        () = time_is_up => {
+            served.as_mut().graceful_shutdown();
+            let finished = timeout(LAST_REQUESTS, served).await;
+            return debug!(peer = %peer.addr, finished = finished.is_ok(), "connection closed, its time is up");
+        }
+        () = stop.cancelled() => {
+            served.as_mut().graceful_shutdown();
+            served.await
+        }
+    };
+    if let Err(error) = ended {
+        debug!(peer = %peer.addr, %error, "connection failed");
+    }
+}
+
+/// Waits until a certificate expires; for ever without one.
+async fn expiry(not_after: Option<SystemTime>) {
+    let Some(not_after) = not_after else { return std::future::pending().await };
+    while let Ok(left) = not_after.duration_since(SystemTime::now()) {
+        sleep(left.min(CLOCK_CHECK)).await;
+    }
+}

@@ -1,0 +1,241 @@
+//! Accepts connections and does their TLS handshakes.
+//!
+//! Owns: the listening socket, the current handshakes, and the limits on both.
+//!
+//! - A slow or silent peer, or one that does not speak TLS, does not delay other connections.
+//! - A connection counts as unauthenticated until its client has shown a certificate, if the port asks for one. Those
+//!   connections have a [`ConnectionTable`] of their own, so they never keep an authenticated client out.
+//! - Errors of `accept` never end the listener.
+//! - Threads that share a socket are balanced: see [`crate::balance`].
+//! - Dropping the listener closes the socket and aborts its handshakes. Accepted connections stay open.
+
+use std::{
+    io,
+    net::SocketAddr,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use futures_util::Stream as AsyncStream;
+use rustls::ServerConfig;
+use tasks::Backoff;
+use tls::PeerInfo;
+use tokio::{
+    net::{TcpListener, TcpStream},
+    task::JoinSet,
+    time::{Sleep, sleep, timeout},
+};
+use tokio_rustls::TlsAcceptor;
+use tracing::{debug, warn};
+
+use crate::{
+    balance::{AcceptThread, CountedConnection},
+    connection_table::{ClientKey, ConnectionTable, Evicted, Slot},
+    stream::{Connection, Stream},
+};
+
+/// The pauses after `accept` has failed for lack of resources.
+const ACCEPT_RETRY: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(100));
+
+/// The transport security of a listener.
+#[derive(Clone)]
+pub enum Security {
+    /// Plain text.
+    Plain,
+    /// TLS inside the mesh, with a [`tls::server_config`]. Client certificates prove SPIFFE IDs.
+    Mesh(Arc<ServerConfig>),
+    /// TLS outside the mesh, with a [`tls::web::server_config`]. SPIFFE IDs in client certificates are ignored.
+    Web(Arc<ServerConfig>),
+}
+
+types::limits! {
+    /// Limits of one listener.
+    #[derive(Clone, Copy, Debug)]
+    pub struct Limits {
+        /// Open connections of a port. When there are more, an idle one is closed, or one of a host or identity with far more
+        /// connections than others.
+        pub connections_max: usize = 10_000,
+        /// Connections of a port that have not shown a certificate it asks for, and TLS handshakes. When there are more, an old
+        /// one of an address with many is closed.
+        pub strangers_max: usize = 1_000,
+        /// Time for a TLS handshake.
+        pub handshake_timeout: Duration = Duration::from_secs(5),
+    }
+}
+
+/// The open connections of a port. All threads that accept from its socket share them.
+#[derive(Clone, Debug)]
+pub(crate) struct PortConnections {
+    unauthenticated: Arc<ConnectionTable>,
+    clients: Arc<ConnectionTable>,
+}
+
+impl PortConnections {
+    pub(crate) fn new(limits: &Limits) -> Self {
+        Self {
+            unauthenticated: ConnectionTable::new("strangers-max", limits.strangers_max),
+            clients: ConnectionTable::new("connections-max", limits.connections_max),
+        }
+    }
+}
+
+/// An endless stream of connections after their handshake, for tonic's `serve_with_incoming_shutdown`.
+pub struct Incoming {
+    listener: TcpListener,
+    security: Security,
+    handshake_timeout: Duration,
+    connections: PortConnections,
+    /// Set if other threads accept from the same socket.
+    thread: Option<AcceptThread>,
+    handshakes: JoinSet<Option<Connection>>,
+    backoff: Backoff,
+    /// Set after `accept` has failed.
+    pause: Option<Pin<Box<Sleep>>>,
+}
+
+impl Incoming {
+    /// Binds `addr`.
+    pub async fn bind(addr: SocketAddr, security: Security, limits: Limits) -> io::Result<Self> {
+        Ok(Self::new(TcpListener::bind(addr).await?, security, limits))
+    }
+
+    /// Uses a socket that is already listening.
+    pub fn new(listener: TcpListener, security: Security, limits: Limits) -> Self {
+        Self {
+            listener,
+            security,
+            handshake_timeout: limits.handshake_timeout,
+            connections: PortConnections::new(&limits),
+            thread: None,
+            handshakes: JoinSet::new(),
+            backoff: ACCEPT_RETRY,
+            pause: None,
+        }
+    }
+
+    /// Shares the port's limits with other threads that accept from the same socket, and balances connections with them.
+    pub(crate) fn balanced(self, thread: AcceptThread, connections: PortConnections) -> Self {
+        Self { thread: Some(thread), connections, ..self }
+    }
+
+    /// The listening address, with the actual port if port 0 was requested.
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.listener.local_addr()
+    }
+
+    /// Waits for this thread's turn, then for a connection.
+    fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<Accepted> {
+        loop {
+            if let Some(pause) = &mut self.pause {
+                ready!(pause.as_mut().poll(cx));
+                self.pause = None;
+            }
+            if let Some(thread) = &self.thread {
+                ready!(thread.poll(cx));
+            }
+            match ready!(self.listener.poll_accept(cx)) {
+                Ok((socket, addr)) => {
+                    self.backoff.reset();
+                    if let Err(error) = socket.set_nodelay(true) {
+                        debug!(peer = %addr, %error, "cannot set TCP_NODELAY");
+                    }
+                    let counted = self.thread.as_ref().map(AcceptThread::count);
+                    return Poll::Ready(Accepted { socket, addr, counted });
+                }
+                Err(error) if is_of_one_connection(&error) => debug!(%error, "connection lost before it was accepted"),
+                Err(error) => {
+                    let pause = self.backoff.next_delay();
+                    warn!(%error, pause_ms = pause.as_millis(), "cannot accept connections, pausing");
+                    self.pause = Some(Box::pin(sleep(pause)));
+                }
+            }
+        }
+    }
+}
+
+impl AsyncStream for Incoming {
+    type Item = io::Result<Connection>;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = self.get_mut();
+        loop {
+            match this.handshakes.poll_join_next(cx) {
+                Poll::Ready(Some(Ok(Some(connection)))) => return Poll::Ready(Some(Ok(connection))),
+                Poll::Ready(Some(_failed)) => continue,
+                Poll::Ready(None) | Poll::Pending => {}
+            }
+            let accepted = ready!(this.poll_accept(cx));
+            let (config, in_mesh) = match &this.security {
+                Security::Plain => match accepted.plain(&this.connections) {
+                    Some(connection) => return Poll::Ready(Some(Ok(connection))),
+                    None => continue,
+                },
+                Security::Mesh(config) => (config, true),
+                Security::Web(config) => (config, false),
+            };
+            // The slot is taken here, so that a flood cannot queue more handshakes than the limit.
+            if let Some(slot) = this.connections.unauthenticated.enter(accepted.addr.ip()) {
+                let clients = this.connections.clients.clone();
+                this.handshakes.spawn(accepted.handshake(
+                    config.clone(),
+                    this.handshake_timeout,
+                    in_mesh,
+                    slot,
+                    clients,
+                ));
+            }
+        }
+    }
+}
+
+/// Whether an error concerns one connection only, and not the listener or the machine.
+fn is_of_one_connection(error: &io::Error) -> bool {
+    use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
+    matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset)
+}
+
+struct Accepted {
+    socket: TcpStream,
+    addr: SocketAddr,
+    counted: Option<CountedConnection>,
+}
+
+impl Accepted {
+    /// `None` if the port is full.
+    fn plain(self, connections: &PortConnections) -> Option<Connection> {
+        let slot = connections.clients.enter(self.addr.ip())?;
+        let peer = PeerInfo::without_certificate(self.addr);
+        Some(Connection::new(Stream::Left(self.socket), peer, true, slot, self.counted))
+    }
+
+    /// `slot`: among the unauthenticated connections. `None` if the handshake fails or the port is full.
+    async fn handshake(
+        self,
+        config: Arc<ServerConfig>,
+        deadline: Duration,
+        in_mesh: bool,
+        mut slot: (Slot, Evicted),
+        clients: Arc<ConnectionTable>,
+    ) -> Option<Connection> {
+        let Self { socket, addr, counted } = self;
+        let handshake = tokio::select! {
+            biased;
+            _ = &mut slot.1 => Err(io::Error::other("too many unauthenticated connections")),
+            done = timeout(deadline, TlsAcceptor::from(config).accept(socket)) => done.unwrap_or_else(|late| Err(late.into())),
+        };
+        let tls = handshake.inspect_err(|error| debug!(peer = %addr, %error, "TLS handshake failed")).ok()?;
+        let chain = tls.get_ref().1.peer_certificates().unwrap_or_default();
+        let peer = if in_mesh { PeerInfo::in_mesh(addr, chain) } else { PeerInfo::outside_mesh(addr, chain) };
+        let identity = peer.spiffe_id.as_ref().map(|id| id.to_string().into()).or_else(|| peer.common_name.clone());
+        let is_client = identity.is_some() || !in_mesh;
+        if is_client {
+            slot = clients.enter(identity.map_or_else(|| addr.ip().into(), ClientKey::Identity))?;
+        }
+        Some(Connection::new(Stream::Right(Box::new(tls)), peer, is_client, slot, counted))
+    }
+}
+
+#[cfg(test)]
+mod tests;

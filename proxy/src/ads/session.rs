@@ -1,0 +1,220 @@
+//! One delta ADS stream, from its first request to its end.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
+
+use futures_util::stream;
+use prost::Name;
+use proto::{
+    envoy::{
+        config::{core::v3::Node, route::v3::RouteConfiguration},
+        service::discovery::v3::{
+            DeltaDiscoveryRequest, DeltaDiscoveryResponse,
+            aggregated_discovery_service_client::AggregatedDiscoveryServiceClient,
+        },
+    },
+    google::rpc::Status as WireStatus,
+};
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+
+use super::{Client, NamedResource, RESOURCE_TYPES, ResourceType, node::node, on_demand::host_of_table};
+use crate::servers::Link;
+
+/// Requests that wait to be sent. If the server does not read this many, the stream ends.
+const REQUESTS_QUEUE: usize = 64;
+/// The error code of a NACK. Source: `google.rpc.Code.INVALID_ARGUMENT`.
+const INVALID_ARGUMENT: i32 = 3;
+/// Longest error text of a NACK, bytes.
+const REASON_BYTES_MAX: usize = 4_096;
+
+/// Why a stream ended. The next attempt may succeed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SessionEnd {
+    #[error("the connection to the server is lost")]
+    Lost,
+    #[error("{}", net::call_error(.0))]
+    Status(#[from] Status),
+    #[error("the server closed the stream")]
+    Closed,
+    #[error("the server does not read the proxy's requests")]
+    Stuck,
+}
+
+/// Runs one stream. `Ok` after `stop`.
+pub(super) async fn run(client: &mut Client, link: &Link, stop: &CancellationToken) -> Result<(), SessionEnd> {
+    let mut api = AggregatedDiscoveryServiceClient::new(link.channel.clone())
+        .max_decoding_message_size(client.shared.limits.xds_message_bytes_max);
+    let node = node(&client.config, client.config.address_towards(link.address));
+    let (requests, mut queue) = mpsc::channel(REQUESTS_QUEUE);
+    let mut session = Session { requests, node: Some(node), subscribed: HashMap::new(), awaits_hosts: false };
+    session.open(client)?;
+    let outgoing = stream::poll_fn(move |cx| queue.poll_recv(cx));
+    let opened = unless_lost(link, api.delta_aggregated_resources(outgoing));
+    let Some(opened) = client.apply_while(opened, stop).await else { return Ok(()) };
+    let mut responses = opened?.into_inner();
+    client.shared.telemetry.gauges.xds_connected.set(true);
+    tracing::info!("configuration stream open");
+    let shared = client.shared.clone();
+    loop {
+        let next = async {
+            tokio::select! {
+                response = unless_lost(link, responses.message()) => Some(response),
+                () = shared.awaited_hosts.added.notified(), if !session.awaits_hosts => None,
+            }
+        };
+        match client.apply_while(next, stop).await {
+            Some(Some(response)) => session.answer(client, response?.ok_or(SessionEnd::Closed)?)?,
+            Some(None) => session.ask_for_hosts(client)?,
+            None => return Ok(()),
+        }
+    }
+}
+
+async fn unless_lost<T>(link: &Link, work: impl Future<Output = Result<T, Status>>) -> Result<T, SessionEnd> {
+    tokio::select! {
+        done = work => Ok(done?),
+        () = link.lost.cancelled() => Err(SessionEnd::Lost),
+    }
+}
+
+struct Session {
+    requests: mpsc::Sender<DeltaDiscoveryRequest>,
+    /// Sent once, in the first request.
+    node: Option<Node>,
+    /// The subscribed names by type URL, for types that are subscribed to by name.
+    subscribed: HashMap<&'static str, HashSet<Arc<str>>>,
+    /// Whether a request for hosts is unanswered. Further hosts wait for the answer, and then share one request.
+    awaits_hosts: bool,
+}
+
+impl Session {
+    /// Sends the first requests, which say what the proxy has already.
+    fn open(&mut self, client: &mut Client) -> Result<(), SessionEnd> {
+        // The server has to know the loaded hosts first, or it would remove their clusters. New hosts come last, or their routes
+        // would arrive before their clusters: the calls that wait for them ask again.
+        client.builder.forget_unanswered_hosts();
+        client.shared.awaited_hosts.snapshot_replaced.notify_waiters();
+        if let Some(routes) = ResourceType::find(&RouteConfiguration::type_url())
+            && client.builder.hosts.tables().next().is_some()
+        {
+            self.subscribe_to(routes, client, false)?;
+        }
+        for resource_type in RESOURCE_TYPES.iter().filter(|known| known.names.is_none()) {
+            self.send(DeltaDiscoveryRequest {
+                type_url: resource_type.type_url.to_owned(),
+                initial_resource_versions: client.resources.versions(resource_type),
+                ..DeltaDiscoveryRequest::default()
+            })?;
+            self.subscribe(client, false)?;
+        }
+        Ok(())
+    }
+
+    /// Subscribes to the hosts that calls wait for.
+    fn ask_for_hosts(&mut self, client: &mut Client) -> Result<(), SessionEnd> {
+        for host in client.shared.awaited_hosts.take() {
+            self.awaits_hosts |= client.builder.hosts.add(&host);
+        }
+        self.subscribe(client, true)
+    }
+
+    fn send(&mut self, mut request: DeltaDiscoveryRequest) -> Result<(), SessionEnd> {
+        request.node = self.node.take();
+        self.requests.try_send(request).map_err(|_| SessionEnd::Stuck)
+    }
+
+    /// Applies a response, and acknowledges or rejects it.
+    fn answer(&mut self, client: &mut Client, response: DeltaDiscoveryResponse) -> Result<(), SessionEnd> {
+        let (type_url, nonce) = (response.type_url.clone(), response.nonce.clone());
+        self.awaits_hosts &= type_url != RouteConfiguration::type_url();
+        let refused = match ResourceType::find(&type_url) {
+            Some(resource_type) => accept(client, resource_type, response),
+            None => vec![format!("the proxy did not subscribe to type {type_url:?}")],
+        };
+        client.apply();
+        self.subscribe(client, true)?;
+        let error_detail = (!refused.is_empty()).then(|| {
+            let mut message = refused.join("; ");
+            message.truncate(message.floor_char_boundary(REASON_BYTES_MAX));
+            tracing::warn!(type_url, error = message, "resources refused");
+            WireStatus { code: INVALID_ARGUMENT, message, ..WireStatus::default() }
+        });
+        self.send(DeltaDiscoveryRequest {
+            type_url,
+            response_nonce: nonce,
+            error_detail,
+            ..DeltaDiscoveryRequest::default()
+        })
+    }
+
+    /// Subscribes to the names that accepted resources refer to, and unsubscribes from all others. `remove`: also drop
+    /// the resources of those others.
+    fn subscribe(&mut self, client: &mut Client, remove: bool) -> Result<(), SessionEnd> {
+        if remove {
+            client.builder.hosts.limit(client.shared.limits.loaded_hosts_max, &client.shared.snapshot.load());
+        }
+        RESOURCE_TYPES.iter().try_for_each(|resource_type| self.subscribe_to(resource_type, client, remove))
+    }
+
+    fn subscribe_to(
+        &mut self,
+        resource_type: &ResourceType,
+        client: &mut Client,
+        remove: bool,
+    ) -> Result<(), SessionEnd> {
+        let Some(names) = resource_type.names else { return Ok(()) };
+        let wanted = names(&client.builder);
+        let subscribed = self.subscribed.entry(resource_type.type_url).or_default();
+        let first = subscribed.is_empty();
+        let add: Vec<String> = wanted.difference(subscribed).map(ToString::to_string).collect();
+        let drop: Vec<String> = subscribed.difference(&wanted).map(ToString::to_string).collect();
+        *subscribed = wanted;
+        if add.is_empty() && drop.is_empty() {
+            return Ok(());
+        }
+        if remove {
+            for name in &drop {
+                client.remove(resource_type, name);
+            }
+        }
+        let mut versions = if first { client.resources.versions(resource_type) } else { HashMap::new() };
+        versions.retain(|name, _| subscribed.contains(name.as_str()));
+        self.send(DeltaDiscoveryRequest {
+            type_url: resource_type.type_url.to_owned(),
+            resource_names_subscribe: add,
+            resource_names_unsubscribe: drop,
+            initial_resource_versions: versions,
+            ..DeltaDiscoveryRequest::default()
+        })
+    }
+}
+
+/// Accepts the resources of a response one by one. Returns the refused ones with the reason.
+fn accept(client: &mut Client, resource_type: &'static ResourceType, response: DeltaDiscoveryResponse) -> Vec<String> {
+    let mut refused = Vec::new();
+    let gauges = &client.shared.telemetry.clone().gauges;
+    for wire in response.resources {
+        // A resource without content is a heartbeat.
+        let Some(any) = wire.resource else { continue };
+        // The table of a dropped host may have been on its way.
+        if host_of_table(&wire.name).is_some_and(|host| !client.builder.hosts.contains(host)) {
+            continue;
+        }
+        let name = wire.name.clone();
+        match client.accept(NamedResource { resource_type, name: wire.name, version: wire.version, any }) {
+            Ok(()) => gauges.xds_accepted.add(),
+            Err(error) => {
+                gauges.xds_rejected.add();
+                refused.push(format!("{name}: {error}"));
+            }
+        }
+    }
+    for name in response.removed_resources {
+        client.remove(resource_type, &name);
+    }
+    refused
+}
