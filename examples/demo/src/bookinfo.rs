@@ -20,7 +20,6 @@ use super::{
     command_lines::{self, DemoDir},
     examples::{self, Example, Folder},
     http::{Call, Client, HttpError, HttpResponse},
-    ports::Ports,
     process::CommandLine,
     processes::Processes,
     terminal::Terminal,
@@ -45,7 +44,7 @@ pub(crate) struct Bookinfo {
     client: Client,
     processes: Processes,
     /// Reserves the ports.
-    ports: Ports,
+    ports: net::FreePorts,
 }
 
 impl Bookinfo {
@@ -53,7 +52,7 @@ impl Bookinfo {
     ///
     /// `page`: address of the web page; port 0 for any free port. `cluster`: its name, if there are several.
     pub(crate) async fn prepare(root: &Path, page: SocketAddr, cluster: Option<&'static str>) -> anyhow::Result<Self> {
-        let mut ports = Ports::default();
+        let mut ports = net::FreePorts::default();
         let page = if page.port() == 0 { ports.pick()? } else { page };
         let taken = || format!("{page} is taken by another process: stop it, or give another --port");
         TcpListener::bind(page).await.with_context(taken)?;

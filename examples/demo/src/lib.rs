@@ -17,7 +17,6 @@ mod terminal;
 mod topology;
 
 mod command_lines;
-pub mod ports;
 mod process;
 mod tour;
 mod two_clusters;

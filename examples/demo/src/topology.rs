@@ -2,10 +2,7 @@
 
 use std::net::SocketAddr;
 
-use super::{
-    apps::{App, Version},
-    ports::Ports,
-};
+use super::apps::{App, Version};
 
 /// The names of the clusters of `--clusters 2`.
 pub(crate) const EAST: &str = "east";
@@ -93,7 +90,11 @@ pub(crate) struct Topology {
 
 impl Topology {
     /// Picks free ports for everything except the page.
-    pub(crate) fn pick(cluster: Option<&'static str>, page: SocketAddr, ports: &mut Ports) -> anyhow::Result<Self> {
+    pub(crate) fn pick(
+        cluster: Option<&'static str>,
+        page: SocketAddr,
+        ports: &mut net::FreePorts,
+    ) -> anyhow::Result<Self> {
         let mut pods = Vec::with_capacity(WORKLOADS.len());
         for workload in WORKLOADS {
             let (app, inbound) = (ports.pick()?, ports.pick()?);

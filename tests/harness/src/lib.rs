@@ -85,7 +85,7 @@ pub fn quick_or_long<T>(quick: T, long: T) -> T {
 
 /// A free port of 127.0.0.1 that no other test uses.
 pub fn free_port() -> SocketAddr {
-    static PORTS: LazyLock<Mutex<demo::ports::Ports>> = LazyLock::new(Mutex::default);
+    static PORTS: LazyLock<Mutex<net::FreePorts>> = LazyLock::new(Mutex::default);
     watchdog::arm();
     PORTS.lock().unwrap().pick().unwrap()
 }

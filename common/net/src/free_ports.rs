@@ -1,11 +1,13 @@
-//! Free ports of 127.0.0.1 for processes that are about to start. The end-to-end tests use them, too.
+//! Free ports of 127.0.0.1 for processes that are about to start, in the demo and in tests.
 //!
 //! - The ports are outside the kernel's ephemeral range, so that no outgoing connection takes one before its process does.
 //! - Ports are reserved in blocks, by listening on the first port of a block. So two demos never get the same port.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::{
+    io,
+    net::{Ipv4Addr, SocketAddr, TcpListener},
+};
 
-use anyhow::bail;
 use rand::RngExt;
 
 /// The first port. The kernel's ephemeral range starts at 32768 by default.
@@ -17,15 +19,18 @@ const ATTEMPTS_MAX: usize = 10_000;
 
 /// Picks free ports.
 #[derive(Debug, Default)]
-pub struct Ports {
+pub struct FreePorts {
     /// The first port of each reserved block.
     claims: Vec<TcpListener>,
     left: Vec<u16>,
 }
 
-impl Ports {
+impl FreePorts {
     /// A free address that was not returned before.
-    pub fn pick(&mut self) -> anyhow::Result<SocketAddr> {
+    ///
+    /// # Errors
+    /// All ports of the range are taken.
+    pub fn pick(&mut self) -> io::Result<SocketAddr> {
         for _ in 0..ATTEMPTS_MAX {
             match self.left.pop().map(loopback) {
                 Some(address) if TcpListener::bind(address).is_ok() => return Ok(address),
@@ -33,7 +38,7 @@ impl Ports {
                 None => self.claim(),
             }
         }
-        bail!("no free port from {FIRST} on 127.0.0.1")
+        Err(io::Error::new(io::ErrorKind::AddrInUse, format!("no free port from {FIRST} on 127.0.0.1")))
     }
 
     /// Reserves a random block, if it is free.
@@ -56,7 +61,7 @@ mod tests {
 
     #[test]
     fn ports_are_free_and_never_the_same() {
-        let mut ports = Ports::default();
+        let mut ports = FreePorts::default();
         // A process that another test forks inherits these sockets until it calls exec.
         let bind = |address| {
             let mut attempts = (0..200).map(|_| {
