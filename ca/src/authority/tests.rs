@@ -103,7 +103,7 @@ fn a_place_without_a_certificate_is_not_signed() {
 #[tokio::test]
 async fn what_another_key_is_to_sign_is_not_signed() {
     let (setup, other) = (TestAuthority::new(), TestAuthority::new());
-    let admin = SpiffeId::admin(trust_domain());
+    let admin = types::SpiffeId::admin(trust_domain());
     let issued = setup.issuer.issue_own(admin, vec![], vec![], Duration::from_hours(1)).await.unwrap();
     let stranger = Authority::open(&other.keys, setup.ledger.clone()).unwrap();
     assert!(matches!(stranger.sign(issued.certificate().record.entry_number), Err(SignError::NotOurKey)));
@@ -112,7 +112,7 @@ async fn what_another_key_is_to_sign_is_not_signed() {
 #[tokio::test]
 async fn keys_leave_no_trace() {
     let setup = TestAuthority::new();
-    let admin = SpiffeId::admin(trust_domain());
+    let admin = types::SpiffeId::admin(trust_domain());
     let issued = setup.issuer.issue_own(admin, vec![], vec![], Duration::from_hours(1)).await.unwrap();
     let authority = Authority::open(&setup.keys, setup.ledger.clone()).unwrap();
     let issuing = setup.keys.issuing_key().unwrap().to_pkcs8v1().unwrap();

@@ -41,8 +41,6 @@ use crate::{
     worker::{Shared, Workers},
 };
 
-pub(crate) use self::open_connections::OpenConnections;
-
 /// Connections that the kernel queues for one worker.
 const BACKLOG: i32 = 1_024;
 /// With its address, the name under which the sockets of a listener are handed over.
