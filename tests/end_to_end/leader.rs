@@ -3,10 +3,9 @@
 use std::{future::pending, time::Duration};
 
 use client::{Client, Code, Config, Delete, Get, Op};
+use harness::{Server, eventually};
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
-
-use crate::harness::{Server, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deposed_leaders_write_fails() {
