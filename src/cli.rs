@@ -1,7 +1,8 @@
 //! The command line: subcommands, flags, and how results and errors are printed.
 //!
-//! - `etcd/` has etcdctl's commands. `server/`, `proxy`, `cluster/`, `mesh/` and `identity/` are meshstore's own.
-//! - A command parses flags and prints results. The work itself is done by the public API of a crate.
+//! - `etcd/` has etcdctl's commands, which print by `output`. All others are meshstore's own, and print by `document`.
+//! - A command parses flags, calls crates and prints results. `server` wires its crates in `crate::member`, and `cluster
+//!   bootstrap` in `crate::bootstrap`. Commands also own their files: credentials, invitations and proofs.
 //! - Results go to standard output. Errors go to standard error, with a hint where one helps. Exit codes are etcdctl's.
 
 mod bool_flags;
@@ -9,6 +10,7 @@ mod bootstrap;
 mod cluster;
 mod connection;
 mod dashboard;
+mod document;
 mod duration;
 mod empty_values;
 mod etcd;
@@ -30,7 +32,8 @@ mod server;
 mod signals;
 mod token;
 
-use crate::{demo, run::Part};
+use crate::browser;
+use capture::Part;
 use clap::{
     CommandFactory, FromArgMatches, Parser,
     error::{ContextKind, ContextValue, ErrorKind},
@@ -168,7 +171,7 @@ fn print_parse_error(error: &clap::Error) -> ExitCode {
 
 async fn execute(cli: Cli) -> Result<(), Failure> {
     match cli.command {
-        Command::Demo(arguments) => demo::run(arguments).await.map_err(failed),
+        Command::Demo(arguments) => Ok(demo::run(arguments, browser::open).await?),
         Command::Server(arguments) => Box::pin(arguments.run()).await,
         Command::Run(arguments) => Box::pin(arguments.run()).await,
         Command::Invite(arguments) => arguments.run().await,
@@ -184,11 +187,6 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
         Command::Version => print_version(),
         Command::Completion { shell } => print_completion(shell),
     }
-}
-
-/// The failure for an error of a crate, with all its causes.
-fn failed(error: anyhow::Error) -> Failure {
-    error.into()
 }
 
 fn print_version() -> Result<(), Failure> {

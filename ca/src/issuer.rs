@@ -17,8 +17,10 @@ mod proving;
 mod rates;
 mod revocation;
 mod rotation;
+mod server_identity;
 mod tokens;
 mod trust;
+mod trust_feed;
 mod vouching;
 
 use std::{fmt, net::IpAddr, num::NonZero, sync::Arc, thread, time::Duration};
@@ -33,7 +35,9 @@ pub use ledger_clock::keep_ledger_time;
 pub(crate) use proving::Proof;
 pub use revocation::Revoked;
 pub use rotation::{AuthorityStatus, LaggingProxies, keep_authorities};
+pub use server_identity::{ServerIdentity, ServerIdentityError};
 pub use trust::Trust;
+pub use trust_feed::publish_trust;
 
 use self::rates::Rates;
 use crate::{
@@ -41,10 +45,9 @@ use crate::{
     csr::{self, CsrError},
     ledger::{
         Caller, CreateToken, EntryNumber, Genesis, Issue, Labels, LedgerAnswer, LedgerCommand, LedgerError, LedgerView,
-        Profile, Refusal, SERVER_ACCOUNT, SYSTEM_NAMESPACE, TrustedAuthority, WITH_LABELS, is_server,
+        Profile, Refusal, TrustedAuthority, WITH_LABELS, is_server,
     },
     log::{Log, LogError},
-    profile,
     time::Time,
     token::JoinToken,
 };
@@ -191,16 +194,6 @@ impl Issuer {
         self.genesis().map(|genesis| genesis.trust_domain)
     }
 
-    /// The identity of the cluster's administrator.
-    pub fn admin_id(trust_domain: &TrustDomain) -> SpiffeId {
-        system_id(trust_domain, "admin")
-    }
-
-    /// The identity of the cluster's servers.
-    pub fn server_id(trust_domain: &TrustDomain) -> SpiffeId {
-        system_id(trust_domain, SERVER_ACCOUNT)
-    }
-
     /// Issues a certificate to the bearer of a join token. `from`: the bearer's address; `csr`: PEM; `ttl`: the longest
     /// allowed if `None`.
     pub async fn join(
@@ -259,8 +252,7 @@ impl Issuer {
                 "{name:?} is no name of an administrator: use lower-case letters, digits and hyphens"
             ))
         })?;
-        let namespace = Namespace::parse(SYSTEM_NAMESPACE).expect("a DNS label");
-        let id = SpiffeId::new(self.trust_domain()?, namespace, account);
+        let id = SpiffeId::new(self.trust_domain()?, Namespace::system(), account);
         let caller = if self.log.release() >= WITH_LABELS { Caller::Administrator(by) } else { Caller::Admin };
         self.answer_csr(caller, id, csr, None).await
     }
@@ -340,7 +332,7 @@ impl Issuer {
         let authority = self.authority.clone();
         let leaf = self.compute(move || authority.sign(entry_number)).await??;
         let record = self.ledger.issued(entry_number)?.ok_or(SignError::NotIssued(entry_number))?;
-        let serial = profile::hex(&record.serial);
+        let serial = const_hex::encode(record.serial);
         info!(spiffe_id = %record.spiffe_id, serial, %entry_number, index = record.log_index, "certificate issued");
         let mut roots: Vec<_> = self.ledger.authorities()?;
         // The own one first.
@@ -416,12 +408,6 @@ impl fmt::Debug for Issuer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Issuer").field("authority", &self.authority).finish_non_exhaustive()
     }
-}
-
-fn system_id(trust_domain: &TrustDomain, account: &str) -> SpiffeId {
-    let namespace = Namespace::parse(SYSTEM_NAMESPACE).expect("a DNS label");
-    let account = ServiceAccount::parse(account).expect("a DNS label");
-    SpiffeId::new(trust_domain.clone(), namespace, account)
 }
 
 #[cfg(test)]

@@ -14,12 +14,12 @@ mod tap;
 mod top;
 mod watch;
 
-pub(crate) use render::{pretty, yaml};
 pub(crate) use status::proxy_name;
 
 use self::outcome::Outcome;
 use super::{
-    cluster::credential::{self, Renewal},
+    cluster::credential,
+    document::Output,
     failure::{Exit, Failure},
 };
 use client::{
@@ -33,7 +33,7 @@ use std::{
     time::Duration,
 };
 use tls::{Credentials, Expect};
-use types::{Namespace, Revision, ServiceAccount, SpiffeId, TrustDomain};
+use types::{Revision, SpiffeId, TrustDomain};
 
 /// The folder that 'meshstore cluster bootstrap' writes by default.
 pub(super) const CREDENTIALS: &str = "credentials";
@@ -56,12 +56,6 @@ pub(crate) struct Administration {
 /// The default address of the mesh port.
 pub(crate) fn default_mesh_address() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 15012))
-}
-
-/// The SPIFFE ID of all servers.
-pub(crate) fn server_id(trust_domain: TrustDomain) -> SpiffeId {
-    let namespace = Namespace::parse("meshstore-system").expect("a namespace");
-    SpiffeId::new(trust_domain, namespace, ServiceAccount::parse("server").expect("a service account"))
 }
 
 impl Administration {
@@ -114,10 +108,8 @@ impl Administration {
         let credentials = read_credentials(&folder)?;
         credential::check_end(&credentials, &folder)?;
         let client = self.client_with(&credentials)?;
-        match credential::renew_if_due(&client, &credentials, &folder).await {
-            Renewal::NotDue => Ok(client),
-            Renewal::Renewed => self.client_with(&read_credentials(&folder)?),
-        }
+        let is_renewed = credential::renew_if_due(&client, &credentials, &folder).await;
+        if is_renewed { self.client_with(&read_credentials(&folder)?) } else { Ok(client) }
     }
 
     /// Replaces the administrator's certificate and roots by those of the authority that issues now. Returns a client with them.
@@ -136,7 +128,7 @@ impl Administration {
 
     /// A client with these credentials.
     pub(crate) fn client_with(&self, credentials: &Credentials) -> Result<Client, Failure> {
-        let server = server_id(credentials.trust_domain());
+        let server = SpiffeId::server(credentials.trust_domain());
         let tls = tls::client_config(credentials, Expect::OneOf(vec![server]), tls::H2);
         let endpoints = self.mesh_endpoint.split(',').map(str::to_owned).collect();
         let mut config = Config { endpoints, tls: Some(tls), ..Config::default() };
@@ -264,19 +256,6 @@ pub(crate) struct DeleteArgs {
     namespace: String,
     #[command(flatten)]
     administration: Administration,
-}
-
-/// The formats of `--output`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Output {
-    /// Columns
-    Table,
-    /// More columns
-    Wide,
-    /// YAML, for 'meshstore mesh apply'
-    Yaml,
-    /// JSON
-    Json,
 }
 
 impl Mesh {

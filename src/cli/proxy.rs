@@ -9,8 +9,10 @@ use super::{
     signals,
     token::label,
 };
-use crate::{allocator, host_capture::Rules, upgrade::Upgrades};
+use crate::allocator;
+use capture::{Rules, Upgrades};
 use config::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, GATEWAY_PORT_NAME};
+use futures_util::future::OptionFuture;
 use proxy::{AccessLogTarget, Config, HealthCheck, InboundPort, JoinToken, Role, ServerAddress, TcpOutbound};
 use std::{
     collections::BTreeMap,
@@ -197,11 +199,11 @@ async fn serve(
             return Ok(());
         }
         ready.cancelled().await;
-        if let Some(rules) = rules {
-            upgrades.handover.open("capture rules", || rules.install())?;
+        let rules_lost = rules.map(|rules| rules.enforce(&upgrades.handover)).transpose()?;
+        tokio::select! {
+            () = upgrades.run() => Ok(()),
+            Some(error) = OptionFuture::from(rules_lost) => Err(error),
         }
-        upgrades.run().await;
-        std::io::Result::Ok(())
     });
     tokio::select! {
         ended = proxy::run(config, stop.clone()) => ended.map_err(failed),
@@ -226,7 +228,7 @@ impl SidecarArgs {
 
 /// Lets the server create the workload's Service, if there is none.
 pub(super) fn ask_for_service(labels: &mut BTreeMap<String, String>) {
-    labels.insert(Config::CREATE_SERVICE.to_owned(), "true".to_owned());
+    labels.insert(types::names::CREATE_SERVICE_LABEL.to_owned(), "true".to_owned());
 }
 
 /// The settings by which a proxy enters the mesh with these files.
@@ -273,7 +275,7 @@ impl ProxyArgs {
             namespace: self.namespace.unwrap_or(default.namespace),
             labels: BTreeMap::from_iter(self.labels),
             address: self.address,
-            state_dir: self.state_dir.unwrap_or_else(|| default_state_dir(&default.state_dir, &name)),
+            state_dir: self.state_dir.unwrap_or_else(|| default.state_dir.join(&name)),
             name,
             service_account,
             workload_api: self.workload_api,
@@ -307,12 +309,6 @@ fn default_name(account: &ServiceAccount, host: &str) -> String {
 /// This host's name; empty if it is unknown.
 fn host_name() -> String {
     fs::read_to_string("/proc/sys/kernel/hostname").or_else(|_| fs::read_to_string("/etc/hostname")).unwrap_or_default()
-}
-
-/// `FOLDER/NAME`. Releases up to 0.2 kept the files of a single proxy in the folder itself.
-fn default_state_dir(folder: &Path, name: &str) -> PathBuf {
-    let own = folder.join(name);
-    if !own.exists() && folder.join("identity.pem").exists() { folder.to_owned() } else { own }
 }
 
 /// Parses `NAME=BIND:PORT:APP_PORT[:PROTOCOL]`.

@@ -4,13 +4,12 @@
 
 use std::time::Duration;
 
+use harness::{eventually, quick_or_long};
 use rand::RngExt;
 
-use crate::{
-    harness::{eventually, quick_or_long},
-    run::{Run, random_pause},
-    strace::{self, has_strace},
-};
+use harness::strace::{self, has_strace};
+
+use crate::run::{Run, random_pause};
 
 const CYCLES_QUICK: u64 = 10;
 const CYCLES_LONG: u64 = 100;

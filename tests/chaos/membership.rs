@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use harness::{eventually, quick_or_long};
 use rand::RngExt;
 
+use harness::strace::SyncFault;
+
 use crate::{
-    harness::{eventually, quick_or_long},
     network::block,
     run::{Run, random_pause},
-    strace::SyncFault,
     volume::Volume,
 };
 

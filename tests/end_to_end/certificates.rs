@@ -4,10 +4,9 @@ mod kills;
 
 use std::{os::unix::fs::PermissionsExt, path::Path};
 
+use harness::{Mesh, eventually};
 use serde_json::Value;
 use tokio::process::Command;
-
-use crate::harness::{Mesh, eventually};
 
 async fn identity(mesh: &Mesh, words: &[&str]) -> String {
     mesh.command("identity", words).await.unwrap()
@@ -43,8 +42,8 @@ async fn an_outsider_can_verify_that_a_certificate_is_recorded() {
     // Without a server.
     let offline = ["--mesh-endpoint", "127.0.0.1:1", "--trust-bundle", &roots, "--proof", &proof];
     let verify = async |certificate: &str| {
-        let mut command = Command::new(crate::harness::MESHSTORE);
-        let output = command.args(["identity", "verify", certificate]).args(offline).output().await.unwrap();
+        let mut command = Command::new(harness::meshstore());
+        let output = harness::output(command.args(["identity", "verify", certificate]).args(offline)).await;
         (output.status.success(), String::from_utf8(output.stderr).unwrap())
     };
     assert_eq!(verify(&certificate).await, (true, String::new()));

@@ -27,9 +27,6 @@ mod envoy;
 mod etcdctl;
 mod federation;
 mod files;
-#[path = "../harness/mod.rs"]
-#[expect(dead_code, reason = "other test programs use the rest")]
-mod harness;
 mod hosts;
 mod http;
 mod identities_guide;
@@ -42,6 +39,7 @@ mod observe;
 mod run;
 mod samples;
 mod snapshot;
+mod tasks;
 mod telemetry;
 mod traces;
 mod watch;

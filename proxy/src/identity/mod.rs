@@ -28,7 +28,7 @@ use tasks::Backoff;
 use tls::{Credentials, CredentialsError, Svid, Validity};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tonic::Code;
-use types::{DateTime, SpiffeId};
+use types::SpiffeId;
 
 use self::request::Issued;
 use crate::{
@@ -349,7 +349,7 @@ impl Identity {
     async fn attempt(&self, servers: &Servers, key: &KeyPair, proof: Proof<'_>) -> Result<(), IdentityError> {
         let expected = self.id();
         let issued = request(servers, &expected, key, proof).await?;
-        let not_after = DateTime::from(issued.svid.validity().not_after).rfc3339();
+        let not_after = types::rfc3339(issued.svid.validity().not_after);
         self.trust.add(issued.root.as_bytes())?;
         self.credentials.replace_svid(&issued.svid)?;
         self.save(issued).await?;

@@ -9,7 +9,6 @@ use std::{sync::Arc, time::Duration};
 
 use raft::{ChangeError, Node};
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::{core::Core, identity::member_file::Identity};
@@ -17,30 +16,27 @@ use crate::{core::Core, identity::member_file::Identity};
 /// Pause between two tries, while there is no leader or this member has not received the log yet.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// Retries until the cluster has this member's data, or until `stop`.
-pub(crate) async fn run(core: Arc<Core>, identity: Identity, stop: CancellationToken) {
-    let announce_until_known = async {
-        let mut has_warned = false;
-        loop {
-            // The applied state may be older than the last change of this member's record.
-            let outcome = if core.confirm_read().await.is_ok() { announce(&core, &identity).await } else { Err(None) };
-            match outcome {
-                Ok(()) => return,
-                Err(Some(error @ ChangeError::NameTaken { .. })) => {
-                    // Set only here, once.
-                    let _set = core.name_refused.set(error);
-                    return;
-                }
-                Err(Some(error)) if !has_warned => {
-                    warn!(%error, "cannot update the name and addresses of this member, will try again");
-                    has_warned = true;
-                }
-                Err(_) => {}
+/// Retries until the cluster has this member's data.
+pub(crate) async fn run(core: Arc<Core>, identity: Identity) {
+    let mut has_warned = false;
+    loop {
+        // The applied state may be older than the last change of this member's record.
+        let outcome = if core.confirm_read().await.is_ok() { announce(&core, &identity).await } else { Err(None) };
+        match outcome {
+            Ok(()) => return,
+            Err(Some(error @ ChangeError::NameTaken { .. })) => {
+                // Set only here, once.
+                let _set = core.name_refused.set(error);
+                return;
             }
-            sleep(RETRY).await;
+            Err(Some(error)) if !has_warned => {
+                warn!(%error, "cannot update the name and addresses of this member, will try again");
+                has_warned = true;
+            }
+            Err(_) => {}
         }
-    };
-    stop.run_until_cancelled(announce_until_known).await;
+        sleep(RETRY).await;
+    }
 }
 
 /// Updates this member's record if it differs. The error is `None` if this member is not in the applied membership.

@@ -6,7 +6,6 @@ use std::{sync::Arc, time::Duration};
 
 use store::Command;
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::{auth::caller::Caller, core::Core};
@@ -14,20 +13,17 @@ use crate::{auth::caller::Caller, core::Core};
 /// Pause after a failure, and while another member leads.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// Deletes what is left while this member leads, until `stop`.
-pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
-    let settle = async {
-        loop {
-            core.view.lease_cleanup_needed().await;
-            if !core.raft.leadership().borrow().acting {
-                sleep(RETRY).await;
-                continue;
-            }
-            if let Err(error) = core.propose(&Command::CleanUpLeases, &Caller::ControlPlane, &core.config.store).await {
-                warn!(error = error.message(), "cannot delete the keys of a lease that has ended, will try again");
-                sleep(RETRY).await;
-            }
+/// Deletes what is left while this member leads.
+pub(crate) async fn run(core: Arc<Core>) {
+    loop {
+        core.view.lease_cleanup_needed().await;
+        if !core.raft.leadership().borrow().acting {
+            sleep(RETRY).await;
+            continue;
         }
-    };
-    stop.run_until_cancelled(settle).await;
+        if let Err(error) = core.propose(&Command::CleanUpLeases, &Caller::ControlPlane, &core.config.store).await {
+            warn!(error = error.message(), "cannot delete the keys of a lease that has ended, will try again");
+            sleep(RETRY).await;
+        }
+    }
 }

@@ -16,7 +16,6 @@ use ca::Time;
 use client::Client;
 use rcgen::{CertificateParams, KeyPair};
 use tls::{Credentials, Svid};
-use types::DateTime;
 
 use crate::cli::{
     failure::{Exit, Failure},
@@ -95,37 +94,31 @@ fn recovery(data_dir: &Path) -> Result<Credentials, Failure> {
     Credentials::new(roots, Some(svid)).map_err(|error| Failure::bad_args(format!("--data-dir: {error}")))
 }
 
-/// Whether the administrator's certificate was replaced.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Renewal {
-    NotDue,
-    Renewed,
-}
-
 /// Refuses an expired certificate, with which no server accepts a connection.
 pub(crate) fn check_end(credentials: &Credentials, folder: &Path) -> Result<(), Failure> {
     let end = credentials.svid().map(|svid| svid.validity().not_after);
     let Some(end) = end.filter(|end| *end <= SystemTime::now()) else { return Ok(()) };
-    let (file, end) = (folder.join("admin.crt"), DateTime::from(end).rfc3339());
+    let (file, end) = (folder.join("admin.crt"), types::rfc3339(end));
     let failure = Failure::bad_args(format!("the administrator's certificate in {} expired at {end}", file.display()));
     Err(failure.hint(
         "create another on the host of a running member: meshstore cluster credential create NAME --data-dir DIR",
     ))
 }
 
-/// Renews the certificate in `folder` after half of its lifetime. A failure is reported only if the certificate ends soon.
-pub(crate) async fn renew_if_due(client: &Client, credentials: &Credentials, folder: &Path) -> Renewal {
-    let Some(svid) = credentials.svid() else { return Renewal::NotDue };
+/// Renews the certificate in `folder` after half of its lifetime, and returns whether it did. A failure is reported only if the
+/// certificate expires soon.
+pub(crate) async fn renew_if_due(client: &Client, credentials: &Credentials, folder: &Path) -> bool {
+    let Some(svid) = credentials.svid() else { return false };
     let now = SystemTime::now();
     let end = svid.validity().not_after;
     if now < svid.validity().half_life() || now >= end {
-        return Renewal::NotDue;
+        return false;
     }
     match renew(client, &svid, folder).await {
-        Ok(()) => Renewal::Renewed,
+        Ok(()) => true,
         Err(failure) => {
             if end.duration_since(now).is_ok_and(|left| left < WARNING) {
-                let end = DateTime::from(end).rfc3339();
+                let end = types::rfc3339(end);
                 // Standard error may be closed.
                 drop(writeln!(
                     io::stderr(),
@@ -133,7 +126,7 @@ pub(crate) async fn renew_if_due(client: &Client, credentials: &Credentials, fol
                     failure.text
                 ));
             }
-            Renewal::NotDue
+            false
         }
     }
 }

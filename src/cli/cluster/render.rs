@@ -1,6 +1,6 @@
 //! Prints the members as a table, JSON or YAML.
 
-use std::{io::Write, time::Duration};
+use std::io::Write;
 
 use client::StatusResponse;
 use serde_json::{Value, json};
@@ -10,8 +10,8 @@ use super::{
     members::{Answer, Cluster, Report, Unreachable},
 };
 use crate::cli::{
+    document::Output,
     failure::Failure,
-    mesh::{Output, pretty, yaml},
     output::{size, table},
 };
 
@@ -19,19 +19,15 @@ use crate::cli::{
 const FAR_BEHIND: u64 = 10_000;
 
 pub(super) fn print(cluster: &Cluster, output: Output, out: &mut dyn Write) -> Result<(), Failure> {
-    match output {
-        Output::Json => pretty(&document(cluster), out),
-        Output::Yaml => yaml(&[document(cluster)], out),
-        Output::Table | Output::Wide => {
-            writeln!(out, "{}", summary(cluster))?;
-            let mut header = vec!["NAME", "ROLE", "HEALTH", "LAG", "VERSION", "DISK", "ROUND TRIP"];
-            if output == Output::Wide {
-                header.extend(["ID", "TERM", "INDEX", "PEER URLS", "CLIENT URLS"]);
-            }
-            let rows: Vec<_> = cluster.members.iter().map(|report| row(cluster, report, header.len())).collect();
-            Ok(table::columns(&header, &rows, out)?)
+    output.print(&document(cluster), out, |out| {
+        writeln!(out, "{}", summary(cluster))?;
+        let mut header = vec!["NAME", "ROLE", "HEALTH", "LAG", "VERSION", "DISK", "ROUND TRIP"];
+        if output == Output::Wide {
+            header.extend(["ID", "TERM", "INDEX", "PEER URLS", "CLIENT URLS"]);
         }
-    }
+        let rows: Vec<_> = cluster.members.iter().map(|report| row(cluster, report, header.len())).collect();
+        table::columns(&header, &rows, out)
+    })
 }
 
 /// One line: the voters that answer, and how many failures the cluster can still tolerate.
@@ -61,7 +57,7 @@ fn row(cluster: &Cluster, report: &Report, columns: usize) -> Vec<String> {
         lag(cluster, report).map_or_else(dash, |lag| lag.to_string()),
         version(cluster, report).unwrap_or_else(dash),
         known(|status| size(status.db_size_bytes)),
-        took.map_or_else(dash, milliseconds),
+        took.map_or_else(dash, types::rounded_duration),
         format!("{:x}", report.member.id),
         known(|status| status.raft_term.to_string()),
         known(|status| status.raft_index.to_string()),
@@ -80,10 +76,6 @@ fn version(cluster: &Cluster, report: &Report) -> Option<String> {
 
 fn dash() -> String {
     "-".to_owned()
-}
-
-fn milliseconds(span: Duration) -> String {
-    format!("{:.1} ms", span.as_secs_f64() * 1000.0)
 }
 
 fn role(cluster: &Cluster, report: &Report) -> &'static str {
@@ -167,6 +159,8 @@ fn member(cluster: &Cluster, report: &Report) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use std::collections::BTreeMap;
 
     use client::{Header, MemberInfo, Versions};

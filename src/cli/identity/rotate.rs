@@ -6,7 +6,6 @@ use std::{
     time::Duration,
 };
 
-use ca::Time;
 use client::{
     Client,
     ca::{AuthorityPhase, RotationStep, TrustedAuthority},
@@ -14,9 +13,11 @@ use client::{
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
+use super::text::moment;
 use crate::cli::{
+    document::Output,
     failure::Failure,
-    mesh::{Administration, Output, failed, pretty, yaml},
+    mesh::{Administration, failed},
     output::table::columns,
 };
 
@@ -114,34 +115,29 @@ async fn follow(mut client: Client, administration: &Administration, longest: Du
 }
 
 fn print(all: &[TrustedAuthority], output: Output, out: &mut dyn Write) -> Result<(), Failure> {
-    let document = || Value::Array(all.iter().map(document).collect());
-    match output {
-        Output::Yaml => yaml(&[document()], out),
-        Output::Json => pretty(&document(), out),
-        Output::Table | Output::Wide => {
-            let shown = if output == Output::Wide { usize::MAX } else { NAMES_SHOWN };
-            let rows = all.iter().map(|one| {
-                let waits = if one.waits_for_total > 0 { names(one, shown) } else { "-".to_owned() };
-                vec![
-                    short(&one.key).to_owned(),
-                    phase(one.phase()).to_owned(),
-                    time(one.since),
-                    time(one.not_after),
-                    waits,
-                ]
-            });
-            let header = ["AUTHORITY", "PHASE", "SINCE", "ENDS", "WAITS FOR"];
-            Ok(columns(&header, &rows.collect::<Vec<_>>(), out)?)
-        }
-    }
+    output.print(&all.iter().map(document).collect(), out, |out| {
+        let shown = if output == Output::Wide { usize::MAX } else { NAMES_SHOWN };
+        let rows = all.iter().map(|one| {
+            let waits = if one.waits_for_total > 0 { names(one, shown) } else { "-".to_owned() };
+            vec![
+                short(&one.key).to_owned(),
+                phase(one.phase()).to_owned(),
+                moment(one.since),
+                moment(one.not_after),
+                waits,
+            ]
+        });
+        let header = ["AUTHORITY", "PHASE", "SINCE", "ENDS", "WAITS FOR"];
+        columns(&header, &rows.collect::<Vec<_>>(), out)
+    })
 }
 
 fn document(one: &TrustedAuthority) -> Value {
     json!({
         "key": one.key,
         "phase": phase(one.phase()),
-        "since": time(one.since),
-        "notAfter": time(one.not_after),
+        "since": moment(one.since),
+        "notAfter": moment(one.not_after),
         "waitsFor": one.waits_for,
         "waitsForTotal": one.waits_for_total,
     })
@@ -171,8 +167,4 @@ fn names(one: &TrustedAuthority, shown: usize) -> String {
 
 fn short(key: &str) -> &str {
     key.get(..KEY_SHOWN).unwrap_or(key)
-}
-
-fn time(seconds: i64) -> String {
-    u64::try_from(seconds).ok().and_then(Time::new).map_or_else(|| "-".to_owned(), Time::rfc3339)
 }

@@ -2,12 +2,15 @@
 
 use std::io::{self, Write};
 
+use chrono::DateTime;
 use client::mesh::{LoggedRequest, Party, TapFilter, TapRequest};
 use serde_json::{Value, json};
-use types::DateTime;
 
 use super::{Administration, failed};
-use crate::cli::failure::{Exit, Failure};
+use crate::cli::{
+    document::{Output, yaml},
+    failure::{Exit, Failure},
+};
 
 /// Shows requests of the whole mesh as they end, with the reason of each refusal, until Ctrl-C
 #[derive(Debug, clap::Args)]
@@ -35,18 +38,10 @@ pub(crate) struct TapArgs {
     #[arg(long, value_name = "COUNT", default_value_t = 100)]
     rate: u32,
     /// Output format
-    #[arg(short, long, value_enum, default_value_t = Format::Table)]
-    output: Format,
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
     #[command(flatten)]
     administration: Administration,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Format {
-    /// A line for each request
-    Table,
-    /// A JSON object for each request
-    Json,
 }
 
 impl TapArgs {
@@ -70,8 +65,13 @@ impl TapArgs {
             let mut out = io::stdout().lock();
             for request in &message.requests {
                 match self.output {
-                    Format::Table => writeln!(out, "{}", line(request))?,
-                    Format::Json => writeln!(out, "{}", document(request))?,
+                    // One line for each request, as jq reads streams.
+                    Output::Json => writeln!(out, "{}", document(request))?,
+                    Output::Yaml => {
+                        writeln!(out, "---")?;
+                        yaml(&[document(request)], &mut out)?;
+                    }
+                    _ => writeln!(out, "{}", line(request))?,
                 }
             }
             out.flush()?;
@@ -114,9 +114,7 @@ fn line(request: &LoggedRequest) -> String {
 
 /// The time of day in UTC, with milliseconds.
 fn clock(micros: i64) -> String {
-    let micros = u64::try_from(micros).unwrap_or(0);
-    let DateTime { hour, minute, second, .. } = DateTime::from_unix(micros / 1_000_000);
-    format!("{hour:02}:{minute:02}:{second:02}.{:03}", micros / 1000 % 1000)
+    DateTime::from_timestamp_micros(micros).unwrap_or_default().format("%H:%M:%S%.3f").to_string()
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a time to print")]

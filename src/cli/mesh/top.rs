@@ -1,12 +1,15 @@
 //! `mesh top`: the services of the mesh, busiest first.
 
-use std::{io::Write, time::Duration};
+use std::{
+    io::{self, Write},
+    time::Duration,
+};
 
-use client::mesh::{ObserveRequest, ServiceState, ServicesResponse, Traffic};
+use client::mesh::{ServiceState, ServicesResponse, Traffic};
 use serde_json::{Value, json};
 
-use super::{Administration, failed, graph::milliseconds, pretty, status::member_problem, watch::Watch, yaml};
-use crate::cli::{duration, failure::Failure, output::table};
+use super::{Administration, failed, status::member_problem, watch::Watch};
+use crate::cli::{document::Output, failure::Failure, output::table};
 
 /// Shows the services of the mesh, busiest first: rate, success, latency and endpoints
 #[derive(Debug, clap::Args)]
@@ -15,35 +18,20 @@ use crate::cli::{duration, failure::Failure, output::table};
   meshstore mesh top --watch
   meshstore mesh top --since 1h -o json")]
 pub(crate) struct TopArgs {
-    /// Length of the time that is shown, up to 6h
-    #[arg(long, value_name = "TIME", default_value = "1m", value_parser = duration::parse)]
-    since: Duration,
     #[command(flatten)]
     watch: Watch,
     /// Output format
-    #[arg(short, long, value_enum, default_value_t = Format::Table)]
-    output: Format,
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
     #[command(flatten)]
     administration: Administration,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Format {
-    /// Columns
-    Table,
-    /// YAML
-    Yaml,
-    /// JSON
-    Json,
 }
 
 impl TopArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let client = self.administration.client().await?;
-        let seconds = u32::try_from(self.since.as_secs()).unwrap_or(u32::MAX);
-        let request = ObserveRequest { seconds, ..ObserveRequest::default() };
-        let show = async |out: &mut Vec<u8>| {
-            let mut response = client.mesh_services(request.clone()).await.map_err(failed)?;
+        let show = async |request, out: &mut Vec<u8>| {
+            let mut response = client.mesh_services(request).await.map_err(failed)?;
             response.services.sort_by_key(|service| std::cmp::Reverse(observe::requests(&counts(service))));
             print(&response, self.output, out)
         };
@@ -55,12 +43,11 @@ fn counts(service: &ServiceState) -> Traffic {
     service.traffic.clone().unwrap_or_default()
 }
 
-fn print(response: &ServicesResponse, format: Format, out: &mut dyn Write) -> Result<(), Failure> {
-    match format {
-        Format::Yaml => return yaml(&[document(response)], out),
-        Format::Json => return pretty(&document(response), out),
-        Format::Table => {}
-    }
+fn print(response: &ServicesResponse, output: Output, out: &mut dyn Write) -> Result<(), Failure> {
+    output.print(&document(response), out, |out| print_table(response, out))
+}
+
+fn print_table(response: &ServicesResponse, out: &mut dyn Write) -> io::Result<()> {
     if response.services.is_empty() {
         writeln!(out, "There is no service. 'meshstore mesh apply' creates some.")?;
     } else {
@@ -82,8 +69,8 @@ fn row(service: &ServiceState, seconds: f64) -> Vec<String> {
         service.health.clone(),
         format!("{:.1}", numbers.rate),
         or_none(numbers.success.map(|percent| format!("{percent:.1} %"))),
-        or_none(numbers.p50.map(milliseconds)),
-        or_none(numbers.p99.map(milliseconds)),
+        or_none(numbers.p50.map(types::rounded_duration)),
+        or_none(numbers.p99.map(types::rounded_duration)),
         service.endpoints.to_string(),
         if service.reason.is_empty() { "-".to_owned() } else { types::printable(&service.reason).into_owned() },
     ]
@@ -153,7 +140,7 @@ mod tests {
         let idle = ServiceState { name: "idle".into(), health: "idle".into(), ..ServiceState::default() };
         let response = ServicesResponse { services: vec![busy, idle], seconds: 10.0, ..ServicesResponse::default() };
         let mut out = Vec::new();
-        print(&response, Format::Table, &mut out).unwrap();
+        print(&response, Output::Table, &mut out).unwrap();
         let text = String::from_utf8(out).unwrap();
         let lines: Vec<Vec<_>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(lines[1][..10], ["default/orders", "degraded", "10.0", "98.0", "%", "0.8", "ms", "1.0", "ms", "3"]);

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use harness::Mesh;
 use net::Connector;
 use proto::{
     envoy::{
@@ -22,7 +23,7 @@ use tonic::{
 };
 
 use super::{RISE_MAX_BYTES, caller::memory};
-use crate::{envoy::obtain, harness::Mesh};
+use crate::envoy::obtain;
 
 /// A connection with a certificate of the account.
 async fn connect(mesh: &Mesh, account: &str) -> Channel {

@@ -1,0 +1,53 @@
+//! A client of the mesh API with the administrator's certificate, to apply configuration.
+
+use std::{net::SocketAddr, path::Path};
+
+use anyhow::{Context, bail};
+use client::{
+    Client, Config,
+    mesh::{ApplyRequest, GetRequest, Problem, Source},
+};
+use tls::{Credentials, Expect, H2};
+
+use super::topology::NAMESPACE;
+
+/// A client of the mesh API with the administrator's certificate.
+#[derive(Clone, Debug)]
+pub(crate) struct AdminClient {
+    client: Client,
+}
+
+impl AdminClient {
+    /// `credentials`: the folder written by `cluster bootstrap`; `mesh`: the server's mesh port. Connects on first use.
+    pub(crate) fn new(credentials: &Path, mesh: SocketAddr) -> anyhow::Result<Self> {
+        let file = |name| credentials.join(name);
+        let credentials = Credentials::from_files(&file("admin.crt"), &file("admin.key"), &file("ca.crt"))
+            .context("cannot read the administrator's certificate")?;
+        let server = types::SpiffeId::server(credentials.trust_domain());
+        let tls = tls::client_config(&credentials, Expect::OneOf(vec![server]), H2);
+        let config = Config { tls: Some(tls), ..Config::new([format!("https://{mesh}")]) };
+        Ok(Self { client: Client::connect(&config)? })
+    }
+
+    /// Whether the mesh API answers.
+    pub(crate) async fn is_ready(&self) -> bool {
+        let services = GetRequest { kind: "services".to_owned(), ..GetRequest::default() };
+        self.client.mesh_get(services).await.is_ok()
+    }
+
+    /// Applies all documents of a file in one transaction.
+    pub(crate) async fn apply(&self, name: &str, text: String) -> anyhow::Result<()> {
+        let source = Source { name: name.to_owned(), text };
+        let request = ApplyRequest { sources: vec![source], dry_run: false, default_namespace: NAMESPACE.to_owned() };
+        let response = self.client.mesh_apply(request).await.with_context(|| format!("cannot apply {name}"))?;
+        if !response.problems.is_empty() {
+            let problems: Vec<_> = response.problems.iter().map(describe).collect();
+            bail!("nothing was applied:\n{}", problems.join("\n"));
+        }
+        Ok(())
+    }
+}
+
+fn describe(problem: &Problem) -> String {
+    format!("{}:{}: {}: {} {}", problem.source, problem.line, problem.field, problem.message, problem.suggestion)
+}

@@ -1,0 +1,67 @@
+//! Calls from one app to another through the sidecar's outbound port, with `Host: SERVICE:9080`.
+
+use std::{net::SocketAddr, time::Duration};
+
+use http::{HeaderMap, StatusCode};
+use serde_json::Value;
+
+use crate::http::{Call, Client, HttpError};
+
+/// The port of every Bookinfo service.
+const SERVICE_PORT: u16 = 9080;
+
+/// Why a call failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum UpstreamError {
+    /// There was no response.
+    #[error(transparent)]
+    Http(#[from] HttpError),
+    /// The response had another status than 200.
+    #[error("status {0}")]
+    Status(StatusCode),
+    /// The response was not JSON.
+    #[error("not JSON: {0}")]
+    Json(#[from] serde_json::Error),
+}
+
+impl UpstreamError {
+    /// The status for the app's own response: that of the other service, else 504 after a timeout, else 503.
+    pub(super) fn status(&self) -> StatusCode {
+        match self {
+            Self::Status(status) => *status,
+            Self::Http(HttpError::Timeout(_)) => StatusCode::GATEWAY_TIMEOUT,
+            Self::Http(_) | Self::Json(_) => StatusCode::SERVICE_UNAVAILABLE,
+        }
+    }
+}
+
+/// Calls other services through the sidecar.
+#[derive(Clone, Debug)]
+pub(super) struct Upstream {
+    client: Client,
+    outbound: SocketAddr,
+}
+
+impl Upstream {
+    /// `outbound`: the sidecar's outbound HTTP port.
+    pub(super) fn new(outbound: SocketAddr) -> Self {
+        Self { client: Client::new(), outbound }
+    }
+
+    /// Gets JSON from `service`. Any status but 200 is an error.
+    pub(super) async fn json(
+        &self,
+        service: &str,
+        path: &str,
+        headers: HeaderMap,
+        deadline: Duration,
+    ) -> Result<Value, UpstreamError> {
+        let host = format!("{service}:{SERVICE_PORT}");
+        let call = Call { to: self.outbound, host: &host, path, headers, deadline };
+        let response = self.client.get(call).await?;
+        if response.status != StatusCode::OK {
+            return Err(UpstreamError::Status(response.status));
+        }
+        Ok(serde_json::from_slice(&response.body)?)
+    }
+}

@@ -1,0 +1,252 @@
+//! `meshstore demo`: runs Istio's Bookinfo sample on loopback. `--tour` sends traffic through it and checks the results.
+//!
+//! Owns: the demo's processes, its files, and its output.
+//!
+//! - All processes are this same binary. The demo uses only public command lines, the public API, and the files of
+//!   `examples/`.
+//! - No child process outlives the demo, however it ends: see [`tasks::exit_with_parent`].
+
+mod admin_client;
+mod apps;
+mod bookinfo;
+mod examples;
+mod http;
+mod light_traffic;
+mod processes;
+mod terminal;
+mod topology;
+
+mod command_lines;
+mod process;
+mod tour;
+mod two_clusters;
+
+use std::{
+    fs,
+    net::{Ipv4Addr, SocketAddr},
+    path::{Path, PathBuf},
+    time::Instant,
+};
+
+use anyhow::{Context, bail};
+use tokio::signal::unix::{SignalKind, signal};
+
+use self::{bookinfo::Bookinfo, terminal::Terminal};
+
+/// Runs a demo mesh on this machine: a server, a gateway, and Istio's Bookinfo services with their sidecars
+#[derive(Debug, clap::Args)]
+#[command(args_conflicts_with_subcommands = true)]
+#[command(
+    after_help = "Examples: serve the page until Ctrl-C; run the tour and exit; let one cluster fail over to another
+  meshstore demo
+  meshstore demo --tour --port 0
+  meshstore demo --clusters 2"
+)]
+pub struct Args {
+    #[command(subcommand)]
+    part: Option<Part>,
+    /// Port of the web page on 127.0.0.1; 0 for any free port
+    #[arg(long, default_value_t = 8080)]
+    port: u16,
+    /// Send traffic through the steps of the tour, print the results, and exit; exit code 1 if a step failed
+    #[arg(long)]
+    tour: bool,
+    /// With 2: federate two clusters, and kill the reviews of one under traffic
+    #[arg(long, value_name = "1|2", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=2))]
+    clusters: u8,
+    /// Do not open the dashboard in a browser
+    #[arg(long)]
+    no_open: bool,
+    /// Do not simulate visitors of the page
+    #[arg(long)]
+    no_visitors: bool,
+    /// New or empty folder for data, credentials and logs, which is kept [default: a temporary folder]
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// Shows the dashboard, unless `--no-open` is given.
+    #[arg(skip)]
+    open: Option<fn(&str)>,
+}
+
+/// Processes that the demo starts.
+#[derive(Debug, clap::Subcommand)]
+enum Part {
+    /// Runs one of the Bookinfo apps
+    #[command(hide = true)]
+    App(apps::Args),
+}
+
+/// Runs the demo, or one of its apps. `open` shows a URL in a browser.
+///
+/// # Errors
+/// If a process did not start or ended by itself, or a step of the tour failed.
+pub async fn run(args: Args, open: fn(&str)) -> anyhow::Result<()> {
+    match args.part {
+        Some(Part::App(app)) => apps::run(app).await,
+        None => demo(Args { open: Some(open).filter(|_| !args.no_open), ..args }).await,
+    }
+}
+
+async fn demo(args: Args) -> anyhow::Result<()> {
+    let terminal = Terminal::stdout();
+    let folder = Folder::open(args.dir.clone())?;
+    terminal.heading("meshstore demo: Bookinfo on loopback");
+    terminal.line(&format!("  files in {}", folder.path().display()));
+    let result = match args.clusters {
+        1 => one_cluster(folder.path(), terminal, &args).await,
+        _ => two_clusters::run(folder.path(), terminal, &args).await,
+    };
+    result.inspect_err(|_| folder.keep(terminal))
+}
+
+async fn one_cluster(root: &Path, terminal: Terminal, args: &Args) -> anyhow::Result<()> {
+    let page = SocketAddr::from((Ipv4Addr::LOCALHOST, args.port));
+    let mut bookinfo = Bookinfo::prepare(root, page, None).await?;
+
+    let result = tokio::select! {
+        result = show(&mut bookinfo, terminal, args) => result,
+        () = stop_signal()? => Ok(()),
+    };
+    let since = Instant::now();
+    let stopped = bookinfo.stop().await;
+    terminal.done("all processes stopped", since);
+    result.and(stopped)
+}
+
+/// Starts the mesh, then runs the tour or waits.
+async fn show(bookinfo: &mut Bookinfo, terminal: Terminal, args: &Args) -> anyhow::Result<()> {
+    bookinfo.start(terminal).await?;
+    if args.tour {
+        return tour::run(bookinfo, terminal).await;
+    }
+    print_dashboard(bookinfo, terminal, !args.no_visitors);
+    print_suggestions(bookinfo, terminal);
+    if let Some(open) = args.open {
+        open(&dashboard_url(bookinfo));
+    }
+    let page = bookinfo.topology.page;
+    let visitors =
+        async { if args.no_visitors { std::future::pending().await } else { light_traffic::visit(page).await } };
+    tokio::select! {
+        ended = visitors => ended,
+        ended = report_ends(bookinfo, terminal) => ended,
+    }
+}
+
+/// People may kill processes to see what the dashboard says. Only the server is needed.
+async fn report_ends(bookinfo: &mut Bookinfo, terminal: Terminal) -> anyhow::Result<()> {
+    loop {
+        let name = bookinfo.next_end().await?;
+        terminal.line(&format!("  {name} was stopped: look at the map"));
+    }
+}
+
+/// Completes on SIGTERM or Ctrl-C.
+fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    })
+}
+
+fn page_url(bookinfo: &Bookinfo) -> String {
+    format!("http://{}/productpage", bookinfo.topology.page)
+}
+
+fn dashboard_url(bookinfo: &Bookinfo) -> String {
+    format!("http://{}/dashboard/", bookinfo.topology.etcd)
+}
+
+fn print_dashboard(bookinfo: &Bookinfo, terminal: Terminal, has_visitors: bool) {
+    terminal.heading(&dashboard_url(bookinfo));
+    terminal.line("  The dashboard: who calls whom, how fast, and what fails.");
+    if has_visitors {
+        terminal.line("  Simulated visitors open the page below some times a second; --no-visitors leaves them out.");
+    }
+}
+
+/// Prints the page's address, and commands to try.
+fn print_suggestions(bookinfo: &Bookinfo, terminal: Terminal) {
+    let (topology, dir) = (&bookinfo.topology, &bookinfo.dir);
+    let flags = format!("--credentials {} --mesh-endpoint {}", dir.credentials().display(), topology.mesh);
+    let routes = dir.examples().join("routes");
+    terminal.heading(&page_url(bookinfo));
+    terminal.line("  Reload the page: the reviews have no stars (v1), black stars (v2) or red stars (v3).");
+    terminal.heading("Try");
+    for (what, command) in [
+        ("see who calls whom while you reload the page", format!("meshstore mesh graph --watch {flags}")),
+        ("route all requests to v1", format!("meshstore mesh apply -f {}/all-v1.yaml {flags}", routes.display())),
+        (
+            "route 10 % of the reviews to v3",
+            format!("meshstore mesh apply -f {}/reviews-90-10.yaml {flags}", routes.display()),
+        ),
+        (
+            "route user jason to v2: sign in as jason",
+            format!("meshstore mesh apply -f {}/reviews-jason-v2.yaml {flags}", routes.display()),
+        ),
+        (
+            "let the ratings fail for jason, who is one visitor in three, and find out why in the dashboard",
+            format!("meshstore mesh apply -f {}/ratings-abort.yaml {flags}", routes.display()),
+        ),
+        (
+            "delay the ratings for jason by two seconds",
+            format!("meshstore mesh apply -f {}/ratings-delay.yaml {flags}", routes.display()),
+        ),
+        (
+            "list the keys of the mesh in the store",
+            format!("etcdctl --endpoints {} get --prefix --keys-only /mesh/", topology.etcd),
+        ),
+    ] {
+        terminal.line(&format!("  {what}\n    {command}", what = terminal.bold(what)));
+    }
+    terminal.heading("Look");
+    terminal.line(&format!("  logs and access logs  {}", dir.logs().display()));
+    for pod in &topology.pods {
+        terminal.line(&format!("  {:<21} http://{}/metrics", format!("{} metrics", pod.workload.name()), pod.admin));
+    }
+    terminal.line("\n  Press Ctrl-C to stop.");
+}
+
+/// The folder of the demo's files.
+#[derive(Debug)]
+enum Folder {
+    /// Removed when dropped.
+    Temporary(tempfile::TempDir),
+    /// From `--dir`, kept.
+    Given(PathBuf),
+}
+
+impl Folder {
+    fn open(given: Option<PathBuf>) -> anyhow::Result<Self> {
+        let Some(path) = given else {
+            let folder = tempfile::Builder::new().prefix("meshstore-demo-").tempdir();
+            return Ok(Self::Temporary(folder.context("cannot create a temporary folder")?));
+        };
+        fs::create_dir_all(&path).with_context(|| format!("cannot create {}", path.display()))?;
+        let mut entries = fs::read_dir(&path).with_context(|| format!("cannot read {}", path.display()))?;
+        if entries.next().is_some() {
+            bail!("--dir: {} is not empty; give a new or empty folder", path.display());
+        }
+        Ok(Self::Given(path.canonicalize().with_context(|| format!("cannot read {}", path.display()))?))
+    }
+
+    fn path(&self) -> &Path {
+        match self {
+            Self::Temporary(folder) => folder.path(),
+            Self::Given(path) => path,
+        }
+    }
+
+    /// Keeps the files, to look into a failure.
+    fn keep(self, terminal: Terminal) {
+        let path = match self {
+            Self::Temporary(folder) => folder.keep(),
+            Self::Given(path) => path,
+        };
+        terminal.line(&format!("  files are kept in {}", path.display()));
+    }
+}

@@ -1,0 +1,98 @@
+//! All running processes of the demo.
+//!
+//! - If a process ends by itself, the tour fails at once, and prints the end of its log. The demo without a tour only needs the
+//!   server.
+//! - The first process is the server, which the others need. It stops last.
+
+use std::{future::Future, path::PathBuf, process::ExitStatus};
+
+use anyhow::{Context, anyhow};
+use futures_util::future::{join_all, select_all};
+
+use super::process::{CommandLine, Process};
+
+/// The running processes, in the order of their start.
+#[derive(Debug)]
+pub(crate) struct Processes {
+    logs: PathBuf,
+    processes: Vec<Process>,
+}
+
+impl Processes {
+    /// `logs`: the folder of the log files.
+    pub(crate) fn new(logs: PathBuf) -> Self {
+        Self { logs, processes: Vec::new() }
+    }
+
+    /// Starts a process.
+    pub(crate) fn start(&mut self, command: &CommandLine) -> anyhow::Result<()> {
+        self.processes.push(Process::start(command, &self.logs)?);
+        Ok(())
+    }
+
+    /// Runs `work`, and fails as soon as a process ends by itself.
+    pub(crate) async fn watch<T>(&mut self, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+        tokio::select! {
+            done = work => done,
+            (index, status) = self.first_end() => Err(self.report(index, status)),
+        }
+    }
+
+    /// Waits until a process other than the server ends by itself. Returns its name, and forgets it.
+    ///
+    /// # Errors
+    /// If the server ended.
+    pub(crate) async fn next_end(&mut self) -> anyhow::Result<String> {
+        match self.first_end().await {
+            (0, status) => Err(self.report(0, status)),
+            (index, _) => Ok(self.processes.remove(index).name().to_owned()),
+        }
+    }
+
+    /// The place of the first process that ends, and how it ended. Cancel safe.
+    async fn first_end(&mut self) -> (usize, anyhow::Result<ExitStatus>) {
+        if self.processes.is_empty() {
+            return std::future::pending().await;
+        }
+        let ends = self.processes.iter_mut().map(|process| Box::pin(process.ended()));
+        let (status, index, _) = select_all(ends).await;
+        (index, status)
+    }
+
+    fn report(&self, index: usize, status: anyhow::Result<ExitStatus>) -> anyhow::Error {
+        let process = &self.processes[index];
+        let log = process.log_tail();
+        status.map_or_else(
+            |error| error,
+            |status| anyhow!("{} stopped unexpectedly ({status}). The end of its log:\n{log}", process.name()),
+        )
+    }
+
+    /// Kills a process with SIGKILL, and forgets it.
+    pub(crate) async fn kill(&mut self, name: &str) -> anyhow::Result<()> {
+        let index = self.processes.iter().position(|process| process.name() == name);
+        self.processes.remove(index.with_context(|| format!("{name} is not running"))?).kill().await
+    }
+
+    /// Kills the first process with SIGKILL, like a crash.
+    pub(crate) async fn kill_first(&mut self) -> anyhow::Result<()> {
+        self.processes.first_mut().context("no process is running")?.kill().await
+    }
+
+    /// Restarts the first process after [`Self::kill_first`].
+    pub(crate) fn restart_first(&mut self, command: &CommandLine) -> anyhow::Result<()> {
+        let first = self.processes.first_mut().context("no process is running")?;
+        *first = Process::start(command, &self.logs)?;
+        Ok(())
+    }
+
+    /// Stops all processes. Returns the first error, after it has tried all.
+    pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
+        let Some((first, others)) = self.processes.split_first_mut() else {
+            return Ok(());
+        };
+        let stopped = join_all(others.iter_mut().map(Process::stop)).await;
+        let first = first.stop().await;
+        stopped.into_iter().collect::<anyhow::Result<()>>().and(first)
+    }
+}

@@ -1,0 +1,35 @@
+//! Checks that workloads refuse callers whom no policy allows.
+
+use http::StatusCode;
+
+use super::{propagation::Probe, report::Row};
+use crate::{
+    apps::{App, Version},
+    bookinfo::Bookinfo,
+    http::Client,
+    topology::NAMESPACE,
+};
+
+/// Ratings accepts reviews, and refuses productpage.
+pub(super) async fn stranger_refused(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
+    let ask = async |app| {
+        let pod = bookinfo.topology.pod(app, Version::V1);
+        let probe = Probe { pod, host: "ratings:9080", path: "/ratings/0", user: None, client: Client::new() };
+        probe.send().await
+    };
+    let (allowed, refused) = (ask(App::Reviews).await?, ask(App::Productpage).await?);
+    let from = format!("{NAMESPACE}/bookinfo-{}", App::Productpage.name());
+    let reason = bookinfo.reason(&["--from", &from, "--to", "ratings", "GET /ratings/0"]).await?;
+    Ok(Row {
+        step: "ratings called by productpage",
+        expected: "refused by policy; reviews may call it".to_owned(),
+        measured: format!(
+            "productpage: {} {} ({reason}); reviews: {}",
+            refused.status.as_u16(),
+            refused.text(),
+            allowed.status
+        ),
+        effect: None,
+        passed: !reason.is_empty() && refused.status == StatusCode::FORBIDDEN && allowed.status == StatusCode::OK,
+    })
+}

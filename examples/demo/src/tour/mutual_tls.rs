@@ -1,0 +1,129 @@
+//! Checks mutual TLS: the identities of all callers, and that plain text is refused.
+
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+
+use anyhow::{Context, ensure};
+use http::{HeaderMap, StatusCode};
+
+use super::{
+    metrics::{self, Sample},
+    report::Row,
+};
+use crate::{
+    apps::App,
+    bookinfo::Bookinfo,
+    http::{Call, Client, HttpError},
+    topology::{GATEWAY, Pod, spiffe_id},
+};
+
+const DEADLINE: Duration = Duration::from_secs(5);
+const REQUESTS: &str = "istio_requests_total";
+
+/// Checks that every sidecar was only called by mutual TLS, and by the expected identity.
+pub(super) async fn identities(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
+    let client = Client::new();
+    let (mut right, mut wrong) = (BTreeMap::<String, f64>::new(), Vec::new());
+    for pod in &bookinfo.topology.pods {
+        let expected = Hop::expected(pod);
+        let received = received(&client, pod.admin).await?;
+        if !received.iter().any(|(hop, _)| *hop == expected) {
+            wrong.push(format!("{} received no requests from {:?}", pod.workload.name(), expected.source));
+        }
+        for (hop, count) in received {
+            if hop == expected {
+                *right.entry(hop.accounts()).or_default() += count;
+            } else {
+                wrong.push(format!("{count} requests {hop}"));
+            }
+        }
+    }
+    let right: Vec<_> = right.into_iter().map(|(accounts, count)| format!("{accounts} {count}")).collect();
+    Ok(Row {
+        step: "mutual TLS on every hop",
+        expected: "sidecars are called by mutual TLS only, and by the expected SPIFFE ID only".to_owned(),
+        measured: if wrong.is_empty() { right.join(", ") } else { wrong.join("; ") },
+        effect: None,
+        passed: wrong.is_empty(),
+    })
+}
+
+/// A connection between two workloads, as the called sidecar reports it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Hop {
+    security: String,
+    source: String,
+    destination: String,
+}
+
+impl Hop {
+    /// The expected caller: gateway → productpage → details and reviews, reviews → ratings.
+    fn expected(pod: &Pod) -> Self {
+        let caller = match pod.workload.app {
+            App::Productpage => GATEWAY.to_owned(),
+            App::Details | App::Reviews => format!("bookinfo-{}", App::Productpage.name()),
+            App::Ratings => format!("bookinfo-{}", App::Reviews.name()),
+        };
+        Self {
+            security: "mutual_tls".to_owned(),
+            source: spiffe_id(&caller),
+            destination: spiffe_id(&pod.workload.service_account()),
+        }
+    }
+
+    /// The two service accounts, short.
+    fn accounts(&self) -> String {
+        let account = |id: &str| id.rsplit('/').next().unwrap_or_default().trim_start_matches("bookinfo-").to_owned();
+        format!("{} to {}", account(&self.source), account(&self.destination))
+    }
+
+    fn reported(sample: &Sample) -> Self {
+        let label = |name| sample.label(name).to_owned();
+        Self {
+            security: label("connection_security_policy"),
+            source: label("source_principal"),
+            destination: label("destination_principal"),
+        }
+    }
+}
+
+impl std::fmt::Display for Hop {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "from {:?} to {:?} by {:?}", self.source, self.destination, self.security)
+    }
+}
+
+/// The requests that a sidecar received, by caller. `admin`: its admin port.
+async fn received(client: &Client, admin: SocketAddr) -> anyhow::Result<Vec<(Hop, f64)>> {
+    let host = admin.to_string();
+    let call = Call { to: admin, host: &host, path: "/metrics", headers: HeaderMap::new(), deadline: DEADLINE };
+    let response = client.get(call).await.with_context(|| format!("cannot read the metrics of {admin}"))?;
+    ensure!(response.status == StatusCode::OK, "{admin}/metrics has status {}", response.status);
+    let samples = metrics::samples(&response.text(), REQUESTS);
+    let received = samples.iter().filter(|sample| sample.label("reporter") == "destination" && sample.value > 0.0);
+    Ok(received.map(|sample| (Hop::reported(sample), sample.value)).collect())
+}
+
+/// Checks that sidecars refuse requests without TLS.
+pub(super) async fn plain_text_refused(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
+    let client = Client::new();
+    let mut answered = Vec::new();
+    for pod in &bookinfo.topology.pods {
+        let host = pod.inbound.to_string();
+        let call =
+            Call { to: pod.inbound, host: &host, path: "/health", headers: HeaderMap::new(), deadline: DEADLINE };
+        let outcome = match client.get(call).await {
+            Err(HttpError::Connection(_)) => continue,
+            Err(error) => error.to_string(),
+            Ok(response) => format!("answered {}", response.status),
+        };
+        answered.push(format!("{}: {outcome}", pod.workload.name()));
+    }
+    let pods = bookinfo.topology.pods.len();
+    Ok(Row {
+        step: "plain text to a sidecar",
+        expected: format!("refused by all {pods}"),
+        measured: if answered.is_empty() { format!("refused by all {pods}") } else { answered.join("; ") },
+        effect: None,
+        passed: answered.is_empty(),
+    })
+}

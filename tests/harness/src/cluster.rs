@@ -1,0 +1,368 @@
+//! A cluster of several members, each a process with its own data directory.
+
+use std::{
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    path::{Path, PathBuf},
+};
+
+use client::{Client, Config};
+use serde_json::Value;
+use tempfile::TempDir;
+use tokio::process::Command;
+use types::Release;
+
+use super::{Process, eventually, free_port, listening, meshstore};
+
+/// The flag with which a member starts after `cluster bootstrap` or `cluster join`.
+const EXISTING: &str = "--initial-cluster-state=existing";
+
+/// The members, in the order in which they were added. A member is known by its index.
+pub struct Cluster {
+    members: Vec<Member>,
+    folder: TempDir,
+}
+
+/// One member: its process, data directory and addresses.
+pub struct Member {
+    pub name: String,
+    process: Option<Process>,
+    /// Number of starts.
+    starts: usize,
+    pub data: PathBuf,
+    pub etcd: SocketAddr,
+    pub peer: SocketAddr,
+    pub mesh: SocketAddr,
+    flags: Vec<String>,
+    /// The member runs as the previous release.
+    pub is_previous_release: bool,
+}
+
+impl Member {
+    /// A member on free ports. Its data directory does not exist yet.
+    fn new(folder: &Path, name: &str, flags: &[String]) -> Self {
+        let (etcd, peer, mesh) = (free_port(), free_port(), free_port());
+        let data = folder.join(format!("data-{name}-{}", etcd.port()));
+        Self {
+            name: name.to_owned(),
+            process: None,
+            starts: 0,
+            data,
+            etcd,
+            peer,
+            mesh,
+            flags: flags.to_vec(),
+            is_previous_release: false,
+        }
+    }
+
+    /// Changes the IP address.
+    fn at(mut self, address: IpAddr) -> Self {
+        for own in [&mut self.etcd, &mut self.peer, &mut self.mesh] {
+            own.set_ip(address);
+        }
+        self
+    }
+
+    /// The program to run, and the flag that makes it act as the previous release. A real previous release needs no
+    /// flag.
+    fn program(&self) -> (String, Option<String>) {
+        if !self.is_previous_release {
+            return (meshstore().to_owned(), None);
+        }
+        match std::env::var("MESHSTORE_PREVIOUS_RELEASE") {
+            Ok(program) => (program, None),
+            Err(_) => (meshstore().to_owned(), Some(format!("--as-release={}", Release::THIS.before()))),
+        }
+    }
+
+    /// Listens to other members at `address`. They still connect to [`peer`](Self::peer), where a relay forwards to
+    /// `address`.
+    pub fn listen_to_peers(&mut self, address: SocketAddr) {
+        self.flags.push(format!("--listen-peer-urls=https://{address}"));
+    }
+
+    /// Changes the name, from the next start on.
+    pub fn rename(&mut self, name: &str) {
+        self.remove_flag("--name=");
+        self.add_flag(&format!("--name={name}"));
+    }
+
+    /// Adds a flag, from the next start on.
+    pub fn add_flag(&mut self, flag: &str) {
+        self.flags.push(flag.to_owned());
+    }
+
+    /// Removes all flags with this prefix, from the next start on.
+    pub fn remove_flag(&mut self, prefix: &str) {
+        self.flags.retain(|one| !one.starts_with(prefix));
+    }
+
+    /// The process, unless it was never started or the test has stopped it.
+    pub fn process(&mut self) -> Option<&mut Process> {
+        self.process.as_mut()
+    }
+
+    pub fn peer_url(&self) -> String {
+        format!("https://{}", self.peer)
+    }
+
+    pub fn data_dir(&self) -> &str {
+        self.data.to_str().unwrap()
+    }
+}
+
+impl Cluster {
+    /// A cluster of one member, made by `cluster bootstrap`. Others can join it.
+    pub async fn bootstrap() -> Self {
+        let mut cluster = Self { members: Vec::new(), folder: tempfile::tempdir().unwrap() };
+        let member = Member::new(cluster.folder.path(), "a", &[EXISTING.to_owned()]);
+        let credentials = cluster.path("credentials");
+        let (url, mesh) = (member.peer_url(), member.mesh.to_string());
+        let words = ["cluster", "bootstrap", "--data-dir", member.data_dir(), "--credentials-dir", &credentials];
+        let more = ["--name", "a", "--initial-advertise-peer-urls", &url, "--invite", "b", "--join-endpoint", &mesh];
+        let printed = cluster.run(&[&words[..], &more].concat()).await.unwrap();
+        assert!(printed.lines().last().unwrap().starts_with("meshstore cluster join "), "{printed}");
+        cluster.members.push(member);
+        cluster.start(0).await;
+        cluster
+    }
+
+    /// A cluster of three voters. Two of them joined by invitations.
+    pub async fn of_three() -> Self {
+        Self::of(3).await
+    }
+
+    /// A cluster of `count` voters.
+    pub async fn of(count: usize) -> Self {
+        let mut cluster = Self::bootstrap().await;
+        for name in ["b2", "c", "d", "e", "f", "g"].into_iter().take(count - 1) {
+            let line = cluster.invite(&["add", name]).await.unwrap();
+            cluster.join(&line, name).await.unwrap();
+        }
+        cluster.wait_for_voters(count).await;
+        cluster
+    }
+
+    /// A cluster formed by `--initial-cluster`, as with etcd.
+    pub async fn with_initial_cluster(names: &[&str], flags: &[String]) -> Self {
+        let mut cluster = Self::prepare(names, flags);
+        for at in 0..names.len() {
+            cluster.spawn(at);
+        }
+        for at in 0..names.len() {
+            listening(cluster.members[at].etcd).await;
+        }
+        cluster
+    }
+
+    /// Like [`with_initial_cluster`](Self::with_initial_cluster), but no member is started yet.
+    pub fn prepare(names: &[&str], flags: &[String]) -> Self {
+        let here = names.iter().map(|name| (*name, Ipv4Addr::LOCALHOST.into()));
+        Self::prepare_at(&here.collect::<Vec<_>>(), flags)
+    }
+
+    /// Like [`prepare`](Self::prepare), with an IP address for each member.
+    pub fn prepare_at(members: &[(&str, IpAddr)], flags: &[String]) -> Self {
+        let mut cluster = Self { members: Vec::new(), folder: tempfile::tempdir().unwrap() };
+        let members =
+            members.iter().map(|(name, address)| Member::new(cluster.folder.path(), name, flags).at(*address));
+        let members: Vec<_> = members.collect();
+        let all: Vec<_> = members.iter().map(|member| format!("{}={}", member.name, member.peer_url())).collect();
+        for mut member in members {
+            member.flags.extend([
+                format!("--initial-cluster={}", all.join(",")),
+                format!("--name={}", member.name),
+                format!("--initial-advertise-peer-urls={}", member.peer_url()),
+            ]);
+            cluster.members.push(member);
+        }
+        cluster
+    }
+
+    /// Prepares a member that joins by `--initial-cluster`. It is not started yet. Returns its index.
+    pub fn prepare_member(&mut self, name: &str, flags: &[String]) -> usize {
+        let mut member = Member::new(self.folder.path(), name, flags);
+        let all = self.members.iter().chain([&member]).map(|one| format!("{}={}", one.name, one.peer_url()));
+        let all: Vec<_> = all.collect();
+        member.flags.extend([
+            format!("--initial-cluster={}", all.join(",")),
+            "--initial-cluster-state=existing".to_owned(),
+            format!("--name={name}"),
+            format!("--initial-advertise-peer-urls={}", member.peer_url()),
+        ]);
+        self.members.push(member);
+        self.members.len() - 1
+    }
+
+    /// Runs `cluster add` or `cluster replace`. Returns the join command that it prints.
+    pub async fn invite(&self, words: &[&str]) -> Result<String, String> {
+        let (credentials, mesh) = (self.path("credentials"), self.reachable().mesh.to_string());
+        let flags = ["--credentials", credentials.as_str(), "--mesh-endpoint", mesh.as_str()];
+        let endpoints = self.endpoints();
+        let replace: &[&str] = if words[0] == "replace" { &["--endpoints", &endpoints] } else { &[] };
+        let asked = || async { self.run(&[&["cluster"], words, &flags, replace].concat()).await };
+        // The mesh port opens a little later than the member's other ports.
+        let mut outcome = asked().await;
+        for _ in 0..50 {
+            match &outcome {
+                Err(error) if error.contains("is the server running") => {
+                    tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+                    outcome = asked().await;
+                }
+                _ => break,
+            }
+        }
+        outcome.map(|line| line.trim().to_owned())
+    }
+
+    /// Runs a printed join command and starts the new member. Returns its index.
+    pub async fn join(&mut self, line: &str, name: &str) -> Result<usize, String> {
+        let member = Member::new(self.folder.path(), name, &[EXISTING.to_owned()]);
+        self.join_as(line, &member).await?;
+        self.members.push(member);
+        let at = self.members.len() - 1;
+        self.start(at).await;
+        Ok(at)
+    }
+
+    /// A member that has not joined yet.
+    pub fn new_member(&self, name: &str) -> Member {
+        Member::new(self.folder.path(), name, &[])
+    }
+
+    /// Runs a join command for this member.
+    pub async fn join_as(&self, line: &str, member: &Member) -> Result<String, String> {
+        let url = member.peer_url();
+        let words: Vec<_> = line.strip_prefix("meshstore ").unwrap().split(' ').collect();
+        let flags = ["--data-dir", member.data_dir(), "--initial-advertise-peer-urls", &url];
+        self.run(&[&words[..], &flags].concat()).await
+    }
+
+    /// The member with this index.
+    pub fn member(&self, at: usize) -> &Member {
+        &self.members[at]
+    }
+
+    /// The same, to change it.
+    pub fn member_mut(&mut self, at: usize) -> &mut Member {
+        &mut self.members[at]
+    }
+
+    /// The number of members, also of those that do not run.
+    #[expect(clippy::len_without_is_empty, reason = "a cluster has members")]
+    pub fn len(&self) -> usize {
+        self.members.len()
+    }
+
+    /// Any member that runs.
+    fn reachable(&self) -> &Member {
+        self.members.iter().find(|member| member.process.is_some()).unwrap()
+    }
+
+    /// Starts a member and waits until it accepts connections.
+    pub async fn start(&mut self, at: usize) {
+        self.spawn(at);
+        listening(self.members[at].etcd).await;
+    }
+
+    /// Starts a member without waiting for it.
+    pub fn spawn(&mut self, at: usize) {
+        self.spawn_with(at, &[]);
+    }
+
+    /// Like [`spawn`](Self::spawn), with a command prefix.
+    pub fn spawn_with(&mut self, at: usize, prefix: &[&str]) {
+        let member = &mut self.members[at];
+        member.starts += 1;
+        let url = format!("http://{}", member.etcd);
+        let mesh = member.mesh.to_string();
+        let (program, acting) = member.program();
+        let common =
+            [program.as_str(), "server", "--data-dir", member.data.to_str().unwrap(), "--listen-mesh-addr", &mesh];
+        let clients = ["--listen-client-urls", &url, "--advertise-client-urls", &url];
+        let words = prefix.iter().copied().chain(common).chain(clients);
+        let words: Vec<_> = words.chain(member.flags.iter().chain(&acting).map(String::as_str)).collect();
+        // Each start has its own log file.
+        let number = if member.starts == 1 { String::new() } else { format!("-{}", member.starts) };
+        let log = format!("{}-{}{number}", member.name, member.etcd.port());
+        member.process = Some(Process::start(&log, words[0], &words[1..], self.folder.path()));
+    }
+
+    /// SIGKILL.
+    pub fn kill(&mut self, at: usize) {
+        self.members[at].process.take().unwrap().kill();
+    }
+
+    /// SIGTERM. Returns the exit code.
+    pub async fn stop(&mut self, at: usize) -> Option<i32> {
+        let process = self.members[at].process.take().unwrap();
+        process.terminate();
+        let process = std::sync::Mutex::new(process);
+        eventually("the member exits", || async { process.lock().unwrap().exit_status() }).await.code()
+    }
+
+    /// Waits until a member exits by itself. Returns its exit code and log.
+    pub async fn wait_for_exit(&mut self, at: usize) -> (Option<i32>, String) {
+        let process = std::sync::Mutex::new(self.members[at].process.take().unwrap());
+        let status = eventually("the member exits", || async { process.lock().unwrap().exit_status() }).await;
+        (status.code(), process.into_inner().unwrap().log())
+    }
+
+    /// The client addresses of all running members.
+    pub fn endpoints(&self) -> String {
+        let running = self.members.iter().filter(|member| member.process.is_some());
+        running.map(|member| member.etcd.to_string()).collect::<Vec<_>>().join(",")
+    }
+
+    /// A client of all running members.
+    pub fn client(&self) -> Client {
+        Client::connect(&Config::new(self.endpoints().split(','))).unwrap()
+    }
+
+    /// A client of one member.
+    pub fn client_of(&self, at: usize) -> Client {
+        Client::connect(&Config::new([self.members[at].etcd.to_string()])).unwrap()
+    }
+
+    /// The JSON report of `meshstore cluster members`, if there is a quorum.
+    pub async fn report(&self) -> Option<Value> {
+        let endpoints = self.endpoints();
+        let words = ["cluster", "members", "-o", "json", "--command-timeout", "3s", "--endpoints", &endpoints];
+        self.run(&words).await.ok().map(|text| serde_json::from_str(&text).unwrap())
+    }
+
+    /// Waits until the cluster consists of `count` healthy voters with one leader.
+    pub async fn wait_for_voters(&self, count: usize) -> Value {
+        let is_healthy = |report: &Value| {
+            let members = report["members"].as_array().unwrap();
+            let roles: Vec<_> = members.iter().map(|member| member["role"].as_str().unwrap()).collect();
+            roles.len() == count
+                && roles.iter().filter(|role| **role == "leader").count() == 1
+                && roles.iter().filter(|role| **role == "follower").count() == count - 1
+                && members.iter().all(|member| member["health"] == "healthy")
+        };
+        eventually(&format!("{count} voters"), || async { self.report().await.filter(is_healthy) }).await
+    }
+
+    /// The index of the leader.
+    pub async fn leader(&self) -> usize {
+        let leading = || async {
+            let report = self.report().await?;
+            let members = report["members"].as_array()?.clone();
+            let leader = members.into_iter().find(|member| member["role"] == "leader")?;
+            let url = leader["clientURLs"][0].as_str()?.trim_start_matches("http://").to_owned();
+            self.members.iter().position(|member| member.process.is_some() && member.etcd.to_string() == url)
+        };
+        eventually("a leader", leading).await
+    }
+
+    /// A path in this cluster's temporary folder.
+    pub fn path(&self, name: &str) -> String {
+        self.folder.path().join(name).to_str().unwrap().to_owned()
+    }
+
+    /// Runs `meshstore` with these arguments. Returns its output, or its error output if it fails.
+    pub async fn run(&self, words: &[&str]) -> Result<String, String> {
+        super::outcome(Command::new(meshstore()).args(words).current_dir(self.folder.path())).await
+    }
+}

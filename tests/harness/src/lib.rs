@@ -1,0 +1,113 @@
+//! Starts and stops real processes for tests and benchmarks.
+//!
+//! - A test fails if a process logs a panic. Start programs by [`Process`] or [`output`], or give them a [`Log`].
+//! - A test that uses the harness has a time limit: 10 minutes, 2 hours in a long run, or `MESHSTORE_TEST_TIME_LIMIT`.
+
+#![expect(
+    clippy::unwrap_used,
+    clippy::panic,
+    clippy::print_stderr,
+    reason = "a harness fails a test by panicking, and prints what a person needs then"
+)]
+
+pub mod certificates;
+mod cluster;
+pub mod commands;
+mod log;
+mod mesh;
+mod namespaces;
+mod process;
+mod requirement;
+mod server;
+pub mod strace;
+#[cfg(test)]
+mod tests;
+mod watchdog;
+
+use std::{
+    env,
+    future::Future,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    sync::{LazyLock, Mutex},
+    time::Duration,
+};
+
+pub use self::{
+    certificates::peer_certificates,
+    cluster::Cluster,
+    commands::{outcome, output},
+    log::{Log, assert_no_panic},
+    mesh::Mesh,
+    namespaces::Namespaces,
+    process::Process,
+    requirement::{Requirement, skip},
+    server::Server,
+};
+
+/// Longest wait for a condition.
+const DEADLINE: Duration = Duration::from_mins(1);
+/// Time between two checks of a condition.
+const INTERVAL: Duration = Duration::from_millis(20);
+
+/// The binary under test.
+pub fn meshstore() -> &'static str {
+    // Cargo puts test programs into the folder `deps`, next to the binaries.
+    static BINARY: LazyLock<PathBuf> =
+        LazyLock::new(|| env::current_exe().unwrap().ancestors().nth(2).unwrap().join("meshstore"));
+    watchdog::arm();
+    BINARY.to_str().unwrap()
+}
+
+/// The root folder of the repository.
+pub fn repository() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap()
+}
+
+/// The folder in which `scripts/setup.sh test` installs other programs, such as etcd.
+pub fn tools() -> PathBuf {
+    let cache = env::var_os("MESHSTORE_CACHE").map(PathBuf::from);
+    cache.unwrap_or_else(|| PathBuf::from(env::var_os("HOME").unwrap()).join(".cache/meshstore")).join("bin")
+}
+
+/// `PATH` for shell commands: the binary under test and the [`tools`] come first.
+pub fn search_path() -> String {
+    let own = [Path::new(meshstore()).parent().unwrap().to_owned(), tools()].into_iter();
+    let path = env::join_paths(own.chain(env::split_paths(&env::var_os("PATH").unwrap())));
+    path.unwrap().into_string().unwrap()
+}
+
+/// `long` in a long run, which `MESHSTORE_TEST_LONG=1` asks for; otherwise `quick`, in CI too.
+pub fn quick_or_long<T>(quick: T, long: T) -> T {
+    let is_long = env::var("MESHSTORE_TEST_LONG").is_ok_and(|value| !matches!(value.as_str(), "" | "0"));
+    if is_long { long } else { quick }
+}
+
+/// A free port of 127.0.0.1 that no other test uses.
+pub fn free_port() -> SocketAddr {
+    static PORTS: LazyLock<Mutex<net::FreePorts>> = LazyLock::new(Mutex::default);
+    watchdog::arm();
+    PORTS.lock().unwrap().pick().unwrap()
+}
+
+/// Waits until `condition` returns `Some`. After a minute the test fails, and names the condition as `what`.
+pub async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, condition: impl Fn() -> F) -> T {
+    watchdog::arm();
+    let polling = async {
+        loop {
+            if let Some(value) = condition().await {
+                return value;
+            }
+            tokio::time::sleep(INTERVAL).await;
+        }
+    };
+    tokio::time::timeout(DEADLINE, polling)
+        .await
+        .unwrap_or_else(|_| panic!("timeout after {DEADLINE:?}, waiting for: {what}"))
+}
+
+/// Waits until `address` accepts connections.
+pub async fn listening(address: SocketAddr) {
+    let connected = || async { tokio::net::TcpStream::connect(address).await.ok() };
+    eventually(&format!("{address} accepts connections"), connected).await;
+}

@@ -1,0 +1,237 @@
+//! A mesh: a bootstrapped server, and the proxies and apps that a test adds.
+
+use std::{
+    fs,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+};
+
+use client::{Client, Config};
+use tempfile::TempDir;
+use tls::{Credentials, Expect, H2};
+use tokio::process::Command;
+
+use super::{DEADLINE, Process, eventually, free_port, listening, meshstore, repository};
+
+/// A server with a mesh, and the processes that use it.
+pub struct Mesh {
+    /// The binary of all processes.
+    program: PathBuf,
+    /// The server's command line.
+    server: Vec<String>,
+    processes: Vec<Process>,
+    folder: TempDir,
+    address: SocketAddr,
+    clients: SocketAddr,
+}
+
+/// An app behind our sidecar.
+pub struct Pod {
+    /// The proxy for outgoing requests of the app.
+    pub outbound: SocketAddr,
+    /// The port for readiness and metrics.
+    pub admin: SocketAddr,
+    /// The port for requests to the app.
+    pub inbound: SocketAddr,
+}
+
+impl Mesh {
+    /// Bootstraps a cluster with a join token for each service account of namespace `default`. Waits until the mesh API
+    /// answers.
+    pub async fn start(service_accounts: &[&str]) -> Self {
+        Self::start_with(service_accounts, &[]).await
+    }
+
+    /// Like [`start`](Self::start), with more flags of the server.
+    pub async fn start_with(service_accounts: &[&str], flags: &[&str]) -> Self {
+        Self::start_program(meshstore().into(), service_accounts, flags).await
+    }
+
+    /// Like [`start_with`](Self::start_with), with another binary.
+    pub async fn start_program(program: PathBuf, service_accounts: &[&str], flags: &[&str]) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let (etcd, address) = (free_port(), free_port());
+        let mut mesh = Self { program, server: Vec::new(), processes: Vec::new(), folder, address, clients: etcd };
+        let tokens =
+            service_accounts.iter().flat_map(|account| ["--join-token".to_owned(), format!("default/{account}")]);
+        let bootstrap = ["cluster", "bootstrap", "--trust-domain", "cluster.local"].map(str::to_owned).into_iter();
+        let folders =
+            ["--data-dir".to_owned(), mesh.path("data"), "--credentials-dir".to_owned(), mesh.path("credentials")];
+        mesh.run(bootstrap.chain(folders).chain(tokens)).await.unwrap();
+
+        let url = format!("http://{etcd}");
+        let (data, listen) = (mesh.path("data"), address.to_string());
+        let own = ["--listen-client-urls", &url, "--advertise-client-urls", &url, "--listen-mesh-addr", &listen];
+        let words = ["server", "--data-dir", &data];
+        mesh.server = words.iter().chain(&own).chain(flags).map(|word| (*word).to_owned()).collect();
+        mesh.spawn("server", mesh.server.clone());
+        mesh.answers().await;
+        mesh
+    }
+
+    /// Waits until the mesh API answers.
+    async fn answers(&self) {
+        listening(self.address).await;
+        eventually("the mesh API", || async { self.mesh(&["status"]).await.ok() }).await;
+    }
+
+    /// The binary of all processes.
+    pub fn program(&self) -> &Path {
+        &self.program
+    }
+
+    /// A client of the mesh API with the administrator's certificate.
+    pub fn administrator(&self) -> Client {
+        let [chain, key, roots] =
+            ["admin.crt", "admin.key", "ca.crt"].map(|name| self.path(&format!("credentials/{name}")));
+        let credentials = Credentials::from_files(chain.as_ref(), key.as_ref(), roots.as_ref()).unwrap();
+        let tls = Some(tls::client_config(&credentials, Expect::OwnTrustDomain, H2));
+        Client::connect(&Config { tls, request_timeout: 3 * DEADLINE, ..Config::new([self.address.to_string()]) })
+            .unwrap()
+    }
+
+    /// SIGKILL.
+    pub fn kill_server(&mut self) {
+        self.processes[0].kill();
+    }
+
+    /// Kills the server and starts it again.
+    pub async fn restart_server(&mut self) {
+        self.kill_server();
+        self.processes[0] = Process::start("server-again", &self.program, &self.server, self.folder.path());
+        self.answers().await;
+    }
+
+    /// The process ID of the server.
+    pub fn server_id(&self) -> u32 {
+        self.processes[0].id()
+    }
+
+    /// The mesh port.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// The client port.
+    pub fn client_address(&self) -> SocketAddr {
+        self.clients
+    }
+
+    /// A path in this mesh's temporary folder.
+    pub fn path(&self, name: &str) -> String {
+        self.folder.path().join(name).to_str().unwrap().to_owned()
+    }
+
+    /// The root certificates of the trust domain.
+    pub fn roots(&self) -> PathBuf {
+        self.folder.path().join("credentials/ca.crt")
+    }
+
+    /// The join token of a service account.
+    pub fn token_file(&self, service_account: &str) -> PathBuf {
+        let prefix = format!("default.{service_account}.");
+        let tokens = fs::read_dir(self.folder.path().join("credentials/tokens")).unwrap();
+        let mut paths = tokens.map(|entry| entry.unwrap().path());
+        paths.find(|path| path.file_name().unwrap().to_str().unwrap().starts_with(&prefix)).unwrap()
+    }
+
+    /// Creates a join token for `NAMESPACE/SERVICE_ACCOUNT` as the administrator. `flags`: more flags of the command.
+    pub async fn create_token(&self, account: &str, flags: &[&str]) -> PathBuf {
+        let (credentials, endpoint) = (self.path("credentials"), self.address.to_string());
+        let administration = ["--credentials", &credentials, "--mesh-endpoint", &endpoint];
+        let command = ["cluster", "token", "create", account];
+        let command = command.iter().chain(flags).chain(&administration);
+        let token = self.run(command.map(|word| (*word).to_owned())).await.unwrap();
+        let file = tempfile::Builder::new().prefix("token-").tempfile_in(self.folder.path()).unwrap();
+        let (_, path) = file.keep().unwrap();
+        fs::write(&path, token).unwrap();
+        path
+    }
+
+    /// Runs `meshstore mesh` as the administrator. Returns its output, or its error output if it fails.
+    pub async fn mesh(&self, words: &[&str]) -> Result<String, String> {
+        self.command("mesh", words).await
+    }
+
+    /// Runs a command of a group, such as `identity`, as the administrator. Returns its output, or its error output if it fails.
+    pub async fn command(&self, group: &str, words: &[&str]) -> Result<String, String> {
+        let flags = [
+            "--credentials".to_owned(),
+            self.path("credentials"),
+            "--mesh-endpoint".to_owned(),
+            self.address.to_string(),
+        ];
+        self.run([group].iter().chain(words).map(|word| (*word).to_owned()).chain(flags)).await
+    }
+
+    /// Applies files of `examples/`.
+    pub async fn apply_examples(&self, names: &[&str]) {
+        let root = repository().join("examples/bookinfo");
+        let paths: Vec<_> = names.iter().map(|name| root.join(name).to_str().unwrap().to_owned()).collect();
+        let files = paths.iter().flat_map(|path| ["-f", path]);
+        self.mesh(&["apply"].into_iter().chain(files).collect::<Vec<_>>()).await.unwrap();
+    }
+
+    /// Applies one YAML document.
+    pub async fn apply_text(&self, name: &str, text: &str) {
+        let path = self.path(name);
+        fs::write(&path, text).unwrap();
+        self.mesh(&["apply", "-f", &path]).await.unwrap();
+    }
+
+    /// Starts a Bookinfo app. Returns its address.
+    pub async fn start_app(&mut self, app: &str, outbound: SocketAddr) -> SocketAddr {
+        let listen = free_port();
+        let (pod, listen_text, outbound) = (format!("{app}-v1"), listen.to_string(), outbound.to_string());
+        let flags = ["--pod", &pod, "--listen", &listen_text, "--outbound", &outbound];
+        self.spawn(&pod, ["demo", "app", app].into_iter().chain(flags));
+        listening(listen).await;
+        listen
+    }
+
+    /// Starts a Bookinfo app behind our sidecar, and waits until both are ready.
+    pub async fn start_pod(&mut self, app: &str, service_account: &str) -> Pod {
+        let (inbound, outbound, admin) = (free_port(), free_port(), free_port());
+        let app_address = self.start_app(app, outbound).await;
+        let name = format!("{app}-sidecar");
+        let (token, roots) = (self.token_file(service_account), self.roots());
+        let flags = [
+            ("server", self.address.to_string()),
+            ("trust-bundle", roots.to_str().unwrap().to_owned()),
+            ("token-file", token.to_str().unwrap().to_owned()),
+            ("name", format!("{app}-v1")),
+            ("namespace", "default".to_owned()),
+            ("service-account", service_account.to_owned()),
+            ("labels", format!("app={app},version=v1")),
+            ("address", "127.0.0.1".to_owned()),
+            ("inbound", format!("http={inbound}:{}", app_address.port())),
+            ("http-outbound", outbound.port().to_string()),
+            ("state-dir", self.path(&format!("{name}-state"))),
+            ("admin", admin.to_string()),
+        ];
+        let flags = flags.into_iter().flat_map(|(flag, value)| [format!("--{flag}"), value]);
+        self.spawn(&name, ["proxy", "sidecar"].map(str::to_owned).into_iter().chain(flags));
+        listening(inbound).await;
+        Pod { outbound, admin, inbound }
+    }
+
+    /// Stops this process too when the mesh is dropped.
+    pub fn adopt(&mut self, process: Process) {
+        self.processes.push(process);
+    }
+
+    fn spawn<A: AsRef<std::ffi::OsStr>>(&mut self, name: &str, arguments: impl IntoIterator<Item = A>) {
+        self.processes.push(Process::start(name, &self.program, arguments, self.folder.path()));
+    }
+
+    async fn run(&self, arguments: impl IntoIterator<Item = String>) -> Result<String, String> {
+        super::outcome(Command::new(&self.program).args(arguments).current_dir(self.folder.path())).await
+    }
+}
+
+impl Drop for Mesh {
+    /// Stops the processes in reverse order of their start.
+    fn drop(&mut self) {
+        while self.processes.pop().is_some() {}
+    }
+}

@@ -1,0 +1,101 @@
+//! A single member: `meshstore server` on free ports, with its data in a temporary folder.
+
+use std::{
+    env,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+};
+
+use tempfile::TempDir;
+
+use super::{Process, eventually, free_port, listening, meshstore};
+
+/// Names a program to test instead of meshstore. With etcd's own binary this checks that a test expects etcd's
+/// behaviour: `MESHSTORE_TEST_ETCD=/usr/bin/etcd cargo test --test end_to_end etcdctl`.
+const TESTED_PROGRAM: &str = "MESHSTORE_TEST_ETCD";
+
+/// A running member without a mesh.
+pub struct Server {
+    process: Process,
+    folder: TempDir,
+    etcd: SocketAddr,
+    mesh: SocketAddr,
+    flags: Vec<String>,
+}
+
+impl Server {
+    /// Starts a member without data, and waits until it accepts connections.
+    pub async fn start() -> Self {
+        Self::start_with(&[]).await
+    }
+
+    /// Like [`start`](Self::start), with more flags.
+    pub async fn start_with(flags: &[&str]) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let flags: Vec<_> = flags.iter().map(ToString::to_string).collect();
+        let (etcd, mesh) = (free_port(), free_port());
+        let process = run(folder.path(), etcd, mesh, &flags);
+        listening(etcd).await;
+        Self { process, folder, etcd, mesh, flags }
+    }
+
+    /// SIGTERM. Does not wait for the exit.
+    pub fn terminate(&self) {
+        self.process.terminate();
+    }
+
+    /// Waits until it exits. Returns the exit code.
+    pub async fn exit_code(&mut self) -> Option<i32> {
+        let process = std::sync::Mutex::new(&mut self.process);
+        let ended = eventually("the server exits", || async { process.lock().unwrap().exit_status() }).await;
+        ended.code()
+    }
+
+    /// SIGKILL, and a new start on the same data. Waits until it accepts connections.
+    pub async fn crash_and_restart(&mut self) {
+        self.process.kill();
+        self.process = run(self.folder.path(), self.etcd, self.mesh, &self.flags);
+        listening(self.etcd).await;
+    }
+
+    /// SIGKILL.
+    pub fn kill(&mut self) {
+        self.process.kill();
+    }
+
+    /// The process ID.
+    pub fn id(&self) -> u32 {
+        self.process.id()
+    }
+
+    /// Its output since the last start.
+    pub fn log(&self) -> String {
+        self.process.log()
+    }
+
+    /// The path of a file in its data directory.
+    pub fn file(&self, name: &str) -> PathBuf {
+        self.folder.path().join("data").join(name)
+    }
+
+    /// The address for clients.
+    pub fn endpoint(&self) -> String {
+        self.etcd.to_string()
+    }
+}
+
+fn run(folder: &Path, etcd: SocketAddr, mesh: SocketAddr, flags: &[String]) -> Process {
+    let url = format!("http://{etcd}");
+    let data = folder.join("data");
+    let data = data.to_str().unwrap();
+    let common = ["--data-dir", data, "--listen-client-urls", &url, "--advertise-client-urls", &url];
+    let common = common.into_iter().chain(flags.iter().map(String::as_str));
+    if let Ok(program) = env::var(TESTED_PROGRAM) {
+        let peer_url = format!("http://{mesh}");
+        let own = ["--listen-peer-urls", peer_url.as_str()];
+        return Process::start("server", program, common.chain(own), folder);
+    }
+    let mesh = mesh.to_string();
+    let own = ["--listen-mesh-addr", mesh.as_str()];
+    Process::start("server", meshstore(), ["server"].into_iter().chain(common).chain(own), folder)
+}
