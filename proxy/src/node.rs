@@ -19,7 +19,7 @@ pub(crate) fn node(config: &Config, address: IpAddr) -> Node {
     let (name, namespace) = (&config.name, &config.namespace);
     let app = config.labels.get("app").unwrap_or(name);
     Node {
-        id: format!("{role}~{address}~{name}.{namespace}~{namespace}.svc.cluster.local"),
+        id: format!("{role}~{address}~{name}.{namespace}~{namespace}.svc.{}", config.cluster_domain),
         cluster: format!("{app}.{namespace}"),
         metadata: Some(to_struct(&metadata(config, address))),
         user_agent_name: "meshstore-proxy".to_owned(),

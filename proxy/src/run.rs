@@ -131,7 +131,16 @@ impl DataPlane {
         let workers = Arc::new(workers);
         let captured = Captured::new(config);
         if let Some(captured) = captured.clone() {
-            tasks.spawn("dns-server", capture::serve_dns(shared.clone(), captured, config.namespace.clone(), resolver));
+            tasks.spawn(
+                "dns-server",
+                capture::serve_dns(
+                    shared.clone(),
+                    captured,
+                    config.namespace.clone(),
+                    config.cluster_domain.clone(),
+                    resolver,
+                ),
+            );
         }
         let swept = shared.clone();
         tasks.spawn_restarting("idle-connections", move || sweep(swept.clone()));

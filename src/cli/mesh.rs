@@ -24,7 +24,10 @@ use super::{
 };
 use client::{
     Client, ClientError, Code, Config,
-    mesh::{ApplyRequest, ApplyResponse, DeleteRequest, DeleteResponse, GetRequest, Resource, ResourceName, Source},
+    mesh::{
+        ApplyRequest, ApplyResponse, DeleteRequest, DeleteResponse, GetRequest, GetResponse, Problem, Resource,
+        ResourceName, Source,
+    },
 };
 use std::{
     io::{self, Write},
@@ -164,7 +167,7 @@ pub(crate) enum Mesh {
     /// Creates or updates resources, all of them or none
     #[command(after_help = "Examples:
   meshstore mesh apply -f examples/bookinfo/
-  meshstore mesh apply -f services.yaml -f routes.yaml --dry-run
+  meshstore mesh apply -f services.yaml -f routes.yaml --dry-run --strict
   meshstore mesh apply -R -f deploy/ --prune -l team=shop
   generate-routes | meshstore mesh apply -f -")]
     Apply(ApplyArgs),
@@ -205,6 +208,9 @@ pub(crate) struct ApplyArgs {
     /// Only validate, and store nothing
     #[arg(long)]
     dry_run: bool,
+    /// Refuse references to hosts, ports, subsets and providers that do not exist, instead of warning
+    #[arg(long)]
+    strict: bool,
     /// Namespace of resources without one
     #[arg(short, long, default_value = "default")]
     namespace: String,
@@ -251,6 +257,12 @@ pub(crate) struct DeleteArgs {
     /// Only validate, and delete nothing
     #[arg(long)]
     dry_run: bool,
+    /// Refuse to delete what other resources refer to, instead of warning
+    #[arg(long)]
+    strict: bool,
+    /// Succeed also if a resource does not exist
+    #[arg(long)]
+    ignore_not_found: bool,
     /// Namespace
     #[arg(short, long, default_value = "default")]
     namespace: String,
@@ -305,11 +317,13 @@ impl ApplyArgs {
         let deletions = self.prune.deletions(&client, &sources, &self.namespace).await?;
         sources.extend(deletions);
         let client = self.administration.sending(&sources).client().await?;
-        let request = ApplyRequest { sources, dry_run: self.dry_run, default_namespace: self.namespace };
+        let request =
+            ApplyRequest { sources, dry_run: self.dry_run, default_namespace: self.namespace, strict: self.strict };
         let response = client.mesh_apply(request).await.map_err(failed)?;
         let ApplyResponse { changes, problems, warnings, revision } = response;
         let verb = ["apply", "applied"];
-        let outcome = Outcome { verb, changes, problems, warnings, revision, dry_run: self.dry_run };
+        let outcome =
+            Outcome { verb, changes, problems, warnings, revision, dry_run: self.dry_run, may_be_empty: false };
         outcome.print(self.output)
     }
 }
@@ -320,11 +334,19 @@ impl DeleteArgs {
         let names = named_resources(&self.names, &self.namespace)?;
         let (default_namespace, dry_run) = (self.namespace.clone(), self.dry_run);
         let client = self.administration.sending(&sources).client().await?;
-        let request = DeleteRequest { names, sources, default_namespace, dry_run };
+        let request = DeleteRequest {
+            names,
+            sources,
+            default_namespace,
+            dry_run,
+            strict: self.strict,
+            ignore_not_found: self.ignore_not_found,
+        };
         let response = client.mesh_delete(request).await.map_err(failed)?;
-        let DeleteResponse { changes, problems, revision } = response;
-        let (verb, warnings) = (["delete", "deleted"], Vec::new());
-        let outcome = Outcome { verb, changes, problems, warnings, revision, dry_run };
+        let DeleteResponse { changes, problems, warnings, revision } = response;
+        let verb = ["delete", "deleted"];
+        let outcome =
+            Outcome { verb, changes, problems, warnings, revision, dry_run, may_be_empty: self.ignore_not_found };
         outcome.print(self.output)
     }
 }
@@ -344,6 +366,7 @@ impl GetArgs {
         let name = request.name.clone();
         let place = if self.all_namespaces { String::new() } else { format!(" in namespace {}", request.namespace) };
         let mut response = self.administration.client().await?.mesh_get(request).await.map_err(failed)?;
+        warn_of(&response.unreadable)?;
         if response.resources.is_empty() {
             if one {
                 let failure = Failure::new(Exit::Error, format!("{name} not found{place}"));
@@ -355,8 +378,20 @@ impl GetArgs {
         if self.rev == 0 {
             response.resources.iter_mut().for_each(add_version);
         }
-        render::resources(&response.resources, self.output, one, &mut io::stdout().lock())
+        render::resources(&response.resources, &response.cluster_domain, self.output, one, &mut io::stdout().lock())
     }
+}
+
+/// Prints warnings on standard error.
+fn warn_of(problems: &[Problem]) -> io::Result<()> {
+    problems.iter().try_for_each(|problem| writeln!(io::stderr(), "warning: {}", render::problem(problem)))
+}
+
+/// A response that tells only about the mesh as a whole: its cluster domain, and the resources that cannot be read.
+async fn overview(client: &Client) -> Result<GetResponse, Failure> {
+    // No resource has such a name.
+    let nothing = GetRequest { kind: "namespace".to_owned(), name: "-".to_owned(), ..GetRequest::default() };
+    client.mesh_get(nothing).await.map_err(failed)
 }
 
 /// Applies a resource that another command has made, and prints the result.
@@ -364,7 +399,8 @@ pub(super) async fn apply_and_print(client: &Client, resource: &serde_json::Valu
     let sources = vec![Source { name: String::new(), text: resource.to_string() }];
     let response = client.mesh_apply(ApplyRequest { sources, ..ApplyRequest::default() }).await.map_err(failed)?;
     let ApplyResponse { changes, problems, warnings, revision } = response;
-    Outcome { verb: ["apply", "applied"], changes, problems, warnings, revision, dry_run: false }.print(Output::Table)
+    Outcome { verb: ["apply", "applied"], changes, problems, warnings, revision, dry_run: false, may_be_empty: false }
+        .print(Output::Table)
 }
 
 /// Deletes a resource for another command, and prints the result.
@@ -381,6 +417,8 @@ pub(super) async fn delete_one(
         recursive: false,
         output: Output::Table,
         dry_run: false,
+        strict: false,
+        ignore_not_found: false,
         namespace,
         administration,
     }

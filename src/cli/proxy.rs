@@ -22,7 +22,7 @@ use std::{
     time::Duration,
 };
 use tokio_util::sync::CancellationToken;
-use types::{Namespace, ServiceAccount};
+use types::{ClusterDomain, Namespace, ServiceAccount};
 
 /// Runs a proxy of the mesh: sidecar or gateway
 ///
@@ -130,6 +130,9 @@ pub(crate) struct ProxyArgs {
     /// Namespace of the workload [default: default]
     #[arg(long, value_parser = Namespace::parse)]
     namespace: Option<Namespace>,
+    /// DNS domain of Services, as the settings of the mesh have it
+    #[arg(long, value_name = "DOMAIN", env = "MESHSTORE_CLUSTER_DOMAIN", default_value_t)]
+    cluster_domain: ClusterDomain,
     /// Service account of the workload [default: default]
     #[arg(long, value_parser = ServiceAccount::parse)]
     service_account: Option<ServiceAccount>,
@@ -273,6 +276,7 @@ impl ProxyArgs {
         Ok(Config {
             servers: if self.server.is_empty() { default.servers } else { self.server },
             namespace: self.namespace.unwrap_or(default.namespace),
+            cluster_domain: self.cluster_domain,
             labels: BTreeMap::from_iter(self.labels),
             address: self.address,
             state_dir: self.state_dir.unwrap_or_else(|| default.state_dir.join(&name)),

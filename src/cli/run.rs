@@ -29,7 +29,7 @@ use tokio::{
     net::TcpStream,
     time::{sleep, timeout},
 };
-use types::{Namespace, ServiceAccount};
+use types::{ClusterDomain, Namespace, ServiceAccount};
 
 /// How long the proxy may take to use its join token.
 const TOKEN_TTL: Duration = Duration::from_mins(10);
@@ -65,6 +65,9 @@ pub(crate) struct Args {
     /// Namespace of the service
     #[arg(short, long, default_value = "default", value_parser = Namespace::parse)]
     namespace: Namespace,
+    /// DNS domain of Services, as the settings of the mesh have it
+    #[arg(long, value_name = "DOMAIN", env = "MESHSTORE_CLUSTER_DOMAIN", default_value_t)]
+    cluster_domain: ClusterDomain,
     /// Service account, the program's identity [default: the name of the service]
     #[arg(long, value_parser = ServiceAccount::parse)]
     service_account: Option<ServiceAccount>,
@@ -148,6 +151,7 @@ impl Args {
             servers,
             name: self.workload_name(),
             namespace: self.namespace.clone(),
+            cluster_domain: self.cluster_domain.clone(),
             service_account: self.account()?,
             address: self.address,
             inbound,
@@ -245,7 +249,7 @@ impl Args {
         if self.capture == CaptureMode::ProxyVariables {
             return Ok(None);
         }
-        match Network::open(&self.namespace, workers).await {
+        match Network::open(&self.namespace, &self.cluster_domain, workers).await {
             Ok(network) => Ok(Some(network)),
             Err(error) if self.capture == CaptureMode::Auto => {
                 let reason = types::printable(&format!("{error:#}")).to_string();

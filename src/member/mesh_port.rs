@@ -128,8 +128,8 @@ impl MeshPort {
             metrics,
             ..control::Config::new(identity.issuer.trust_domain()?)
         };
-        let control = Control::start(client.clone(), config);
-        let clients = observe::Clients { store: client.clone(), mesh: mesh_client(&control, &credentials) };
+        let control = Control::start(client.clone(), config, &supervisor);
+        let clients = observe::Clients { store: client.clone(), editor: control.editor() };
         let observe = observe::service(observe::Config {
             own_server,
             connected: control.connected(),
@@ -150,7 +150,7 @@ impl MeshPort {
         site.open(observe.dashboard());
         let federation = Federation::new(federation::Config {
             store: client,
-            mesh: mesh_client(&control, &credentials),
+            editor: control.editor(),
             configuration: control.federation(),
             directory: control.directory(),
             issuer: Arc::clone(&identity.issuer),
@@ -204,19 +204,6 @@ impl MeshPort {
         listening.shutdown().await;
         Ok(())
     }
-}
-
-/// The mesh API as an administrator, for this process.
-fn mesh_client(control: &Control, credentials: &Credentials) -> Client {
-    let peer = PeerInfo {
-        spiffe_id: Some(types::SpiffeId::admin(credentials.trust_domain())),
-        ..PeerInfo::without_certificate(SocketAddr::from(([127, 0, 0, 1], 0)))
-    };
-    let as_administrator = move |mut request: Request<()>| {
-        request.extensions_mut().insert(peer.clone());
-        Ok(request)
-    };
-    Client::in_process(Routes::new(InterceptedService::new(control.mesh(), as_administrator)))
 }
 
 fn cipher(authority: Arc<Authority>) -> Cipher {

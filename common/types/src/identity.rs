@@ -26,6 +26,9 @@ pub enum IdentityError {
     /// Empty, too long, or with other characters.
     #[error("trust domain {0:?} is not 1 to 255 characters of a-z, 0-9, '.', '-' and '_'")]
     TrustDomain(String),
+    /// Not a DNS subdomain.
+    #[error("cluster domain {0:?} is not a DNS name in lower case, such as cluster.local")]
+    ClusterDomain(String),
     /// Not a DNS label.
     #[error(
         "namespace {0:?} is not a DNS label: 1 to 63 characters of a-z, 0-9 and '-', not starting or ending with '-'"
@@ -89,9 +92,33 @@ name_type!(
 name_type!(
     /// The service account of a workload: a DNS name.
     ServiceAccount,
-    is_service_account,
+    is_dns_subdomain,
     IdentityError::ServiceAccount
 );
+
+name_type!(
+    /// The DNS domain of Services, as in Kubernetes: `reviews.default.svc.DOMAIN`. The default is `cluster.local`.
+    ClusterDomain,
+    is_dns_subdomain,
+    IdentityError::ClusterDomain
+);
+
+impl Default for ClusterDomain {
+    fn default() -> Self {
+        Self("cluster.local".to_owned())
+    }
+}
+
+impl ClusterDomain {
+    /// The full name of a host. In `namespace`, a name without a dot means a Service of that namespace.
+    pub fn full_name(&self, host: &str, namespace: &str) -> String {
+        if host.contains('.') || host.starts_with('*') {
+            host.to_owned()
+        } else {
+            format!("{host}.{namespace}.svc.{self}")
+        }
+    }
+}
 
 impl Namespace {
     /// [`SYSTEM_NAMESPACE`].
@@ -226,7 +253,7 @@ fn is_namespace(text: &str) -> bool {
     text.len() <= NAMESPACE_BYTES_MAX && is_dns_label(text)
 }
 
-fn is_service_account(text: &str) -> bool {
+fn is_dns_subdomain(text: &str) -> bool {
     text.len() <= SERVICE_ACCOUNT_BYTES_MAX && text.split('.').all(is_dns_label)
 }
 

@@ -28,7 +28,7 @@ pub use date::rfc3339;
 pub use duration::{DurationError, parse_duration, rounded_duration, show_duration};
 pub use durations::{Durations, DurationsCounted};
 pub use identity::{
-    HOSTS_NAMESPACE, IdentityError, Namespace, SYSTEM_NAMESPACE, ServiceAccount, SpiffeId, TrustDomain,
+    ClusterDomain, HOSTS_NAMESPACE, IdentityError, Namespace, SYSTEM_NAMESPACE, ServiceAccount, SpiffeId, TrustDomain,
 };
 pub use key_range::KeyRange;
 pub use limits::{Limit, LimitValue, Limits, limit_name};

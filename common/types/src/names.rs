@@ -20,6 +20,11 @@ pub const EXT_AUTHZ_PREFIX: &str = "istio_ext_authz_";
 /// The label by which a workload asks for a Service with the name of its service account.
 pub const CREATE_SERVICE_LABEL: &str = "meshstore.io/create-service";
 
+/// The name and the namespace in `NAME.NAMESPACE.svc.DOMAIN`, whatever the cluster domain is. `None` for another host.
+pub fn service_of_host(host: &str) -> Option<(&str, &str)> {
+    host.split_once(".svc.")?.0.rsplit_once('.')
+}
+
 /// The name of an xDS cluster of a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterName<'a> {

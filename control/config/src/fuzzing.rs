@@ -35,7 +35,7 @@ pub fn documents(text: &str) {
             resources::Resource::from_json(&one.resource.id, json.as_bytes()).expect("what was stored is read");
         assert_eq!(resource.to_json(), json);
         after.revision = after.revision.next();
-        after.put(Arc::new(Stored { resource, created: after.revision, modified: after.revision }));
+        after.put(Arc::new(Stored::new(resource, after.revision, after.revision)));
     }
     let verdict = validate(&parsed, &before, &after, &trust_domain());
     if problems.is_empty() && verdict.problems.is_empty() {
@@ -66,7 +66,7 @@ pub fn mesh(text: &str, changes: usize) -> Snapshot {
     assert_eq!(problems, []);
     let mut mesh = Snapshot::empty(Revision::FIRST);
     for one in parsed {
-        mesh.put(Arc::new(Stored { resource: one.resource, created: mesh.revision, modified: mesh.revision }));
+        mesh.put(Arc::new(Stored::new(one.resource, mesh.revision, mesh.revision)));
     }
     (0..changes).for_each(|_| mesh.revision = mesh.revision.next());
     mesh

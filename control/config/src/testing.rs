@@ -38,7 +38,7 @@ pub fn with(before: &Snapshot, text: &str) -> Snapshot {
     for parsed in read(text) {
         after.revision = after.revision.next();
         let created = before.get(&parsed.resource.id).map_or(after.revision, |stored| stored.created);
-        after.put(Arc::new(Stored { resource: parsed.resource, created, modified: after.revision }));
+        after.put(Arc::new(Stored::new(parsed.resource, created, after.revision)));
     }
     after
 }

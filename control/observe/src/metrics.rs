@@ -114,8 +114,7 @@ fn labels(edge: &Edge, domain: &TrustDomain) -> Labels {
     end_labels(&mut labels, istio_labels::SOURCE, source, domain);
     end_labels(&mut labels, istio_labels::DESTINATION, destination, domain);
     let host = &destination.service;
-    let (name, namespace) =
-        host.split_once(".svc.").and_then(|(name, _)| name.rsplit_once('.')).unwrap_or((host.as_str(), ""));
+    let (name, namespace) = types::names::service_of_host(host).unwrap_or((host.as_str(), ""));
     labels.extend(istio_labels::SERVICE.into_iter().zip([host.as_str(), name, namespace].map(or_unknown)));
     let security = match edge.mutual_tls {
         true => "mutual_tls",

@@ -118,7 +118,7 @@ impl Shared {
         let described = service.into_iter().flat_map(|service| {
             service.endpoints.iter().map(|endpoint| (service.namespace.clone(), endpoint.workload.clone()))
         });
-        let by_app = host.split_once(".svc.").and_then(|(name, _)| name.rsplit_once('.'));
+        let by_app = types::names::service_of_host(host);
         let by_app = by_app.map(|(name, namespace)| (namespace.to_owned(), name.to_owned()));
         described.filter(|(_, workload)| !workload.is_empty()).chain(by_app).collect()
     }

@@ -6,22 +6,11 @@ use std::{cmp::Ordering, collections::BTreeMap};
 
 pub use subnet::Subnet;
 
-/// The DNS domain of Services.
-pub const DOMAIN: &str = "cluster.local";
 /// Policies of this namespace hold for the whole mesh.
 pub const ROOT_NAMESPACE: &str = "istio-system";
 
 /// The name that stands for all sidecars in a list of gateways.
 pub const MESH: &str = "mesh";
-
-/// The full name of a host. In a resource of `namespace`, a name without a dot means a Service of that namespace.
-pub fn full_name(host: &str, namespace: &str) -> String {
-    if host.contains('.') || host.starts_with('*') {
-        host.to_owned()
-    } else {
-        format!("{host}.{namespace}.svc.{DOMAIN}")
-    }
-}
 
 /// Whether `pattern` covers `host`. Both may be a host, `*.suffix` or `*`.
 pub fn covers(pattern: &str, host: &str) -> bool {
@@ -128,7 +117,7 @@ mod tests {
             ("*.com", "*.com"),
             ("10.0.0.1", "10.0.0.1"),
         ] {
-            assert_eq!(full_name(host, "ns"), expected);
+            assert_eq!(types::ClusterDomain::default().full_name(host, "ns"), expected);
         }
     }
 

@@ -21,10 +21,7 @@ pub use document::{
     Code, Problem, closest, did_you_mean,
     field::{GoDuration, Percent, StringMatch},
 };
-pub use host::{
-    DOMAIN, MESH, Protocol, ROOT_NAMESPACE, Resolution, Subnet, covers, full_name, more_specific, narrower, selects,
-    visible,
-};
+pub use host::{MESH, Protocol, ROOT_NAMESPACE, Resolution, Subnet, covers, more_specific, narrower, selects, visible};
 pub use kinds::{
     Check, CipherError, Id, Issue, KEY_PREFIX, Kind, KindFilter, Metadata, Resource, Spec, Stored, Typed,
     UnreadableResource, is_dns_name, is_label,

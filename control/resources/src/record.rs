@@ -200,7 +200,7 @@ impl Record {
 
     /// The resource with its revisions, if it can be read.
     pub fn into_stored(self) -> Option<Stored> {
-        Some(Stored { resource: self.content.ok()?, created: self.version.created, modified: self.version.modified })
+        Some(Stored::new(self.content.ok()?, self.version.created, self.version.modified))
     }
 
     /// The kind of author that manages it.

@@ -12,7 +12,7 @@ use tokio::{
 };
 use tonic::{Status, Streaming};
 use tracing::{debug, info, warn};
-use types::{RateLimiter, SpiffeId};
+use types::{RateLimiter, SpiffeId, names::service_of_host};
 
 use super::{
     Config,
@@ -222,6 +222,10 @@ impl<F: Flavor> Connection<F> {
         self.compiled.mark_unchanged();
         if self.config.log.allows(self.peer()) {
             info!(peer = %self.peer(), node = %proxy.id, protocol = ?F::PROTOCOL, revision = %compiled.revision(), "proxy connected");
+            let domain = &compiled.snapshot.domain;
+            if service_of_host(&proxy.id).is_some() && !proxy.id.ends_with(&format!(".svc.{domain}")) {
+                warn!(node = %proxy.id, %domain, "the proxy has another cluster domain than the mesh: start it with --cluster-domain");
+            }
         }
         self.entry.set_node(&proxy.id, &client_version(node));
         let secrets = self.trust.borrow_and_update().secrets.clone();

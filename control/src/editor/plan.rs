@@ -160,7 +160,7 @@ impl Planner {
             match &change.put {
                 Some(Parsed { resource, .. }) => {
                     let created = before.get(&resource.id).map_or(after.revision, |stored| stored.created);
-                    after.replace(Stored { resource: resource.clone(), created, modified: after.revision });
+                    after.replace(Stored::new(resource.clone(), created, after.revision));
                 }
                 None => after.delete(&change.key),
             }

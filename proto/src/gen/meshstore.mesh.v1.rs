@@ -156,6 +156,9 @@ pub struct GetResponse {
     /// The stored resources of the whole mesh that the answering member cannot read; at most 100.
     #[prost(message, repeated, tag = "3")]
     pub unreadable: ::prost::alloc::vec::Vec<Problem>,
+    /// The DNS domain of Services, by default "cluster.local".
+    #[prost(string, tag = "4")]
+    pub cluster_domain: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ResourceName {

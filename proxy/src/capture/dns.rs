@@ -21,7 +21,7 @@ use tokio::{
     sync::Semaphore,
     time::timeout,
 };
-use types::Namespace;
+use types::{ClusterDomain, Namespace};
 
 use super::Captured;
 use crate::{resolve::Resolver, worker::Shared};
@@ -36,8 +36,6 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest DNS message.
 const MESSAGE_BYTES_MAX: usize = 65_535;
-/// The domain of the mesh. Its names are never looked up elsewhere.
-const DOMAIN: &str = "cluster.local";
 
 /// The DNS server.
 struct DnsServer {
@@ -45,13 +43,21 @@ struct DnsServer {
     network: Arc<Captured>,
     /// The program's namespace, whose Services have names without a dot.
     namespace: Namespace,
+    /// Its names are never looked up elsewhere.
+    domain: ClusterDomain,
     /// The host's DNS servers.
     servers: Vec<SocketAddr>,
 }
 
 /// Answers the questions of a program that has a network of its own, unless a socket fails. `resolver`: that of the host.
-pub(crate) async fn serve_dns(shared: Arc<Shared>, network: Arc<Captured>, namespace: Namespace, resolver: Resolver) {
-    let server = DnsServer { shared, network, namespace, servers: resolver.servers() };
+pub(crate) async fn serve_dns(
+    shared: Arc<Shared>,
+    network: Arc<Captured>,
+    namespace: Namespace,
+    domain: ClusterDomain,
+    resolver: Resolver,
+) {
+    let server = DnsServer { shared, network, namespace, domain, servers: resolver.servers() };
     if let Err(error) = server.run().await {
         tracing::error!(%error, "the program's DNS server has ended");
     }
@@ -135,7 +141,7 @@ impl DnsServer {
             return None;
         }
         let host = self.host(&name);
-        if host.is_none() && !is_below(&name, DOMAIN) {
+        if host.is_none() && !is_below(&name, self.domain.as_str()) {
             return None;
         }
         let mut answer = message.into_response();
@@ -158,7 +164,7 @@ impl DnsServer {
         let snapshot = self.shared.snapshot.load();
         let mut hosts: Vec<_> = snapshot.hosts().filter(|host| host.contains(name)).collect();
         hosts.sort_unstable();
-        let names = names(name, self.namespace.as_str());
+        let names = names(name, self.namespace.as_str(), &self.domain);
         names.into_iter().find(|name| hosts.binary_search(&name.as_str()).is_ok())
     }
 
@@ -182,12 +188,12 @@ fn name_of(query: &Query) -> String {
 }
 
 /// The hosts that a name may mean, in order.
-fn names(name: &str, namespace: &str) -> [String; 4] {
+fn names(name: &str, namespace: &str, domain: &ClusterDomain) -> [String; 4] {
     [
         name.to_owned(),
-        format!("{name}.{namespace}.svc.{DOMAIN}"),
-        format!("{name}.svc.{DOMAIN}"),
-        format!("{name}.{DOMAIN}"),
+        format!("{name}.{namespace}.svc.{domain}"),
+        format!("{name}.svc.{domain}"),
+        format!("{name}.{domain}"),
     ]
 }
 
@@ -245,9 +251,9 @@ mod tests {
     fn short_names_mean_services() {
         let host = "reviews.default.svc.cluster.local".to_owned();
         for name in ["reviews", "reviews.default", "reviews.default.svc", &host] {
-            assert!(names(name, "default").contains(&host), "{name}");
+            assert!(names(name, "default", &ClusterDomain::default()).contains(&host), "{name}");
         }
-        assert!(!names("reviews", "other").contains(&host));
+        assert!(!names("reviews", "other", &ClusterDomain::default()).contains(&host));
         assert!(is_below("a.cluster.local", DOMAIN) && !is_below("acluster.local", DOMAIN));
     }
 }

@@ -17,7 +17,7 @@ use tasks::Supervisor;
 use tls::Credentials;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
-use types::{Namespace, ServiceAccount, SpiffeId, TrustDomain};
+use types::{ClusterDomain, Namespace, ServiceAccount, SpiffeId, TrustDomain};
 
 use crate::handover::Handover;
 
@@ -149,6 +149,8 @@ pub struct Config {
     pub name: String,
     /// Namespace. Default `default`.
     pub namespace: Namespace,
+    /// The DNS domain of Services, by which a captured program's short names are completed. Default `cluster.local`.
+    pub cluster_domain: ClusterDomain,
     /// Service account. Default `default`.
     pub service_account: ServiceAccount,
     /// Labels of the workload, which selectors and subsets match. Default none.
@@ -208,6 +210,7 @@ impl Default for Config {
             host: None,
             name: "proxy".to_owned(),
             namespace: Namespace::parse("default").expect("a valid namespace"),
+            cluster_domain: ClusterDomain::default(),
             service_account: ServiceAccount::parse("default").expect("a valid service account"),
             labels: BTreeMap::new(),
             address: None,

@@ -1,9 +1,10 @@
 //! The accepted resources, and the configuration that they make up.
 //!
 //! - A snapshot is never changed, only replaced. A request uses one snapshot from start to end.
-//! - Make before break: a new route table waits for the clusters that it names, and the old table serves meanwhile. So
-//!   does a listener for its route tables and secrets. A cluster that a serving route table or listener names stays
-//!   until they are replaced, even if it was removed.
+//! - Make before break: a new route table waits for the endpoints of the clusters that it names, and the old table serves
+//!   meanwhile, with its clusters even if they were removed. So does a listener for its route tables and secrets.
+//! - Nothing waits for a cluster that has not arrived. As xDS demands, the control plane sends clusters before the routes that
+//!   name them, and removes them after these. So such a cluster does not exist, and its requests get 503.
 
 mod on_demand;
 mod resource_type;
@@ -79,8 +80,6 @@ pub(crate) struct SnapshotBuilder {
     /// The last snapshot and its listeners.
     current: Arc<Snapshot>,
     current_listeners: BTreeMap<Arc<str>, Arc<ListenerConfig>>,
-    /// Clusters that did not arrive within `warming`. Nothing waits for them again until they do.
-    given_up: HashSet<Arc<str>>,
 }
 
 /// A snapshot and the listeners that belong to it.
@@ -105,7 +104,6 @@ impl SnapshotBuilder {
             hosts: SubscribedHosts::default(),
             current: Arc::default(),
             current_listeners: BTreeMap::new(),
-            given_up: HashSet::new(),
         }
     }
 
@@ -127,7 +125,6 @@ impl SnapshotBuilder {
     fn accept_cluster(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), Refused> {
         let config = ClusterConfig::compile(unpack(any)?)?;
         same_name(name, &config.name)?;
-        self.given_up.remove(&config.name);
         self.clusters.insert(config.name.clone(), (Arc::new(config), now));
         Ok(())
     }
@@ -220,16 +217,17 @@ impl SnapshotBuilder {
         self.cluster_builder.certificates.replace(&self.secrets);
         let sources = Sources { builder: &self.cluster_builder, endpoints: &self.endpoints, names: &self.names };
         let mut clusters = build_clusters(&sources, &self.clusters, &self.current, &mut may_wait);
-        let routes =
-            choose_routes(&self.routes, &self.clusters, &clusters, &self.current, &mut self.given_up, &mut may_wait);
+        let routes = choose_routes(&self.routes, &self.clusters, &clusters, &self.current, &mut may_wait);
         let complete = |listener: &ListenerConfig| {
             listener.route_names().iter().all(|name| routes.contains_key(name))
                 && listener.secret_names().iter().all(|name| self.secrets.contains_key(name))
         };
         let listeners = choose_listeners(&self.listeners, complete, &self.current_listeners, &mut may_wait);
-        // A removed cluster stays while a serving route table or listener names it.
-        let named = routes.values().flat_map(|table| table.clusters.iter().cloned());
-        for name in named.chain(listeners.values().flat_map(|listener| listener.clusters())) {
+        // A removed cluster stays for an old route table or listener, which serves until its successor is ready.
+        let old_routes = routes.iter().filter(|(name, table)| !is_accepted(&self.routes, name, table));
+        let old_listeners = listeners.iter().filter(|(name, listener)| !is_accepted(&self.listeners, name, listener));
+        let named = old_routes.flat_map(|(_, table)| table.clusters.iter().cloned());
+        for name in named.chain(old_listeners.flat_map(|(_, listener)| listener.clusters())) {
             if let (false, Some(old)) = (clusters.contains_key(&name), self.current.clusters.get(&name)) {
                 clusters.insert(name, sources.cluster(&old.config, Some(old)).unwrap_or_else(|| old.clone()));
             }
@@ -245,6 +243,11 @@ impl SnapshotBuilder {
         let listeners = self.current_listeners.values().cloned().collect();
         Built { snapshot: self.current.clone(), listeners, build_again }
     }
+}
+
+/// Whether `resource` is the newest one with this name.
+fn is_accepted<T>(accepted: &Accepted<T>, name: &str, resource: &Arc<T>) -> bool {
+    accepted.get(name).is_some_and(|(newest, _)| Arc::ptr_eq(newest, resource))
 }
 
 /// Refuses a resource whose content has another name than its envelope.
@@ -302,26 +305,13 @@ fn choose_routes(
     accepted_clusters: &Accepted<ClusterConfig>,
     clusters: &HashMap<Arc<str>, Arc<Cluster>>,
     current: &Snapshot,
-    given_up: &mut HashSet<Arc<str>>,
     may_wait: &mut impl FnMut(Instant) -> bool,
 ) -> HashMap<Arc<str>, Arc<RouteTable>> {
     let mut routes = HashMap::with_capacity(accepted.len());
     for (name, (table, since)) in accepted {
         let exists = |name: &&Arc<str>| clusters.contains_key(*name) || current.clusters.contains_key(*name);
-        // A call waits for the first table of a host. The server has sent its clusters before it, so no others will come.
-        let is_awaited =
-            host_of_table(name).is_some() && current.routes.get(name).is_none_or(|old| Arc::ptr_eq(old, table));
-        let may_come =
-            |name: &&Arc<str>| !given_up.contains(*name) && (!is_awaited || accepted_clusters.contains_key(*name));
-        let missing: Vec<_> = table.clusters.iter().filter(|name| !exists(name) && may_come(name)).cloned().collect();
-        let chosen = match (missing.is_empty(), current.routes.get(name)) {
-            (true, _) => Some(table),
-            (false, old) if may_wait(*since) => old,
-            (false, _) => {
-                given_up.extend(missing);
-                Some(table)
-            }
-        };
+        let is_warming = table.clusters.iter().any(|name| !exists(&name) && accepted_clusters.contains_key(name));
+        let chosen = if is_warming && may_wait(*since) { current.routes.get(name) } else { Some(table) };
         if let Some(table) = chosen {
             routes.insert(name.clone(), table.clone());
         }

@@ -81,15 +81,19 @@ async fn no_request_fails_while_routes_and_clusters_change() {
         }
         requests
     });
-    // In each round, the route arrives before its cluster, and the old cluster is removed before the new route serves.
+    // In each round, the old cluster is removed while the new one still waits for its endpoints.
     let mut old = "a".to_owned();
     for round in 0..20 {
         let name = format!("round-{round}");
+        let dump = async || get(fixture.proxy.admin, "/config_dump", &[]).await.unwrap().body;
+        fixture.mesh.state.put(&name, &cluster(&name));
+        eventually("the cluster is accepted", async || dump().await.contains(&format!("\"{name}\""))).await;
+        let before = dump().await;
         fixture.mesh.state.put("routes", &table("routes", vec![route_to(&name)]));
+        eventually("the route is accepted", async || dump().await != before).await;
         fixture.mesh.state.delete::<Cluster>(&old);
         fixture.mesh.state.delete::<ClusterLoadAssignment>(&old);
         tokio::time::sleep(Duration::from_millis(20)).await;
-        fixture.mesh.state.put(&name, &cluster(&name));
         fixture.mesh.state.put(&name, &assignment(&name, &[fixture.b.address]));
         eventually("the new cluster serves alone", async || {
             let dump = get(fixture.proxy.admin, "/config_dump", &[]).await.unwrap().body;
@@ -105,13 +109,15 @@ async fn no_request_fails_while_routes_and_clusters_change() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn routes_wait_for_a_missing_cluster_only_for_a_while() {
+async fn a_route_to_a_missing_or_removed_cluster_fails_alone() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
     let routes = vec![on_prefix("/gone", forward("never")), route_to("b")];
     fixture.mesh.state.put("routes", &table("routes", routes.clone()));
     assert_eq!(get(local(fixture.port), "/", &[]).await.unwrap().status, 200);
     eventually("the new table serves", async || get(local(fixture.port), "/", &[]).await.unwrap().app() == "b").await;
     assert_eq!(get(local(fixture.port), "/gone", &[]).await.unwrap().status, 503);
+    fixture.mesh.state.delete::<Cluster>("b");
+    eventually("it is gone", async || get(local(fixture.port), "/", &[]).await.unwrap().status == 503).await;
     fixture.proxy.stop().await;
 }
 

@@ -7,12 +7,9 @@ use std::{
     path::PathBuf,
 };
 
-use client::mesh::GetRequest;
-use control::Callee;
-use http::{HeaderName, HeaderValue, Method, Request};
+use client::mesh::{CheckRequest, CheckVerdict as Verdict};
 use serde_json::json;
 use types::{Namespace, ServiceAccount, SpiffeId, TrustDomain};
-use xds::Verdict;
 
 use super::{Administration, failed};
 use crate::cli::{
@@ -62,53 +59,28 @@ impl CheckArgs {
                 .map_err(|error| Failure::new(Exit::Io, format!("--token: cannot read {}: {error}", path.display())))?;
             headers.push(format!("authorization: Bearer {}", token.trim()));
         }
-        let request = request(&self.request, &headers, service).map_err(Failure::bad_args)?;
-        let client = self.administration.client().await?;
-        let everything = GetRequest { kind: "all".to_owned(), ..GetRequest::default() };
-        let resources = client.mesh_get(everything).await.map_err(failed)?.resources;
+        let line = self.request.split_once(' ');
+        let (method, path) =
+            line.ok_or_else(|| Failure::bad_args("write method and path, such as 'GET /ratings/1'"))?;
         let trust_domain = self.administration.trust_domain()?;
         let caller = self.from.as_deref().map(|account| identity(account, &trust_domain)).transpose()?;
-        let unusable = |text: String| Failure::new(Exit::Error, text);
-        let callees = control::callees(&resources, &trust_domain, (namespace, service)).map_err(unusable)?;
-        let mut verdicts = Vec::new();
-        for Callee { workload, requires_identity, allowing, manager } in callees {
-            let mut verdict = if requires_identity && caller.is_none() {
-                let rule = "PeerAuthentication: mutual TLS is required".to_owned();
-                Verdict { rules: vec![rule], ..Verdict::default() }
-            } else {
-                let caller = caller.as_ref().map(ToString::to_string);
-                xds::verdict(manager, request.clone(), caller.as_deref(), (self.ip, 0).into())
-                    .map_err(|error| unusable(error.to_string()))?
-            };
-            for rule in verdict.rules.iter_mut().filter(|rule| *rule == UNMATCHED) {
-                *rule = format!("no ALLOW rule matches, of {}", allowing.join(", "));
-            }
-            verdicts.push((workload.unwrap_or_else(|| "(none yet)".to_owned()), verdict));
+        let request = CheckRequest {
+            namespace: namespace.to_owned(),
+            service: service.to_owned(),
+            caller: caller.as_ref().map(ToString::to_string).unwrap_or_default(),
+            address: self.ip.to_string(),
+            method: method.to_owned(),
+            path: path.to_owned(),
+            headers,
+        };
+        let mut verdicts = self.administration.client().await?.mesh_check(request).await.map_err(failed)?.verdicts;
+        for verdict in verdicts.iter_mut().filter(|verdict| verdict.workload.is_empty()) {
+            "(none yet)".clone_into(&mut verdict.workload);
         }
-        let all_allowed = verdicts.iter().all(|(_, verdict)| word(verdict) == ALLOWED);
+        let all_allowed = verdicts.iter().all(|verdict| word(verdict) == ALLOWED);
         print(&verdicts, self.output, &mut io::stdout().lock())?;
         if all_allowed { Ok(()) } else { Err(Failure::already_printed(Exit::Error)) }
     }
-}
-
-fn request(line: &str, headers: &[String], service: &str) -> Result<Request<()>, String> {
-    let (method, path) = line.split_once(' ').ok_or("write method and path, such as 'GET /ratings/1'")?;
-    let method: Method = method.parse().map_err(|_| format!("{method:?} is not a method"))?;
-    let mut request = Request::builder().method(method).uri(path).header("host", service).body(());
-    let request = request.as_mut().map_err(|_| format!("{path:?} is not a path"))?;
-    for header in headers {
-        let (name, value) = header.split_once(':').ok_or_else(|| format!("{header:?} is not NAME: VALUE"))?;
-        let malformed = || format!("{header:?} is not a valid header");
-        let name: HeaderName = name.trim().parse().map_err(|_| malformed())?;
-        let value: HeaderValue = value.trim().parse().map_err(|_| malformed())?;
-        if name == "host" {
-            request.headers_mut().insert(name, value)
-        } else {
-            request.headers_mut().append(name, value);
-            None
-        };
-    }
-    Ok(request.clone())
 }
 
 fn identity(account: &str, trust_domain: &TrustDomain) -> Result<SpiffeId, Failure> {
@@ -119,8 +91,6 @@ fn identity(account: &str, trust_domain: &TrustDomain) -> Result<SpiffeId, Failu
 }
 
 const ALLOWED: &str = "allowed";
-/// What the access log has if no `ALLOW` rule matches.
-const UNMATCHED: &str = "rbac_access_denied_matched_policy[none]";
 
 /// `undecided` if another service has to be asked.
 fn word(verdict: &Verdict) -> &'static str {
@@ -157,15 +127,15 @@ fn provider(rule: &str) -> Option<(&str, &str)> {
     Some((provider, rule[1..].trim_end_matches("-deny-due-to-bad-CUSTOM-action")))
 }
 
-fn print(verdicts: &[(String, Verdict)], output: Output, out: &mut dyn Write) -> Result<(), Failure> {
+fn print(verdicts: &[Verdict], output: Output, out: &mut dyn Write) -> Result<(), Failure> {
     let list = verdicts
         .iter()
-        .map(|(workload, verdict)| json!({"workload": workload, "verdict": word(verdict), "rules": reasons(verdict)}));
+        .map(|verdict| json!({"workload": verdict.workload, "verdict": word(verdict), "rules": reasons(verdict)}));
     output.print(&list.collect(), out, |out| {
-        let rows = verdicts.iter().map(|(workload, verdict)| {
+        let rows = verdicts.iter().map(|verdict| {
             let reasons = reasons(verdict);
             let reasons = if reasons.is_empty() { "no policy".to_owned() } else { reasons.join(", ") };
-            vec![workload.clone(), word(verdict).to_owned(), reasons]
+            vec![verdict.workload.clone(), word(verdict).to_owned(), reasons]
         });
         table::columns(&["WORKLOAD", "VERDICT", "DECIDED BY"], &rows.collect::<Vec<_>>(), out)
     })

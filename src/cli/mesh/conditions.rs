@@ -1,4 +1,4 @@
-//! The `status` of a resource of the Gateway API, as a cell of a table.
+//! The `status` of a resource, as a cell of a table.
 
 use serde_json::Value;
 

@@ -8,7 +8,10 @@ use std::{
 
 use client::mesh::{Party, Traffic, TrafficResponse};
 use serde_json::{Value, json};
-use types::{names::PASSTHROUGH_CLUSTER, rounded_duration};
+use types::{
+    names::{PASSTHROUGH_CLUSTER, service_of_host},
+    rounded_duration,
+};
 
 use super::{Administration, failed, status::member_problem, watch::Watch};
 use crate::cli::{document::Output, failure::Failure, output::table};
@@ -107,7 +110,7 @@ fn caller(party: &Party) -> String {
 
 /// The service, and the version of the workload.
 fn callee(party: &Party) -> String {
-    let name = match party.service.strip_suffix(".svc.cluster.local").and_then(|name| name.split_once('.')) {
+    let name = match service_of_host(&party.service) {
         Some((name, namespace)) => in_namespace(name, namespace),
         None if party.service == PASSTHROUGH_CLUSTER => "(outside the mesh)".to_owned(),
         None if !party.service.is_empty() => party.service.clone(),

@@ -66,8 +66,9 @@ fn row(objective: &ObjectiveState) -> Vec<String> {
 
 /// The name of the service, if it is in the objective's namespace. Otherwise its host name.
 fn short_name(objective: &ObjectiveState) -> &str {
-    let domain = format!(".{}.svc.cluster.local", objective.namespace);
-    objective.service.strip_suffix(&domain).unwrap_or(&objective.service)
+    let own =
+        types::names::service_of_host(&objective.service).filter(|(_, namespace)| *namespace == objective.namespace);
+    own.map_or(&objective.service, |(name, _)| name)
 }
 
 fn document(objective: &ObjectiveState) -> Value {

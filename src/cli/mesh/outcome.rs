@@ -20,6 +20,8 @@ pub(super) struct Outcome {
     pub(super) warnings: Vec<Problem>,
     pub(super) revision: i64,
     pub(super) dry_run: bool,
+    /// Whether nothing to change is a success.
+    pub(super) may_be_empty: bool,
 }
 
 impl Outcome {
@@ -28,7 +30,7 @@ impl Outcome {
         let [verb, done] = self.verb;
         output.print(&self.document(), &mut io::stdout().lock(), |out| self.print_lines(out))?;
         match self.problems.len() {
-            0 if self.changes.is_empty() && self.warnings.is_empty() => {
+            0 if self.changes.is_empty() && self.warnings.is_empty() && !self.may_be_empty => {
                 // Empty input is an error: probably the program that should have written it failed.
                 Err(Failure::new(Exit::InvalidInput, format!("-f: the files have no resources to {verb}")))
             }
@@ -43,9 +45,7 @@ impl Outcome {
         for problem in &self.problems {
             writeln!(io::stderr(), "{}", render::problem(problem))?;
         }
-        for warning in &self.warnings {
-            writeln!(io::stderr(), "warning: {}", render::problem(warning))?;
-        }
+        super::warn_of(&self.warnings)?;
         let note = if self.dry_run { " (dry run)" } else { "" };
         for change in &self.changes {
             writeln!(stdout, "{}{note}", render::change(change))?;
@@ -96,6 +96,7 @@ mod tests {
             warnings: vec![problem],
             revision: 0,
             dry_run: true,
+            may_be_empty: false,
         };
         let document = outcome.document();
         assert_eq!((&document["problems"][0]["line"], &document["dryRun"]), (&json!(3), &json!(true)));

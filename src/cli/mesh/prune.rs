@@ -9,6 +9,7 @@ use client::{
     Client,
     mesh::{GetRequest, Resource, Source},
 };
+use resources::Owner;
 use serde_json::{Value, json};
 
 use super::failed;
@@ -58,10 +59,8 @@ impl PruneArgs {
         let Resource { kind, namespace, name, json, mod_revision, .. } = resource;
         let stored: Value = serde_json::from_str(json).ok()?;
         let has_labels = self.selector.iter().all(|(label, value)| stored["metadata"]["labels"][label] == **value);
-        // No file has the entries that sidecars register, which are named `NAME.ACCOUNT`.
-        let account = stored["spec"]["serviceAccount"].as_str().filter(|_| kind == "WorkloadEntry");
-        let is_registered = account.is_some_and(|account| name.ends_with(&format!(".{account}")));
-        let is_selected = (self.all || has_labels) && !is_registered;
+        // No file has what workloads register, or what a controller mirrors.
+        let is_selected = (self.all || has_labels) && stored["status"]["owner"] == Owner::User.to_string();
         let metadata = json!({"name": name, "namespace": namespace, "resourceVersion": mod_revision.to_string()});
         let document =
             json!({"$patch": "delete", "apiVersion": stored.get("apiVersion")?, "kind": kind, "metadata": metadata});

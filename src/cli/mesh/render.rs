@@ -7,6 +7,7 @@ use crate::cli::{
     output::table,
 };
 use client::mesh::{Action, Change, Problem, Resource};
+use resources::kinds::gateway_api::GROUP;
 use serde_json::{Value, json};
 use std::io::Write;
 
@@ -48,7 +49,13 @@ fn name(resource: &Resource) -> String {
 }
 
 /// Prints resources. `one`: print a single object, not a list.
-pub(super) fn resources(resources: &[Resource], output: Output, one: bool, out: &mut dyn Write) -> Result<(), Failure> {
+pub(super) fn resources(
+    resources: &[Resource],
+    cluster_domain: &str,
+    output: Output,
+    one: bool,
+    out: &mut dyn Write,
+) -> Result<(), Failure> {
     let documents = || resources.iter().map(|resource| serde_json::from_str(&resource.json)).collect::<Result<_, _>>();
     let documents =
         || -> Result<Vec<Value>, Failure> { documents().map_err(|error| std::io::Error::from(error).into()) };
@@ -70,9 +77,16 @@ pub(super) fn resources(resources: &[Resource], output: Output, one: bool, out: 
             if output == Output::Wide {
                 header.extend(["GROUP", "CREATE REVISION"]);
             }
-            let mut rows: Vec<_> = resources.iter().map(|resource| row(resource, header.len())).collect();
+            let mut rows: Vec<_> =
+                resources.iter().map(|resource| row(resource, cluster_domain, header.len())).collect();
             let statuses: Vec<_> = resources.iter().map(|resource| conditions::summary(&resource.json)).collect();
-            if statuses.iter().any(Option::is_some) {
+            // Most lists have nothing to report. The Gateway API has its users look at the status.
+            let is_reported = |(resource, status): (&Resource, &Option<String>)| {
+                status
+                    .as_ref()
+                    .is_some_and(|status| status != "Accepted" || resource.group == GROUP || output == Output::Wide)
+            };
+            if resources.iter().zip(&statuses).any(is_reported) {
                 header.push("STATUS");
                 for (row, status) in rows.iter_mut().zip(statuses) {
                     row.push(status.unwrap_or_else(|| "-".to_owned()));
@@ -83,12 +97,12 @@ pub(super) fn resources(resources: &[Resource], output: Output, one: bool, out: 
     }
 }
 
-fn row(resource: &Resource, columns: usize) -> Vec<String> {
+fn row(resource: &Resource, cluster_domain: &str, columns: usize) -> Vec<String> {
     let group = if resource.group.is_empty() { "core" } else { &resource.group };
     let cells = [
         if resource.namespace.is_empty() { "-".to_owned() } else { resource.namespace.clone() },
         name(resource),
-        hosts(resource),
+        hosts(resource, cluster_domain),
         resource.mod_revision.to_string(),
         group.to_owned(),
         resource.create_revision.to_string(),
@@ -97,11 +111,11 @@ fn row(resource: &Resource, columns: usize) -> Vec<String> {
 }
 
 /// The hosts of a resource. For a Service, its own host name and ports.
-fn hosts(resource: &Resource) -> String {
+fn hosts(resource: &Resource, cluster_domain: &str) -> String {
     let document: Value = serde_json::from_str(&resource.json).unwrap_or_default();
     let spec = &document["spec"];
     if resource.group.is_empty() && resource.kind == "Service" {
-        return service(resource, spec);
+        return service(resource, spec, cluster_domain);
     }
     let texts = |value: &Value| match value {
         Value::String(host) => vec![host.clone()],
@@ -117,10 +131,10 @@ fn hosts(resource: &Resource) -> String {
 }
 
 /// Formats `reviews.default.svc.cluster.local:9080,9443`.
-fn service(resource: &Resource, spec: &Value) -> String {
+fn service(resource: &Resource, spec: &Value, cluster_domain: &str) -> String {
     let ports = spec["ports"].as_array().into_iter().flatten().filter_map(|port| port["port"].as_i64());
     let ports: Vec<_> = ports.map(|port| port.to_string()).collect();
-    let host = format!("{}.{}.svc.cluster.local", resource.name, resource.namespace);
+    let host = format!("{}.{}.svc.{cluster_domain}", resource.name, resource.namespace);
     if ports.is_empty() { host } else { format!("{host}:{}", ports.join(",")) }
 }
 
@@ -142,7 +156,7 @@ mod tests {
 
     fn printed(all: &[Resource], output: Output, one: bool) -> String {
         let mut out = Vec::new();
-        resources(all, output, one, &mut out).unwrap();
+        resources(all, "cluster.local", output, one, &mut out).unwrap();
         String::from_utf8(out).unwrap()
     }
 
@@ -194,7 +208,7 @@ mod tests {
     #[test]
     fn the_hosts_of_a_resource_are_printed() {
         let of = |group: &str, kind: &str, json: &str| {
-            hosts(&Resource { group: group.into(), kind: kind.into(), json: json.into(), ..reviews() })
+            hosts(&Resource { group: group.into(), kind: kind.into(), json: json.into(), ..reviews() }, "cluster.local")
         };
         let service = r#"{"spec":{"ports":[{"port":9080},{"port":9443}]}}"#;
         assert_eq!(of("", "Service", service), "reviews.default.svc.cluster.local:9080,9443");

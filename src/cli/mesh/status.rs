@@ -10,6 +10,9 @@ use serde_json::{Value, json};
 use super::{Administration, failed};
 use crate::cli::{document::Output, failure::Failure, output::table};
 
+/// How long the list of unreadable resources is awaited.
+const OVERVIEW_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
+
 /// Shows the proxies of all members: their configuration, certificates and problems
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
@@ -27,8 +30,14 @@ pub(crate) struct StatusArgs {
 
 impl StatusArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let response = self.administration.client().await?.mesh_proxies().await.map_err(failed)?;
-        print(&response, self.output, Time::now(), &mut io::stdout().lock())
+        let client = self.administration.client().await?;
+        let response = client.mesh_proxies().await.map_err(failed)?;
+        print(&response, self.output, Time::now(), &mut io::stdout().lock())?;
+        // The proxies are shown also without a quorum, when the store cannot be read.
+        if let Ok(Ok(overview)) = tokio::time::timeout(OVERVIEW_TIMEOUT, super::overview(&client)).await {
+            super::warn_of(&overview.unreadable)?;
+        }
+        Ok(())
     }
 }
 

@@ -47,8 +47,12 @@ pub(crate) struct TapArgs {
 impl TapArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let client = self.administration.client().await?;
+        let service = match &self.service {
+            Some(service) => host(service, &super::overview(&client).await?.cluster_domain),
+            None => String::new(),
+        };
         let filter = TapFilter {
-            service: self.service.as_deref().map(host).unwrap_or_default(),
+            service,
             workload: self.workload.unwrap_or_default(),
             method: self.method.unwrap_or_default(),
             path_prefix: self.path_prefix.unwrap_or_default(),
@@ -83,9 +87,9 @@ impl TapArgs {
 }
 
 /// The host name of a service. A name with a dot is one already.
-fn host(service: &str) -> String {
+fn host(service: &str, cluster_domain: &str) -> String {
     let (namespace, name) = service.split_once('/').unwrap_or(("default", service));
-    if name.contains('.') { name.to_owned() } else { format!("{name}.{namespace}.svc.cluster.local") }
+    if name.contains('.') { name.to_owned() } else { format!("{name}.{namespace}.svc.{cluster_domain}") }
 }
 
 /// For example `06:31:02.120 productpage → reviews v3 GET /reviews/1 200 3.2 ms`.
@@ -198,7 +202,7 @@ mod tests {
             ("api.example.com", "api.example.com"),
         ];
         for (service, expected) in cases {
-            assert_eq!(host(service), expected);
+            assert_eq!(host(service, "cluster.local"), expected);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Finds configuration that is valid, but probably not what its author meant.
 
 use resources::{
-    Code, Id, Parsed, Problem, Spec, covers, full_name,
+    Code, Id, Parsed, Problem, Spec, covers,
     kinds::{
         destination_rule::DestinationRule,
         gateway::{Gateway, Server, gateway_id},
@@ -53,7 +53,7 @@ impl Lints<'_> {
     }
 
     fn rule_host(&mut self, rule: &DestinationRule) {
-        let (host, catalog) = (full_name(&rule.host, &self.id.namespace), &self.mesh.catalog);
+        let (host, catalog) = (self.mesh.snapshot.domain.full_name(&rule.host, &self.id.namespace), &self.mesh.catalog);
         if catalog.first(&host).is_none() && !catalog.names().any(|name| covers(&host, name)) {
             let message = format!("there is no Service or ServiceEntry with host {host:?}");
             self.note(Code::UnknownRuleHost, "spec.host", message, "");
@@ -75,7 +75,8 @@ impl Lints<'_> {
     }
 
     fn gateway_hosts(&mut self, service: &VirtualService) {
-        let hosts: Vec<_> = service.hosts.iter().map(|host| full_name(host, &self.id.namespace)).collect();
+        let hosts: Vec<_> =
+            service.hosts.iter().map(|host| self.mesh.snapshot.domain.full_name(host, &self.id.namespace)).collect();
         let is_routed = |served| hosts.iter().any(|host| covers(served, host) || covers(host, served));
         for (index, name) in service.gateways.iter().enumerate() {
             let id = gateway_id(name, &self.id.namespace);

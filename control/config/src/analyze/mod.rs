@@ -68,7 +68,7 @@ fn check_together(parsed: &[Parsed]) -> [Vec<Problem>; 2] {
     let revision = Revision::FIRST.next();
     let (before, mut after) = (Snapshot::empty(Revision::FIRST), Snapshot::empty(revision));
     for Parsed { resource, .. } in parsed {
-        after.put(Arc::new(Stored { resource: resource.clone(), created: revision, modified: revision }));
+        after.put(Arc::new(Stored::new(resource.clone(), revision, revision)));
     }
     let trust_domain =
         TrustDomain::parse(&after.settings.trust_domain).or_else(|_| TrustDomain::parse(DEFAULT_TRUST_DOMAIN));

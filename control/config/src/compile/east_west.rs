@@ -16,7 +16,7 @@ use proto::{
     federation::{ExportedPort, ExportedService, ExportedSubset, Gateway},
 };
 use resources::{
-    Protocol, ROOT_NAMESPACE, full_name,
+    Protocol, ROOT_NAMESPACE,
     kinds::{service_export::ServiceExport, workload_entry::WorkloadEntry},
     selects,
 };
@@ -77,7 +77,7 @@ fn domain(peer: &Peer) -> String {
 
 fn exported_hosts(compiled: &Compiled) -> impl Iterator<Item = (&Host, &ServiceExport)> {
     compiled.snapshot.all::<ServiceExport>().filter_map(|(stored, export)| {
-        let host = compiled.catalog.first(&full_name(&stored.id().name, &stored.id().namespace))?;
+        let host = compiled.catalog.first(&stored.full_name(&stored.id().name))?;
         host.is_service().then_some((&**host, export))
     })
 }

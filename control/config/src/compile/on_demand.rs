@@ -40,8 +40,10 @@ pub(super) fn base_table(mesh: &Mesh, proxy: &Proxy) -> RouteConfiguration {
 
 /// The table `http_proxy/NAME`. It is empty if the mesh has no such host, or only a wildcard for it.
 pub(super) fn host_table(mesh: &Mesh, proxy: &Proxy, name: &str) -> RouteConfiguration {
-    let (candidates, name) =
-        (mesh.host_names.candidates(name, &proxy.namespace), format!("{HTTP_PROXY_ROUTES}/{name}"));
+    let (candidates, name) = (
+        mesh.host_names.candidates(name, &proxy.namespace, &mesh.snapshot.domain),
+        format!("{HTTP_PROXY_ROUTES}/{name}"),
+    );
     let exists = |host: &String| {
         mesh.catalog.first(host).is_some() || !mesh.virtual_services.naming(host, MESH, &proxy.namespace).is_empty()
     };

@@ -12,9 +12,7 @@ mod routes;
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
 use proto::envoy::config::route::v3::{Route, RouteConfiguration, VirtualHost};
-use resources::{
-    DOMAIN, MESH, Protocol, Resolution, Subnet, covers, full_name, kinds::sidecar::OutboundTrafficMode, more_specific,
-};
+use resources::{MESH, Protocol, Resolution, Subnet, covers, kinds::sidecar::OutboundTrafficMode, more_specific};
 
 use super::{
     listener,
@@ -238,7 +236,8 @@ impl<'a> Router<'a> {
             return block();
         }
         // The names of Services are never looked up outside of the mesh.
-        let services = wire::short_regex(&format!(r".*\.svc\.{}(:[0-9]+)?", host_regex(DOMAIN)));
+        let services =
+            wire::short_regex(&format!(r".*\.svc\.{}(:[0-9]+)?", host_regex(self.mesh.snapshot.domain.as_str())));
         let mut routes = only_for(services, block());
         let cluster = self.egress_proxy().unwrap_or_else(|| PASSTHROUGH_CLUSTER.to_owned());
         let all = std::iter::once(default_route(cluster.clone(), &self.mesh.snapshot.settings))
@@ -250,7 +249,7 @@ impl<'a> Router<'a> {
     /// The cluster of the `egressProxy`. If its host is missing, traffic fails rather than going around it.
     fn egress_proxy(&self) -> Option<String> {
         let (sidecar, destination) = self.scope.egress_proxy?;
-        let name = full_name(&destination.host, &sidecar.namespace);
+        let name = self.mesh.snapshot.domain.full_name(&destination.host, &sidecar.namespace);
         let name = self.mesh.catalog.resolve(&name, &self.proxy.namespace).map_or(&name, |host| &host.name);
         Some(outbound_cluster(u16::try_from(destination.port.as_ref()?.number).ok()?, &destination.subset, name))
     }

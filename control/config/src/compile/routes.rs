@@ -31,7 +31,7 @@ use proto::{
     google::protobuf::Any,
 };
 use resources::{
-    Id, Kind, Percent, StringMatch, full_name,
+    Id, Kind, Percent, StringMatch,
     kinds::{
         config_map::MeshConfig,
         virtual_service::{
@@ -311,7 +311,7 @@ fn weighted(to: &HttpDestination, weight: u32, context: Context<'_>) -> ClusterW
 /// the client sent the request to.
 pub(super) fn destination_cluster(destination: Option<&Destination>, context: Context<'_>) -> String {
     let Some(destination) = destination else { return String::new() };
-    let name = full_name(&destination.host, &context.service.namespace);
+    let name = context.snapshot.domain.full_name(&destination.host, &context.service.namespace);
     let host = context.catalog.resolve(&name, &context.service.namespace);
     let (name, ports) = host.map_or((&name, &[][..]), |host| (&host.name, &host.ports));
     let named = destination.port.as_ref().and_then(|port| u16::try_from(port.number).ok());

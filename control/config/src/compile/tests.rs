@@ -718,3 +718,19 @@ fn hosts_of_service_entries_are_resolved_by_dns() {
 fn is_same(before: &Resources, after: &Resources) -> bool {
     after.changed_since(before).is_some_and(|mut changed| changed.next().is_none())
 }
+
+#[test]
+fn the_cluster_domain_is_a_setting_that_renames_all_services() {
+    let settings = "{apiVersion: v1, kind: ConfigMap, metadata: {name: istio, namespace: istio-system}, \
+                    data: {mesh: 'clusterDomain: corp.example'}}";
+    let before = Compiled::new(mesh(&BOOKINFO.replace(".default.svc.cluster.local", "")), &trust_domain(), None);
+    let proxies = [sidecar("productpage"), gateway()].map(|proxy| (before.for_proxy(&proxy, None), proxy));
+    let after = Compiled::new(with(&before.snapshot, settings), &trust_domain(), Some(&before));
+    for (last, proxy) in proxies {
+        let config = after.for_proxy(&proxy, Some(&last));
+        assert!(config.resources(ResourceType::Cluster).get("outbound|9080|v1|reviews.default.svc.corp.example").is_some());
+        for resource in ResourceType::all().flat_map(|kind| config.resources(kind).iter()) {
+            assert!(!String::from_utf8_lossy(&resource.body.value).contains("svc.cluster"), "{}", resource.name);
+        }
+    }
+}

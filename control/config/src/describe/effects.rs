@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use resources::{
-    Id, MESH, ROOT_NAMESPACE, Spec, Stored, covers, full_name,
+    Id, MESH, ROOT_NAMESPACE, Spec, Stored, covers,
     kinds::{
         authorization_policy::{Action, AuthorizationPolicy, is_dry_run},
         destination_rule::{ClientTlsMode, DestinationRule, LoadBalancer, SimpleLb, TrafficPolicy},
@@ -96,14 +96,15 @@ impl<'a> Subject<'a> {
     fn export(&self, stored: &Stored, export: &ServiceExport) -> Option<String> {
         let peers = if export.to.is_empty() { "all other clusters".to_owned() } else { export.to.join(", ") };
         let merged = if export.merge { ", and lets its callers fail over to theirs" } else { "" };
-        let is_for_host = full_name(&stored.id().name, &stored.id().namespace) == self.host.name;
+        let is_for_host = stored.full_name(&stored.id().name) == self.host.name;
         is_for_host.then(|| format!("Exports the service to {peers}{merged}."))
     }
 
     fn virtual_service(&self, stored: &Stored, service: &VirtualService) -> Option<String> {
         let namespace = &stored.id().namespace;
-        let is_host = service.hosts.iter().any(|host| full_name(host, namespace) == self.host.name);
-        if !is_host && !routes::leads_to(service, namespace, &self.host.name) {
+        let is_host =
+            service.hosts.iter().any(|host| self.compiled.snapshot.domain.full_name(host, namespace) == self.host.name);
+        if !is_host && !routes::leads_to(service, stored, &self.host.name) {
             return None;
         }
         let mut settings = Vec::new();
@@ -119,7 +120,7 @@ impl<'a> Subject<'a> {
     /// Callers follow the rules of their own namespace, else those of the service's, else those of the mesh.
     fn destination_rule(&self, stored: &Arc<Stored>, rule: &DestinationRule) -> Option<String> {
         let namespace = &stored.id().namespace;
-        if !covers(&full_name(&rule.host, namespace), &self.host.name) {
+        if !covers(&self.compiled.snapshot.domain.full_name(&rule.host, namespace), &self.host.name) {
             return None;
         }
         let owner = self.host.namespace();
@@ -154,7 +155,7 @@ impl<'a> Subject<'a> {
     /// A gateway matters if one of its virtual services leads here.
     fn gateway(&self, stored: &Stored, gateway: &Gateway) -> Option<String> {
         let leads_here = services_at(self.compiled, stored.id())
-            .any(|(service, spec)| routes::leads_to(spec, &service.id().namespace, &self.host.name));
+            .any(|(service, spec)| routes::leads_to(spec, service, &self.host.name));
         let port = |server: &Server| {
             let hosts: Vec<_> = server.host_names().map(|host| if host == "*" { "all hosts" } else { host }).collect();
             format!("port {} for {}", server.port.as_ref().map_or(0, |port| port.number), hosts.join(", "))
@@ -241,7 +242,7 @@ impl<'a> Subject<'a> {
     }
 
     fn objective(&self, stored: &Stored, objective: &Objective) -> Option<String> {
-        let is_for = full_name(&objective.service, &stored.id().namespace) == self.host.name;
+        let is_for = stored.full_name(&objective.service) == self.host.name;
         let rollback = objective.rollback.as_ref().map(|rollback| {
             format!(" Otherwise, a change of VirtualService {} is set back.", rollback.virtual_service)
         });

@@ -31,7 +31,7 @@ pub(super) fn listeners(
 ) -> Option<String> {
     let resolver = Resolver::of(compiled);
     let leads_here = |route: Route<'_>| {
-        resolver.outline(route).is_some_and(|outline| leads_to(&outline, &route.id.namespace, &host.name))
+        resolver.outline(route).is_some_and(|outline| leads_to(&outline, stored, &host.name))
     };
     let used = listeners
         .iter()

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use resources::{Protocol, Stored};
-use types::Revision;
+use types::{ClusterDomain, Revision};
 
 use crate::{
     compile::{Compiled, own_name, remote::imports},
@@ -142,6 +142,11 @@ impl MeshDescription {
     /// `newest` returns the newest configuration; `None` until one was read.
     pub fn new(newest: impl Fn() -> Option<Arc<Compiled>> + Send + Sync + 'static) -> Self {
         Self { newest: Arc::new(newest), services: Arc::default() }
+    }
+
+    /// The DNS domain of Services.
+    pub fn cluster_domain(&self) -> ClusterDomain {
+        self.compiled().map(|compiled| compiled.snapshot.domain.clone()).unwrap_or_default()
     }
 
     /// All services, by namespace and name.

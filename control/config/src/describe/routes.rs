@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use resources::{
-    Stored, StringMatch, full_name,
+    Stored, StringMatch,
     kinds::virtual_service::{
         Destination, HttpMatch, HttpRoute, L4Match, TcpDestination, TcpRoute, TlsMatch, TlsRoute, VirtualService,
     },
@@ -22,12 +22,12 @@ pub(super) fn to(compiled: &Compiled, host: &str) -> Vec<SplitDescription> {
 }
 
 /// Whether a virtual service leads requests to `host`.
-pub(super) fn leads_to(service: &VirtualService, namespace: &str, host: &str) -> bool {
+pub(super) fn leads_to(service: &VirtualService, stored: &Stored, host: &str) -> bool {
     let http = service.http.iter().flat_map(|route| &route.route).filter_map(|to| to.destination.as_ref());
     let tcp = service.tcp.iter().flat_map(|route| &route.route);
     let tls = service.tls.iter().flat_map(|route| &route.route);
     let other = tcp.chain(tls).filter_map(|to| to.destination.as_ref());
-    http.chain(other).any(|to| full_name(&to.host, namespace) == host)
+    http.chain(other).any(|to| stored.full_name(&to.host) == host)
 }
 
 /// The routes of one virtual service.
@@ -38,7 +38,7 @@ struct Routes<'a> {
 
 impl Routes<'_> {
     fn of(&self, service: &VirtualService, host: &str) -> Vec<SplitDescription> {
-        if !leads_to(service, &self.stored.id().namespace, host) {
+        if !leads_to(service, self.stored, host) {
             return Vec::new();
         }
         let http = service.http.iter().enumerate().map(|(index, route)| (http_matches(route, index), self.http(route)));
@@ -71,7 +71,7 @@ impl Routes<'_> {
         let percent = |weight| if only { 100.0 } else { 100.0 * f64::from(weight) / total.max(1.0) };
         let described = weighted.into_iter().filter_map(|(to, weight)| {
             let to = to?;
-            let host = full_name(&to.host, &self.stored.id().namespace);
+            let host = self.stored.full_name(&to.host);
             Some(DestinationDescription {
                 version: self.version(&host, &to.subset),
                 subset: to.subset.clone(),

@@ -8,7 +8,7 @@ use std::{
 };
 
 use resources::{
-    Id, Kind, Protocol, Resolution, Stored, Subnet, full_name,
+    Id, Kind, Protocol, Resolution, Stored, Subnet,
     kinds::{
         service::Service,
         service_entry::ServiceEntry,
@@ -195,7 +195,7 @@ impl Catalog {
         let states = changed.iter().flat_map(|change| change.before.iter().chain(&change.after));
         for id in states.filter_map(|stored| endpoints::service_of(stored)).collect::<HashSet<_>>() {
             let Some(workloads) = endpoints::listed_workloads(snapshot, &id) else { continue };
-            let name = full_name(&id.name, &id.namespace);
+            let name = snapshot.domain.full_name(&id.name, &id.namespace);
             let mut declared = self.hosts.get(&name).cloned().unwrap_or_default();
             if let Some(host) = declared.iter_mut().find(|host| *host.stored.id() == id) {
                 Arc::make_mut(host).workloads = workloads;

@@ -13,7 +13,7 @@ use std::{
 };
 
 use resources::{
-    Id, ROOT_NAMESPACE, Stored, covers, full_name,
+    Id, ROOT_NAMESPACE, Stored, covers,
     kinds::{
         config_map::MeshConfig,
         destination_rule::{DestinationRule, Locality, LocalityLbSetting},
@@ -112,7 +112,7 @@ impl DestinationRules {
     /// The rules that all callers of `stored` follow together with it, itself included. The oldest first.
     pub(crate) fn merged_with(&self, stored: &Stored) -> Vec<(&Id, &DestinationRule)> {
         let Some(rule) = stored.spec::<DestinationRule>() else { return Vec::new() };
-        let key = (stored.id().namespace.clone(), full_name(&rule.host, &stored.id().namespace));
+        let key = (stored.id().namespace.clone(), stored.full_name(&rule.host));
         note(|| Read::Host(key.1.clone()));
         let of_host = self.rules.0.get(&key).into_iter().flatten();
         let of_host = of_host.filter_map(|other| Some((other.id(), other.spec::<DestinationRule>()?)));
@@ -140,7 +140,7 @@ impl DestinationRules {
 impl ByHost {
     fn update(&mut self, host: &str, stored: &Arc<Stored>, is_now: bool, history: &mut Changes) {
         let namespace = &stored.id().namespace;
-        let key = (namespace.clone(), full_name(host, namespace));
+        let key = (namespace.clone(), stored.full_name(host));
         history.change_hosts(&key.1);
         let mut rules = self.0.get(&key).cloned().unwrap_or_default();
         rules.retain(|known| known.id() != stored.id());

@@ -45,7 +45,7 @@ pub(super) fn listed_workloads(snapshot: &Snapshot, id: &Id) -> Option<Vec<Arc<S
             Id { kind: Kind::WorkloadEntry, namespace: id.namespace.clone(), name: format!("{}-{index}", id.name) };
         let resource =
             Resource { id, labels: BTreeMap::new(), annotations: BTreeMap::new(), spec: Spec::WorkloadEntry(entry) };
-        Arc::new(Stored { resource, ..**list })
+        Arc::new(Stored::new(resource, list.created, list.modified))
     };
     Some(workloads.enumerate().map(stored).collect())
 }

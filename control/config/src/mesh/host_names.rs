@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
 
-use resources::{DOMAIN, Stored, covers, full_name, kinds::virtual_service::VirtualService};
+use resources::{Stored, covers, kinds::virtual_service::VirtualService};
+use types::ClusterDomain;
 
 use super::{ChangedResource, Changes, Host, OrderedMap, Read, hosts::declared_hosts, note};
 
@@ -33,7 +34,7 @@ impl HostNames {
                     }
                     continue;
                 }
-                for domain in domains_of(host) {
+                for domain in domains_of(host, &stored.domain) {
                     if count(&mut self.domains, domain, step) {
                         history.change(Read::Domains);
                     }
@@ -70,11 +71,11 @@ impl HostNames {
     }
 
     /// The full names of all hosts that `name` may mean for a workload of `namespace`. They need not exist.
-    pub(crate) fn candidates(&self, name: &str, namespace: &str) -> BTreeSet<String> {
+    pub(crate) fn candidates(&self, name: &str, namespace: &str, domain: &ClusterDomain) -> BTreeSet<String> {
         let service = match name.split('.').count() {
-            1 => Some(full_name(name, namespace)),
-            2 => Some(format!("{name}.svc.{DOMAIN}")),
-            3 => Some(format!("{name}.{DOMAIN}")),
+            1 => Some(domain.full_name(name, namespace)),
+            2 => Some(format!("{name}.svc.{domain}")),
+            3 => Some(format!("{name}.{domain}")),
             _ => None,
         };
         let wildcards = self.wildcards().filter(|pattern| covers(pattern, name)).cloned();
@@ -90,18 +91,13 @@ fn hosts_of(stored: &Arc<Stored>) -> Vec<String> {
     let Some(service) = stored.spec::<VirtualService>() else {
         return declared_hosts(stored).into_iter().map(|host| host.name).collect();
     };
-    service
-        .hosts
-        .iter()
-        .filter(|_| service.is_for_sidecars())
-        .map(|host| full_name(host, &stored.id().namespace))
-        .collect()
+    service.hosts.iter().filter(|_| service.is_for_sidecars()).map(|host| stored.full_name(host)).collect()
 }
 
-fn domains_of(host: String) -> Vec<String> {
-    let service = host.strip_suffix(DOMAIN).and_then(|name| name.strip_suffix(".svc.")?.split_once('.'));
+fn domains_of(host: String, domain: &ClusterDomain) -> Vec<String> {
+    let service = host.strip_suffix(domain.as_str()).and_then(|name| name.strip_suffix(".svc.")?.split_once('.'));
     match service {
-        Some((_, rest)) => vec![format!("*.{rest}"), format!("*.{rest}.svc"), format!("*.{rest}.svc.{DOMAIN}")],
+        Some((_, rest)) => vec![format!("*.{rest}"), format!("*.{rest}.svc"), format!("*.{rest}.svc.{domain}")],
         // The same for the services of another cluster, `SERVICE.NAMESPACE.PEER.mesh`.
         None => match host.split('.').collect::<Vec<_>>()[..] {
             [_, namespace, peer, "mesh"] => vec![format!("*.{namespace}.{peer}.mesh")],

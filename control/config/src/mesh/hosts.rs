@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use resources::{
-    Protocol, Resolution, Spec, Stored, full_name,
+    Protocol, Resolution, Spec, Stored,
     kinds::{
         service::{EXPORT_TO, Service, TargetPort},
         service_entry::ServiceEntry,
@@ -31,7 +31,7 @@ fn service_host(stored: &Arc<Stored>, service: &Service) -> Host {
         web.map(|(number, protocol)| Port { number, name: String::new(), protocol, target: Target::Number(number) });
     let export_to = stored.resource.annotations.get(EXPORT_TO);
     Host {
-        name: full_name(&id.name, &id.namespace),
+        name: stored.full_name(&id.name),
         ports: ports.chain(web).collect(),
         source: if is_alias { Source::Inline } else { Source::Selector(service.selector.clone()) },
         resolution: if is_alias { Resolution::Dns } else { Resolution::Static },

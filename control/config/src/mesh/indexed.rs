@@ -53,7 +53,7 @@ impl Mesh {
             history.change(Read::Kind(change.key.kind));
             history.change(Read::KindIn(change.key.kind, change.key.namespace.clone()));
             history.change(Read::Resource(change.key.clone()));
-            if let Some(host) = merged_host(&change.key) {
+            if let Some(host) = merged_host(&change.key, &mesh.snapshot.domain) {
                 history.change(Read::Host(host));
             }
         }

@@ -12,7 +12,7 @@ use resources::{
         service_export::merged_host,
     },
 };
-use types::Revision;
+use types::{ClusterDomain, Revision};
 
 use super::{Host, OrderedMap, Read, attachments::Attachments, note, ordered_map::Difference};
 
@@ -38,6 +38,8 @@ pub struct Snapshot {
     attachments: Attachments,
     /// The keys of issuers of tokens, by the URLs that policies name.
     pub issuer_keys: Arc<BTreeMap<String, String>>,
+    /// The DNS domain of Services, from the settings.
+    pub domain: ClusterDomain,
     /// The stored resources that cannot be read. `kinds` has their substitutes.
     unreadable: Arc<BTreeMap<Key, Unreadable>>,
     /// What members of earlier releases cannot read, by their IDs.
@@ -55,6 +57,7 @@ impl Snapshot {
             kinds,
             attachments: Attachments::default(),
             issuer_keys: Arc::default(),
+            domain: ClusterDomain::default(),
             unreadable: Arc::default(),
             schema_gaps: Arc::default(),
             settings: Arc::default(),
@@ -65,11 +68,11 @@ impl Snapshot {
     pub fn load(&mut self, record: Record) {
         let Version { created, modified, .. } = record.version;
         let reason = match record.content {
-            Ok(resource) => return self.replace(Stored { resource, created, modified }),
+            Ok(resource) => return self.replace(Stored::new(resource, created, modified)),
             Err(ref unreadable) => unreadable.to_string(),
         };
         self.delete(&record.key);
-        let substitute = record.substitute().map(|resource| Arc::new(Stored { resource, created, modified }));
+        let substitute = record.substitute().map(|resource| Arc::new(Stored::new(resource, created, modified)));
         let unreadable = Unreadable { reason, substitute: substitute.as_ref().map(|stored| stored.id().clone()) };
         Arc::make_mut(&mut self.unreadable).insert(record.key, unreadable);
         if let Some(stored) = substitute {
@@ -124,9 +127,12 @@ impl Snapshot {
     }
 
     /// Adds or replaces a resource.
-    pub(crate) fn put(&mut self, stored: Arc<Stored>) {
+    pub(crate) fn put(&mut self, mut stored: Arc<Stored>) {
         if let Some(settings) = config_map::settings(&stored.resource) {
-            self.settings = Arc::new(settings);
+            self.set_settings(settings);
+        }
+        if stored.domain != self.domain {
+            Arc::make_mut(&mut stored).domain = self.domain.clone();
         }
         let of_kind = self.kinds.entry(stored.id().kind).or_default();
         self.attachments.replace(of_kind.get(stored.id()), Some(&stored));
@@ -136,12 +142,25 @@ impl Snapshot {
     /// Removes a resource, if it exists.
     pub fn remove(&mut self, id: &Id) {
         if config_map::has_settings(id) {
-            self.settings = Arc::default();
+            self.set_settings(MeshConfig::default());
         }
         let Some(of_kind) = self.kinds.get_mut(&id.kind) else { return };
         if of_kind.contains_key(id) {
             self.attachments.replace(of_kind.get(id), None);
             Arc::make_mut(of_kind).remove(id);
+        }
+    }
+
+    fn set_settings(&mut self, settings: MeshConfig) {
+        let domain = ClusterDomain::parse(&settings.cluster_domain).unwrap_or_default();
+        self.settings = Arc::new(settings);
+        if domain != self.domain {
+            self.domain = domain;
+            // Each resource has the domain. That of the settings is about to be replaced, and would set them again.
+            let others: Vec<_> = self.iter().filter(|stored| !config_map::has_settings(stored.id())).cloned().collect();
+            for stored in others {
+                self.put(stored);
+            }
         }
     }
 
@@ -153,7 +172,7 @@ impl Snapshot {
 
     /// An export or an import. It counts as a part of the Service that it may be merged with, so that one changes one host.
     pub(crate) fn get_for_merge(&self, id: &Id) -> Option<&Arc<Stored>> {
-        let host = merged_host(id)?;
+        let host = merged_host(id, &self.domain)?;
         note(|| Read::Host(host));
         self.kinds.get(&id.kind)?.get(id)
     }

@@ -5,7 +5,7 @@ mod delegates;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use resources::{MESH, Stored, covers, full_name, kinds::virtual_service::VirtualService, more_specific};
+use resources::{MESH, Stored, covers, kinds::virtual_service::VirtualService, more_specific};
 
 use super::{ChangedResource, Changes, OrderedMap, Read, note};
 use bound::bind;
@@ -32,7 +32,7 @@ impl VirtualServices {
                 let Some(service) = stored.spec::<VirtualService>() else { continue };
                 self.count_labels(service, is_now);
                 for host in &service.hosts {
-                    let host = full_name(host, &stored.id().namespace);
+                    let host = stored.full_name(host);
                     history.change_hosts(&host);
                     let mut services = self.services.get(&host).cloned().unwrap_or_default();
                     services.retain(|known| known.id() != stored.id());

@@ -213,7 +213,7 @@ impl Catalog {
         if let Some(name) = self.hosts.get(host) {
             return self.is_inside(name).then(|| name.clone());
         }
-        let (name, namespace) = host.split_once(".svc.")?.0.rsplit_once('.')?;
+        let (name, namespace) = types::names::service_of_host(host)?;
         Some((namespace.to_owned(), name.to_owned()))
     }
 

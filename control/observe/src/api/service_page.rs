@@ -112,7 +112,10 @@ impl Shared {
     pub(super) fn host_of(&self, (namespace, name): &Name) -> String {
         let services = self.description.services();
         let described = services.iter().find(|service| service.namespace == *namespace && service.name == *name);
-        described.map_or_else(|| format!("{name}.{namespace}.svc.cluster.local"), |service| service.host.clone())
+        described.map_or_else(
+            || format!("{name}.{namespace}.svc.{}", self.description.cluster_domain()),
+            |service| service.host.clone(),
+        )
     }
 
     /// The traffic from and to a service, in steps.

@@ -10,10 +10,7 @@ use super::{
     names::{NETWORKING, NETWORKING_VERSIONS},
     resource::Id,
 };
-use crate::{
-    document::field::{choice, message},
-    host::DOMAIN,
-};
+use crate::document::field::{choice, message};
 
 pub use tls::{ServerTls, TlsMode, TlsProtocol};
 
@@ -173,8 +170,7 @@ fn check_tls(check: &mut Check, field: &str, server: &Server) {
 /// The `Gateway` that `name` means in a virtual service of `namespace`: `NAME`, `NAMESPACE/NAME` or, in older files,
 /// `NAME.NAMESPACE.svc.cluster.local`.
 pub fn gateway_id(name: &str, namespace: &str) -> Id {
-    let service = name.strip_suffix(DOMAIN).and_then(|name| name.strip_suffix(".svc."));
-    let (namespace, name) = match (name.split_once('/'), service.and_then(|name| name.rsplit_once('.'))) {
+    let (namespace, name) = match (name.split_once('/'), types::names::service_of_host(name)) {
         (Some((".", own)), _) => (namespace, own),
         (Some((other, name)), _) | (None, Some((name, other))) => (other, name),
         (None, None) => (namespace, name),

@@ -7,11 +7,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use super::{ConfigKind, Kind, Names, check::Check, resource::Id};
-use crate::{
-    document::{GoDuration, field::message},
-    host::full_name,
-};
+use super::{ConfigKind, Kind, Names, Stored, check::Check, resource::Id};
+use crate::document::{GoDuration, field::message};
 
 message! {
     /// How well a service has to answer. It has either `availability` or `latency`.
@@ -84,7 +81,7 @@ impl<'de> Deserialize<'de> for Window {
         }
         let invalid =
             || de::Error::custom(format_args!("{text:?} is not a duration: write it like \"30d\" or \"36h\""));
-        GoDuration::parse(&text).map(|GoDuration(window)| Self(window)).ok_or_else(invalid)
+        types::parse_duration(&text).map(Self).map_err(|_| invalid())
     }
 }
 
@@ -141,18 +138,18 @@ impl Objective {
     }
 
     /// The settings for members.
-    pub fn settings(&self, id: &Id) -> Option<ObjectiveSettings> {
+    pub fn settings(&self, stored: &Stored) -> Option<ObjectiveSettings> {
         let (goal, target) = match (&self.availability, &self.latency) {
             (Some(Availability { target }), _) => (Goal::Availability, target),
             (None, Some(Latency { threshold, target })) => (Goal::Latency(threshold.as_ref()?.0), target),
             (None, None) => return None,
         };
         Some(ObjectiveSettings {
-            host: full_name(&self.service, &id.namespace),
+            host: stored.full_name(&self.service),
             goal,
             target: target / 100.0,
             window: self.window.map_or(WINDOW, |Window(window)| window),
-            rollback: self.rollback_id(id).map(|id| (id.namespace, id.name)),
+            rollback: self.rollback_id(stored.id()).map(|id| (id.namespace, id.name)),
         })
     }
 

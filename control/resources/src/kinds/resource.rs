@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::{Map, Value as Json};
-use types::Revision;
+use types::{ClusterDomain, Revision};
 
 use super::{ConfigKind, Kind, Spec, Typed};
 use crate::document::{Entry, Finding, Ignored, Node, Schema, Unsupported, Value, decode, field::message};
@@ -275,9 +275,21 @@ pub struct Stored {
     pub created: Revision,
     /// The revision that last changed it.
     pub modified: Revision,
+    /// The cluster domain of the snapshot that has it, which completes its short host names. Source: Istio's `config.Meta`.
+    pub domain: ClusterDomain,
 }
 
 impl Stored {
+    /// A resource that is in no snapshot yet.
+    pub fn new(resource: Resource, created: Revision, modified: Revision) -> Self {
+        Self { resource, created, modified, domain: ClusterDomain::default() }
+    }
+
+    /// The full name of a host that it names.
+    pub fn full_name(&self, host: &str) -> String {
+        self.domain.full_name(host, &self.resource.id.namespace)
+    }
+
     /// Its name.
     pub fn id(&self) -> &Id {
         &self.resource.id

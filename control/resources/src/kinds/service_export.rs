@@ -6,7 +6,7 @@ use super::{
     resource::Id,
     service_import::ServiceImport,
 };
-use crate::{document::field::message, host::full_name};
+use crate::document::field::message;
 
 message! {
     /// Who shares a Service.
@@ -40,7 +40,7 @@ impl ServiceExport {
 }
 
 /// For an export or an import: the host of the local Service with the same name.
-pub fn merged_host(id: &Id) -> Option<String> {
+pub fn merged_host(id: &Id, domain: &types::ClusterDomain) -> Option<String> {
     let service = if id.kind == Kind::ServiceExport { &id.name } else { ServiceImport::service_and_peer(id)?.0 };
-    Some(full_name(service, &id.namespace))
+    Some(domain.full_name(service, &id.namespace))
 }

@@ -53,6 +53,8 @@ pub struct Args {
     /// The program's namespace in the mesh
     #[arg(long)]
     namespace: String,
+    #[arg(long)]
+    cluster_domain: String,
     /// Listeners for the program's connections
     #[arg(long)]
     listeners: usize,
@@ -90,7 +92,7 @@ fn prepare(args: &Args) -> anyhow::Result<Vec<OwnedFd>> {
         feed("ip", &["-6", "-batch", "-"], &format!("address add {SOURCE_V6} dev lo\nroute add default dev lo\n"))?;
     }
     feed("nft", &["-f", "-"], RULES)?;
-    use_own_dns(&args.namespace).context("cannot give the program a resolv.conf of its own")?;
+    use_own_dns(&args.namespace, &args.cluster_domain).context("cannot give the program a resolv.conf of its own")?;
     let mut listeners = proxy::listen((Ipv4Addr::LOCALHOST, PORT).into(), args.listeners).context("cannot listen")?;
     if args.ipv6 {
         listeners.extend(proxy::listen((Ipv6Addr::LOCALHOST, PORT).into(), 1).context("cannot listen")?);
@@ -134,10 +136,10 @@ fn folder() -> io::Result<OwnedFd> {
 }
 
 /// Makes the program ask the proxy for the addresses of names. Only processes of its network see these files.
-fn use_own_dns(namespace: &str) -> io::Result<()> {
+fn use_own_dns(namespace: &str, domain: &str) -> io::Result<()> {
     let resolv = Path::new("/etc/resolv.conf");
     if let Ok(host) = fs::read_to_string(resolv) {
-        replace(resolv, &resolv_conf(&host, namespace))?;
+        replace(resolv, &resolv_conf(&host, namespace, domain))?;
     }
     let switch = Path::new("/etc/nsswitch.conf");
     if let Some(own) = fs::read_to_string(switch).ok().and_then(|host| nsswitch_conf(&host)) {
@@ -158,11 +160,11 @@ fn replace(path: &Path, content: &str) -> io::Result<()> {
 }
 
 /// The host's resolv.conf with the proxy as the DNS server, and names of the mesh first.
-fn resolv_conf(host: &str, namespace: &str) -> String {
+fn resolv_conf(host: &str, namespace: &str, domain: &str) -> String {
     let words =
         |key: &str| host.lines().rev().find_map(|line| line.trim().strip_prefix(key)).unwrap_or_default().trim();
     let domains = if words("search").is_empty() { words("domain") } else { words("search") };
-    let search = format!("search {namespace}.svc.cluster.local svc.cluster.local cluster.local {domains}");
+    let search = format!("search {namespace}.svc.{domain} svc.{domain} {domain} {domains}");
     let options = host.lines().filter(|line| line.trim().starts_with("options"));
     let lines: Vec<_> = ["nameserver 127.0.0.1", search.trim()].into_iter().chain(options).collect();
     lines.join("\n") + "\n"
@@ -184,8 +186,8 @@ mod tests {
     fn names_are_asked_from_the_proxy_and_completed_as_before() {
         let host = "# by hand\nnameserver 10.0.0.1\nsearch corp.example\noptions ndots:2\n";
         let own = "nameserver 127.0.0.1\nsearch shop.svc.cluster.local svc.cluster.local cluster.local corp.example\noptions ndots:2\n";
-        assert_eq!(resolv_conf(host, "shop"), own);
-        assert!(resolv_conf("", "shop").ends_with("svc.cluster.local cluster.local\n"));
+        assert_eq!(resolv_conf(host, "shop", "cluster.local"), own);
+        assert!(resolv_conf("", "shop", "cluster.local").ends_with("svc.cluster.local cluster.local\n"));
         let switch = "passwd: files\nhosts: files resolve [!UNAVAIL=return] dns\n";
         assert_eq!(nsswitch_conf(switch).as_deref(), Some("passwd: files\nhosts: files dns\n"));
         assert_eq!(nsswitch_conf("hosts: files dns\n"), None);

@@ -21,7 +21,7 @@ use tokio::{
     time::timeout,
 };
 use tokio_util::sync::CancellationToken;
-use types::Namespace;
+use types::{ClusterDomain, Namespace};
 
 use super::{keeper, processes};
 use crate::fd_passing::{FILES_MAX, receive, send};
@@ -55,16 +55,21 @@ impl Network {
     ///
     /// # Errors
     /// Why this system cannot do it, and what would help.
-    pub async fn open(namespace: &Namespace, workers: usize) -> anyhow::Result<Self> {
+    pub async fn open(namespace: &Namespace, domain: &ClusterDomain, workers: usize) -> anyhow::Result<Self> {
         if rustix::process::geteuid().is_root()
-            && let Ok(network) = Self::start(namespace, workers, false).await
+            && let Ok(network) = Self::start(namespace, domain, workers, false).await
         {
             return Ok(network);
         }
-        Self::start(namespace, workers, true).await
+        Self::start(namespace, domain, workers, true).await
     }
 
-    async fn start(namespace: &Namespace, workers: usize, has_users: bool) -> anyhow::Result<Self> {
+    async fn start(
+        namespace: &Namespace,
+        domain: &ClusterDomain,
+        workers: usize,
+        has_users: bool,
+    ) -> anyhow::Result<Self> {
         let (socket, theirs) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
         let mut command = Command::new("unshare");
         if has_users {
@@ -73,6 +78,7 @@ impl Network {
         let binary = std::env::current_exe().context("cannot find the path of this binary")?;
         command.args(["--net", "--mount", "--"]).arg(binary).args(["internal", "keeper"]);
         // The last files of the message are those for DNS and the folder.
+        command.args(["--cluster-domain", domain.as_str()]);
         command.args(["--namespace", namespace.as_str(), "--listeners", &workers.clamp(1, FILES_MAX - 4).to_string()]);
         if reaches_ipv6() {
             command.arg("--ipv6");

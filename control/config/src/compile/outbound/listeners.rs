@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use proto::envoy::config::{core::v3::TrafficDirection, listener::v3::Listener};
-use resources::{Protocol, full_name, kinds::sidecar::EgressListener};
+use resources::{Protocol, kinds::sidecar::EgressListener};
 use types::names::HTTP_PROXY_ROUTES;
 
 use super::Router;
@@ -22,7 +22,7 @@ pub(in crate::compile) fn listeners(mesh: &Mesh, proxy: &Proxy) -> Vec<Listener>
     let router = Router::new(mesh, proxy);
     let http = proxy.http_proxy_port.map(|port| router.http_listener((Ipv4Addr::LOCALHOST, port).into()));
     let tcp = proxy.tcp_outbound.iter().map(|outbound| {
-        let host = full_name(&outbound.host, &proxy.namespace);
+        let host = mesh.snapshot.domain.full_name(&outbound.host, &proxy.namespace);
         router.tcp_listener((outbound.bind, outbound.port).into(), &host, outbound.service_port)
     });
     let sidecar = sidecar_of(&mesh.snapshot, &proxy.namespace, &proxy.labels);

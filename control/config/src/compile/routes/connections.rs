@@ -1,7 +1,7 @@
 //! Where the `tls` and `tcp` entries of a virtual service send the connections of a sidecar.
 
 use resources::{
-    Subnet, covers, full_name,
+    Subnet, covers,
     kinds::virtual_service::{L4Match, TlsMatch, VirtualService},
     selects,
 };
@@ -44,7 +44,7 @@ pub(crate) fn connection_routes(
     let mut found = Vec::new();
     for entry in &service.tls {
         let matches = entry.r#match.iter().filter(|matched| tls_match_applies(matched, context));
-        let called = matches.flat_map(|matched| called_by_name(matched, host, addresses, &context.service.namespace));
+        let called = matches.flat_map(|matched| called_by_name(matched, host, addresses, context));
         found.extend(called.map(|called| (called, &entry.route)));
     }
     for entry in &service.tcp {
@@ -77,9 +77,15 @@ pub(super) fn tls_match_applies(matched: &TlsMatch, context: Context<'_>) -> boo
 }
 
 /// The name that a client calls stands for its TLS server name.
-pub(super) fn called_by_name(matched: &TlsMatch, host: &str, addresses: &[Subnet], namespace: &str) -> Vec<Called> {
+pub(super) fn called_by_name(
+    matched: &TlsMatch,
+    host: &str,
+    addresses: &[Subnet],
+    context: Context<'_>,
+) -> Vec<Called> {
     let subnets = within(&matched.destination_subnets, addresses);
-    let names = matched.sni_hosts.iter().map(|name| full_name(name, namespace));
+    let names =
+        matched.sni_hosts.iter().map(|name| context.snapshot.domain.full_name(name, &context.service.namespace));
     if names.clone().any(|name| covers(&name, host)) {
         return subnets;
     }

@@ -1,7 +1,7 @@
 //! Which routes a listener or a port of a Service has, and where their backends are.
 
 use resources::{
-    DOMAIN, Id, Kind,
+    Id, Kind,
     kinds::{
         gateway_api::{Backend, Fault, Filter, FromNamespaces, ListenerSpec, ParentRef, Place, Route},
         virtual_service::{Destination, PortSelector},
@@ -114,7 +114,7 @@ impl<'a> Resolver<'a> {
             target.name.to_owned()
         } else {
             target.of_kinds(&[Kind::Service], "InvalidKind")?;
-            format!("{}.{}.svc.{DOMAIN}", target.name, target.namespace)
+            format!("{}.{}.svc.{}", target.name, target.namespace, self.snapshot.domain)
         };
         let host = self.catalog.resolve(&name, &route.namespace);
         if place == Place::Gateway {

@@ -32,7 +32,7 @@ impl TelemetrySettings {
         let backends = backends.filter_map(|(stored, backend)| Some((stored.id().name.clone(), backend.settings()?)));
         let objectives = snapshot.all::<Objective>().filter_map(|(stored, objective)| {
             let id = stored.id();
-            Some(((id.namespace.clone(), id.name.clone()), objective.settings(id)?))
+            Some(((id.namespace.clone(), id.name.clone()), objective.settings(stored)?))
         });
         Self { backends: providers.chain(backends).collect(), objectives: objectives.collect() }
     }

@@ -28,8 +28,6 @@ fn mistakes_are_found_when_applied() {
             "metrics: [{providers: [{name: prometheus}], overrides: [{tagOverrides: {path: {value: request.url_path}}}]}]",
             vec![],
         ),
-        ("tracing: [{providers: [{name: otl}]}]", vec!["spec.tracing[0].providers[0].name"]),
-        ("tracing: [{providers: [{name: disk}]}]", vec!["spec.tracing[0].providers[0].name"]),
         ("tracing: [{randomSamplingPercentage: 101}]", vec!["spec.tracing[0].randomSamplingPercentage"]),
         ("tracing: [{customTags: {x: {}}}]", vec!["spec.tracing[0].customTags.x"]),
         (
@@ -47,7 +45,9 @@ fn mistakes_are_found_when_applied() {
         let found = problems(&mesh(BACKENDS), &telemetry("a", "default", spec));
         assert_eq!(found.into_iter().map(|problem| problem.field).collect::<Vec<_>>(), fields, "{spec}");
     }
-    let found = problems(&mesh(BACKENDS), &telemetry("a", "default", "tracing: [{providers: [{name: otl}]}]"));
+    let wrong_signal = warnings(&mesh(BACKENDS), &telemetry("a", "default", "tracing: [{providers: [{name: disk}]}]"));
+    assert_eq!(wrong_signal[0].field, "spec.tracing[0].providers[0].name");
+    let found = warnings(&mesh(BACKENDS), &telemetry("a", "default", "tracing: [{providers: [{name: otl}]}]"));
     assert_eq!(found[0].suggestion, "did you mean \"otel\"?");
     let second = telemetry("a", "default", "tracing: [{}]") + &telemetry("b", "default", "tracing: [{}]");
     assert_eq!(warnings(&mesh(BACKENDS), &second)[0].field, "spec.selector");

@@ -1,7 +1,7 @@
 //! Finds the virtual services that a proxy follows.
 
 use resources::{
-    MESH, Stored, full_name,
+    MESH, Stored,
     kinds::{gateway::gateway_id, virtual_service::VirtualService},
     visible,
 };
@@ -42,7 +42,7 @@ pub(super) fn bind<'a>(stored: &'a Stored, gateway: &str, viewer: &str) -> Optio
     } else {
         spec.gateways.iter().any(|name| gateway_name(name, owner) == gateway)
     };
-    let hosts = || spec.hosts.iter().map(|host| full_name(host, owner)).collect();
+    let hosts = || spec.hosts.iter().map(|host| stored.full_name(host)).collect();
     (is_bound && visible(&spec.export_to, owner, viewer)).then(|| Bound { stored, spec, hosts: hosts() })
 }
 

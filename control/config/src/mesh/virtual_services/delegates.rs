@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use resources::{
-    Id, StringMatch, full_name,
+    Id, StringMatch,
     kinds::virtual_service::{Delegate, HttpMatch, HttpRoute, VirtualService},
     visible,
 };
@@ -38,8 +38,12 @@ pub(crate) fn merged_entries(
     if !visible(by_settings.as_deref().unwrap_or(&service.export_to), &id.namespace, &root.namespace) {
         return Err(Unusable::Hidden);
     }
-    let outer = with_full_names(entry, &root.namespace);
-    Ok(service.http.iter().map(|inner| merge(outer.clone(), with_full_names(inner, &id.namespace))).collect())
+    let outer = with_full_names(entry, &root.namespace, &snapshot.domain);
+    Ok(service
+        .http
+        .iter()
+        .map(|inner| merge(outer.clone(), with_full_names(inner, &id.namespace, &snapshot.domain)))
+        .collect())
 }
 
 /// Why a root cannot use the virtual service that it names.
@@ -54,13 +58,13 @@ pub(crate) enum Unusable {
 }
 
 /// The entry, with names of gateways and mirrors that mean the same in another namespace.
-fn with_full_names(entry: &HttpRoute, namespace: &str) -> HttpRoute {
+fn with_full_names(entry: &HttpRoute, namespace: &str, domain: &types::ClusterDomain) -> HttpRoute {
     let mut entry = entry.clone();
     for gateway in entry.r#match.iter_mut().flat_map(|matched| &mut matched.gateways) {
         *gateway = gateway_name(gateway, namespace);
     }
     for mirror in entry.mirrors.iter_mut().flat_map(|mirror| &mut mirror.destination).chain(&mut entry.mirror) {
-        mirror.host = full_name(&mirror.host, namespace);
+        mirror.host = domain.full_name(&mirror.host, namespace);
     }
     entry
 }

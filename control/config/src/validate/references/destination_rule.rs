@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use resources::{
-    Id, Stored, full_name,
+    Id, Stored,
     kinds::{
         destination_rule::{DestinationRule, LocalityLbSetting, TrafficPolicy},
         health_check::HealthCheck,
@@ -21,7 +21,7 @@ pub(super) fn check(rule: &DestinationRule, stored: &Arc<Stored>, mesh: &MeshInd
     }
     let id = stored.id();
     check_secrets(rule, id, mesh, references);
-    let host = full_name(&rule.host, &id.namespace);
+    let host = mesh.snapshot.domain.full_name(&rule.host, &id.namespace);
     let owner = mesh.catalog.find(&host, &id.namespace).map_or(&*id.namespace, |host| host.namespace());
     let merged = mesh.destination_rules.merged_with(stored);
     let first = merged.iter().find(|(_, other)| other.traffic_policy.is_some());
@@ -64,7 +64,7 @@ pub(super) fn check_health_check(
     references: &mut References,
 ) {
     let id = stored.id();
-    let name = full_name(&spec.host, &id.namespace);
+    let name = mesh.snapshot.domain.full_name(&spec.host, &id.namespace);
     match mesh.catalog.find(&name, &id.namespace) {
         None if !name.starts_with('*') => {
             references.unresolved(

@@ -3,7 +3,7 @@
 use std::{fmt::Display, sync::Arc};
 
 use resources::{
-    Code, Id, Stored, did_you_mean, full_name,
+    Code, Id, Stored, did_you_mean,
     kinds::{
         objective::Objective,
         telemetry::{ProviderRef, Telemetry},
@@ -113,7 +113,7 @@ pub(super) fn check_objective(
     references: &mut References,
 ) {
     let id = stored.id();
-    let host = full_name(&spec.service, &id.namespace);
+    let host = mesh.snapshot.domain.full_name(&spec.service, &id.namespace);
     if mesh.catalog.find(&host, &id.namespace).is_none() {
         let message = format!("there is no Service or ServiceEntry with host {host:?}");
         let suggestion = references.suggest(|| did_you_mean(&host, mesh.catalog.names()));
@@ -132,7 +132,7 @@ pub(super) fn check_objective(
 mod objective_tests {
     use resources::kinds::objective::Objective;
 
-    use crate::testing::{BOOKINFO, mesh, problems};
+    use crate::testing::{BOOKINFO, mesh, problems, warnings};
 
     fn objective(spec: &str) -> String {
         format!("apiVersion: meshstore.io/v1\nkind: Objective\nmetadata: {{name: reviews}}\nspec: {{{spec}}}\n")
@@ -144,21 +144,19 @@ mod objective_tests {
             ("service: reviews, availability: {target: 99.9}, window: 30d", vec![]),
             ("service: reviews, latency: {threshold: 250ms, target: 99}, rollback: {virtualService: reviews}", vec![]),
             ("service: books.example.com, availability: {target: 99}, window: 36h", vec![]),
-            ("service: reviws, availability: {target: 99.9}", vec!["spec.service"]),
             ("service: reviews", vec!["spec"]),
             ("service: reviews, availability: {target: 100}", vec!["spec.availability.target"]),
             ("service: reviews, latency: {threshold: 200ms, target: 99}", vec!["spec.latency.threshold"]),
             ("service: reviews, latency: {target: 99}", vec!["spec.latency.threshold"]),
             ("service: reviews, availability: {target: 99}, window: 1m", vec!["spec.window"]),
-            (
-                "service: reviews, availability: {target: 99}, rollback: {virtualService: other/reviews}",
-                vec!["spec.rollback.virtualService"],
-            ),
         ] {
             let found = problems(&mesh(BOOKINFO), &objective(spec));
             let found: Vec<_> = found.into_iter().map(|problem| problem.field).collect();
             assert_eq!(found, fields, "{spec}");
         }
+        let early = objective("service: reviws, availability: {target: 99}, rollback: {virtualService: other/reviews}");
+        let missing: Vec<_> = warnings(&mesh(BOOKINFO), &early).into_iter().map(|warning| warning.field).collect();
+        assert_eq!(missing, ["spec.rollback.virtualService", "spec.service"]);
     }
 
     #[test]
@@ -170,7 +168,7 @@ mod objective_tests {
         let (stored, objective) = mesh.all::<Objective>().next().expect("stored");
         assert!(stored.resource.to_json().contains(r#""window":"7d""#));
         assert_eq!(objective.goal(), "99.9 % of requests succeed in 7 days");
-        let settings = objective.settings(stored.id()).expect("settings");
+        let settings = objective.settings(stored).expect("settings");
         assert_eq!(
             (settings.window, settings.host.as_str()),
             (std::time::Duration::from_hours(7 * 24), "reviews.default.svc.cluster.local")

@@ -1,7 +1,7 @@
 //! Checks the references of virtual services to gateways, hosts and subsets.
 
 use resources::{
-    Code, DOMAIN, Id, MESH, Resolution, Stored, closest, did_you_mean, full_name,
+    Code, Id, MESH, Resolution, Stored, closest, did_you_mean,
     kinds::{
         destination_rule::DestinationRule,
         gateway::{Gateway, gateway_id},
@@ -111,7 +111,7 @@ impl Checker<'_> {
 
     fn destination(&mut self, field: &str, destination: Option<&Destination>) {
         let Some(destination) = destination else { return };
-        let name = full_name(&destination.host, &self.id.namespace);
+        let name = self.mesh.snapshot.domain.full_name(&destination.host, &self.id.namespace);
         let mesh = self.mesh;
         let Some(host) = mesh.catalog.find(&name, &self.id.namespace) else {
             let message = format!("there is no Service or ServiceEntry with host {name:?}");
@@ -137,7 +137,7 @@ impl Checker<'_> {
 
     /// `reviews.other` most often means the Service `reviews` of namespace `other`.
     fn suggest_host(mesh: &MeshIndex<'_>, written: &str, name: &str) -> String {
-        let full = format!("{written}.svc.{DOMAIN}");
+        let full = format!("{written}.svc.{}", mesh.snapshot.domain);
         if mesh.catalog.first(&full).is_some() {
             return format!("did you mean {full:?}?");
         }
@@ -200,7 +200,7 @@ fn check_duplicate_hosts(id: &Id, service: &VirtualService, mesh: &MeshIndex<'_>
         other.id().namespace == id.namespace && other.spec().is_some_and(VirtualService::is_for_sidecars)
     };
     for (index, host) in service.hosts.iter().enumerate() {
-        let host = full_name(host, &id.namespace);
+        let host = mesh.snapshot.domain.full_name(host, &id.namespace);
         let oldest = mesh.virtual_services.of_host(&host).iter().find(|other| competes(other));
         if let Some(older) = oldest.filter(|oldest| oldest.id() != id) {
             let message = format!("{} already routes {host:?}, and the older resource wins", older.id());

@@ -1,6 +1,6 @@
 //! Istio's `MeshConfig`: settings for the whole mesh.
 
-use types::TrustDomain;
+use types::{ClusterDomain, TrustDomain};
 
 use super::{
     ForwardClientCert, H2UpgradePolicy, LogEncoding, MESH, TlsConfig,
@@ -50,6 +50,8 @@ message! {
         trust_domain: String,
         /// Earlier names of the trust domain. Policies may use any of them.
         trust_domain_aliases: Vec<String>,
+        /// The DNS domain of Services, by default `cluster.local`. Istio has it as `global.proxy.clusterDomain` in Helm.
+        cluster_domain: String,
         /// Only `istio-system`.
         root_namespace: String,
         /// By default `true`: callers use mutual TLS wherever the other side can. Otherwise only by a `DestinationRule`.
@@ -141,6 +143,9 @@ impl MeshConfig {
             if let Err(error) = TrustDomain::parse(alias) {
                 check.issue(format_args!("data.{MESH}.trustDomainAliases[{index}]"), error.to_string(), "");
             }
+        }
+        if let (false, Err(error)) = (self.cluster_domain.is_empty(), ClusterDomain::parse(&self.cluster_domain)) {
+            check.issue(format_args!("data.{MESH}.clusterDomain"), error.to_string(), "");
         }
         if !matches!(self.root_namespace.as_str(), "" | ROOT_NAMESPACE) {
             let message = format!("the root namespace of this mesh is {ROOT_NAMESPACE}");
