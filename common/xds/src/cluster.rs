@@ -1,4 +1,4 @@
-//! Reads xDS clusters and their endpoints. `upstream` uses them.
+//! Reads xDS clusters and their endpoints.
 
 mod balancing;
 mod dns;

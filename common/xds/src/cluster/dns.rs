@@ -1,4 +1,4 @@
-//! Reads the DNS settings of clusters. `resolve` does the lookups.
+//! Reads the DNS settings of clusters. The proxy does the lookups.
 
 use std::{sync::Arc, time::Duration};
 

@@ -2,7 +2,7 @@
 //!
 //! Owns: what the service is asked, and what its answer means, as Envoy defines both.
 //! In:   the settings of Envoy's `ext_authz` filters, and the service's replies.
-//! Out:  questions, which `http::ask` sends to the service's cluster, and decisions.
+//! Out:  questions, which the proxy sends to the service's cluster, and decisions.
 //!
 //! - Without a valid answer, the request or connection is refused, unless the settings say otherwise.
 //! - A service on trial is asked, but its answer changes nothing.

@@ -1,4 +1,4 @@
-//! External authorization: another service decides about requests. `config::ext_authz` says how it is asked.
+//! External authorization: another service decides about requests. `crate::ext_authz` says how it is asked.
 
 use std::sync::Arc;
 

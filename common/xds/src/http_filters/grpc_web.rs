@@ -1,4 +1,4 @@
-//! gRPC-Web: recognizes the calls of browsers, and gives them the head of a gRPC call. `http::grpc_web` translates the
+//! gRPC-Web: recognizes the calls of browsers, and gives them the head of a gRPC call. The proxy translates the
 //! bodies and the response.
 
 use http::{

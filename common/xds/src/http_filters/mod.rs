@@ -3,7 +3,7 @@
 //! - Filters run in the order of the listener's `http_filters`. Every request passes them, whether its route forwards
 //!   it, redirects it or answers it, and also when no route matches.
 //! - A route's `typed_per_filter_config` replaces the listener's configuration of the filter with the same name.
-//! - A filter decides and does no I/O. `http::filters` carries the decision out.
+//! - A filter decides and does no I/O. The proxy carries the decision out.
 //!
 //! To add a filter, write a module that reads its configuration and implements [`HttpFilter`], and add one line to
 //! [`FILTERS`]. `fault.rs` is an example.
