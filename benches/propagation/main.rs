@@ -120,7 +120,7 @@ async fn flip(admin: &Client, proxies: &[SocketAddr], number: usize) -> anyhow::
     let answer = format!("flip-{number}");
     let watchers: Vec<_> = proxies.iter().map(|&proxy| tokio::spawn(first_new_answer(proxy, answer.clone()))).collect();
     let source = Source { name: "flip.yaml".to_owned(), text: route(&answer) };
-    let request = ApplyRequest { sources: vec![source], dry_run: false, default_namespace: "default".to_owned() };
+    let request = ApplyRequest { sources: vec![source], ..ApplyRequest::default() };
     let sent = Instant::now();
     let applied = admin.mesh_apply(request).await?;
     let returned = Instant::now();

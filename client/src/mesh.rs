@@ -46,11 +46,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`] if the service does not exist, or the request is malformed.
     pub async fn mesh_check(&self, request: CheckRequest) -> Result<CheckResponse, ClientError> {
-        let check = |link| {
-            let request = request.clone();
-            async move { mesh_client(link).check(request).await }
-        };
-        self.transport.call(Retry::Always, check).await
+        rpc!(self, Retry::Always, MeshClient::check(request))
     }
 
     /// The proxies of the whole cluster: the configuration that each one runs, and its problems.

@@ -39,7 +39,6 @@ pub(crate) fn metadata(config: &Config, address: IpAddr) -> Json {
     });
     if let Some(port) = config.http_outbound {
         metadata["HTTP_PROXY_PORT"] = port.to_string().into();
-        metadata["MESHSTORE_TUNNELS"] = "true".into();
     }
     if config.envoy.is_none() {
         metadata["MESHSTORE_PRELOADED_HOSTS"] = config.limits.preloaded_hosts_max.to_string().into();

@@ -241,6 +241,7 @@ pub(crate) struct GetArgs {
 }
 
 #[derive(Debug, clap::Args)]
+#[expect(clippy::struct_excessive_bools, reason = "they are flags of a command")]
 pub(crate) struct DeleteArgs {
     /// Kind, followed by names; or each resource as KIND/NAME
     #[arg(required_unless_present = "filenames", conflicts_with = "filenames", num_args = 1.., value_name = "KIND NAME")]

@@ -5,7 +5,7 @@
 //! - The port serves once the member knows the trust domain and has a certificate. On a member that has just joined, that
 //!   takes until it has received the log.
 
-use std::{net::SocketAddr, net::TcpListener, path::PathBuf, sync::Arc, time::Duration};
+use std::{net::TcpListener, path::PathBuf, sync::Arc, time::Duration};
 
 use ca::{Authority, Issuer, KeyStore, Labels, RegistrationPolicy, ServerIdentity};
 use client::Client;
@@ -15,7 +15,7 @@ use net::{HttpServer, Security};
 use observe::DashboardAccess;
 use server::{CONTROL_PLANE_TXN_OPS_MAX, GrpcService, Member, MoreMetrics, workload_ca_keys};
 use tasks::{Supervisor, TaskGroup};
-use tls::{ClientAuth, Credentials, PeerInfo};
+use tls::{ClientAuth, PeerInfo};
 use tokio_util::sync::CancellationToken;
 use tonic::{
     Request, Status,

@@ -38,7 +38,8 @@ impl AdminClient {
     /// Applies all documents of a file in one transaction.
     pub(crate) async fn apply(&self, name: &str, text: String) -> anyhow::Result<()> {
         let source = Source { name: name.to_owned(), text };
-        let request = ApplyRequest { sources: vec![source], dry_run: false, default_namespace: NAMESPACE.to_owned() };
+        let request =
+            ApplyRequest { sources: vec![source], default_namespace: NAMESPACE.to_owned(), ..ApplyRequest::default() };
         let response = self.client.mesh_apply(request).await.with_context(|| format!("cannot apply {name}"))?;
         if !response.problems.is_empty() {
             let problems: Vec<_> = response.problems.iter().map(describe).collect();

@@ -254,6 +254,6 @@ mod tests {
             assert!(names(name, "default", &ClusterDomain::default()).contains(&host), "{name}");
         }
         assert!(!names("reviews", "other", &ClusterDomain::default()).contains(&host));
-        assert!(is_below("a.cluster.local", DOMAIN) && !is_below("acluster.local", DOMAIN));
+        assert!(is_below("a.cluster.local", "cluster.local") && !is_below("acluster.local", "cluster.local"));
     }
 }

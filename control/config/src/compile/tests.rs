@@ -728,7 +728,9 @@ fn the_cluster_domain_is_a_setting_that_renames_all_services() {
     let after = Compiled::new(with(&before.snapshot, settings), &trust_domain(), Some(&before));
     for (last, proxy) in proxies {
         let config = after.for_proxy(&proxy, Some(&last));
-        assert!(config.resources(ResourceType::Cluster).get("outbound|9080|v1|reviews.default.svc.corp.example").is_some());
+        assert!(
+            config.resources(ResourceType::Cluster).get("outbound|9080|v1|reviews.default.svc.corp.example").is_some()
+        );
         for resource in ResourceType::all().flat_map(|kind| config.resources(kind).iter()) {
             assert!(!String::from_utf8_lossy(&resource.body.value).contains("svc.cluster"), "{}", resource.name);
         }

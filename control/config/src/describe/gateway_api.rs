@@ -31,7 +31,8 @@ pub(super) fn listeners(
 ) -> Option<String> {
     let resolver = Resolver::of(compiled);
     let leads_here = |route: Route<'_>| {
-        resolver.outline(route).is_some_and(|outline| leads_to(&outline, stored, &host.name))
+        let found = compiled.snapshot.get(route.id).zip(resolver.outline(route));
+        found.is_some_and(|(stored, outline)| leads_to(&outline, stored, &host.name))
     };
     let used = listeners
         .iter()
