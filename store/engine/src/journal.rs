@@ -32,9 +32,8 @@ use self::{
     segment::{FrameReader, ReadError, Segment},
 };
 use crate::{
-    Batch, Cursor, EngineError, Space,
+    Batch, EngineError, Space,
     batch::Write,
-    cursor::Place,
     directory::{create_dir, lock_dir},
     rocks::ROCKSDB_FILE,
 };
@@ -97,7 +96,7 @@ impl Journal {
         get(&self.0.spaces.read(), space, key)?.map(|location| location.read().map_err(EngineError::from)).transpose()
     }
 
-    pub(crate) fn cursor(&self, space: Space) -> Result<Cursor<'_>, EngineError> {
+    pub(crate) fn cursor(&self, space: Space) -> Result<JournalCursor, EngineError> {
         cursor(&self.0.spaces.read(), space)
     }
 
@@ -151,9 +150,9 @@ fn get(spaces: &Spaces, space: Space, key: &[u8]) -> Result<Option<Location>, En
     Ok(spaces.get(&space).ok_or(EngineError::UnknownSpace(space))?.get(key).cloned())
 }
 
-fn cursor<'a>(spaces: &Spaces, space: Space) -> Result<Cursor<'a>, EngineError> {
+fn cursor(spaces: &Spaces, space: Space) -> Result<JournalCursor, EngineError> {
     let index = spaces.get(&space).cloned().ok_or(EngineError::UnknownSpace(space))?;
-    Ok(Cursor(Place::Journal(JournalCursor { index, here: None, error: None })))
+    Ok(JournalCursor { index, here: None, error: None })
 }
 
 /// A segment and its space usage.
@@ -385,7 +384,7 @@ impl JournalSnapshot {
         get(&self.0, space, key)?.map(|location| location.read().map_err(EngineError::from)).transpose()
     }
 
-    pub(crate) fn cursor(&self, space: Space) -> Result<Cursor<'_>, EngineError> {
+    pub(crate) fn cursor(&self, space: Space) -> Result<JournalCursor, EngineError> {
         cursor(&self.0, space)
     }
 }

@@ -30,7 +30,6 @@ mod incoming_checkpoint;
 mod journal;
 mod memory;
 mod rocks;
-mod simulated_disk;
 mod snapshot;
 
 use std::path::Path;
@@ -44,10 +43,10 @@ pub use engine_dir::EngineDir;
 pub use error::EngineError;
 pub use execution_mode::ExecutionMode;
 pub use incoming_checkpoint::IncomingCheckpoint;
-pub use simulated_disk::DiskLatency;
+pub use memory::DiskLatency;
 pub use snapshot::{Read, Row, Snapshot};
 
-use crate::{journal::Journal, memory::Memory, rocks::Rocks};
+use crate::{cursor::Place, journal::Journal, memory::Memory, rocks::Rocks};
 
 /// A named, ordered key space of an engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -181,9 +180,9 @@ impl Engine {
     /// [`EngineError::UnknownSpace`]. [`Cursor::status`] reports I/O errors.
     pub fn cursor(&self, space: Space) -> Result<Cursor<'_>, EngineError> {
         match &self.0 {
-            Kind::Rocks(rocks) => rocks.cursor(space),
-            Kind::Journal(journal) => journal.cursor(space),
-            Kind::Memory(memory) => memory.cursor(space),
+            Kind::Rocks(rocks) => rocks.cursor(space).map(Place::Rocks).map(Cursor),
+            Kind::Journal(journal) => journal.cursor(space).map(Place::Journal).map(Cursor),
+            Kind::Memory(memory) => memory.cursor(space).map(Place::Memory).map(Cursor),
         }
     }
 

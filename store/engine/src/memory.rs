@@ -1,6 +1,7 @@
 //! The in-memory engine.
 
 mod dump;
+mod simulated_disk;
 
 use std::{
     collections::BTreeMap,
@@ -11,10 +12,9 @@ use std::{
 use bytes::Bytes;
 use parking_lot::RwLock;
 
-use crate::{
-    Batch, Cursor, DiskLatency, Durability, EngineError, Space, batch::Write, cursor::Place,
-    simulated_disk::SimulatedDisk,
-};
+pub use self::simulated_disk::DiskLatency;
+use self::simulated_disk::SimulatedDisk;
+use crate::{Batch, Durability, EngineError, Space, batch::Write};
 
 pub(crate) type Keys = BTreeMap<Bytes, Bytes>;
 
@@ -66,9 +66,9 @@ impl Memory {
         Ok(spaces.get(&space).ok_or(EngineError::UnknownSpace(space))?.get(key).cloned())
     }
 
-    pub(crate) fn cursor(&self, space: Space) -> Result<Cursor<'_>, EngineError> {
+    pub(crate) fn cursor(&self, space: Space) -> Result<MemoryCursor, EngineError> {
         let keys = self.spaces.read().get(&space).cloned().ok_or(EngineError::UnknownSpace(space))?;
-        Ok(Cursor(Place::Memory(MemoryCursor { keys, here: None })))
+        Ok(MemoryCursor { keys, here: None })
     }
 
     /// The current maps.
@@ -150,8 +150,8 @@ impl MemorySnapshot {
         Ok(self.keys(space)?.get(key).cloned())
     }
 
-    pub(crate) fn cursor(&self, space: Space) -> Result<Cursor<'_>, EngineError> {
-        Ok(Cursor(Place::Memory(MemoryCursor { keys: Arc::clone(self.keys(space)?), here: None })))
+    pub(crate) fn cursor(&self, space: Space) -> Result<MemoryCursor, EngineError> {
+        Ok(MemoryCursor { keys: Arc::clone(self.keys(space)?), here: None })
     }
 
     fn keys(&self, space: Space) -> Result<&Arc<Keys>, EngineError> {

@@ -18,9 +18,7 @@ use rocksdb::{
 };
 use tracing::warn;
 
-use crate::{
-    Batch, Cursor, Durability, EngineError, Options, Space, batch::Write, cursor::Place, error::rocksdb_error,
-};
+use crate::{Batch, Durability, EngineError, Options, Space, batch::Write, error::rocksdb_error};
 
 /// Threads for flushes and compactions.
 const BACKGROUND_JOBS: i32 = 2;
@@ -131,8 +129,8 @@ impl Rocks {
         Ok(value.map(Bytes::from))
     }
 
-    pub(crate) fn cursor(&self, space: Space) -> Result<Cursor<'_>, EngineError> {
-        Ok(Cursor(Place::Rocks(self.0.db.raw_iterator_cf(self.column(space)?))))
+    pub(crate) fn cursor(&self, space: Space) -> Result<RocksCursor<'_>, EngineError> {
+        Ok(self.0.db.raw_iterator_cf(self.column(space)?))
     }
 
     pub(crate) fn snapshot(&self) -> RocksSnapshot<'_> {
@@ -221,10 +219,10 @@ impl RocksSnapshot<'_> {
     }
 
     /// Does not fill the cache: a scan of a whole key space would evict what others read.
-    pub(crate) fn cursor(&self, space: Space) -> Result<Cursor<'_>, EngineError> {
+    pub(crate) fn cursor(&self, space: Space) -> Result<RocksCursor<'_>, EngineError> {
         let mut options = ReadOptions::default();
         options.fill_cache(false);
-        Ok(Cursor(Place::Rocks(self.snapshot.raw_iterator_cf_opt(self.rocks.column(space)?, options))))
+        Ok(self.snapshot.raw_iterator_cf_opt(self.rocks.column(space)?, options))
     }
 }
 

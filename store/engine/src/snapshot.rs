@@ -3,7 +3,8 @@
 use bytes::Bytes;
 
 use crate::{
-    Cursor, Engine, EngineError, Space, journal::JournalSnapshot, memory::MemorySnapshot, rocks::RocksSnapshot,
+    Cursor, Engine, EngineError, Space, cursor::Place, journal::JournalSnapshot, memory::MemorySnapshot,
+    rocks::RocksSnapshot,
 };
 
 /// A key and its value.
@@ -88,9 +89,9 @@ impl Read for Snapshot<'_> {
 
     fn cursor(&self, space: Space) -> Result<Cursor<'_>, EngineError> {
         match &self.0 {
-            Kind::Rocks(rocks) => rocks.cursor(space),
-            Kind::Journal(journal) => journal.cursor(space),
-            Kind::Memory(memory) => memory.cursor(space),
+            Kind::Rocks(rocks) => rocks.cursor(space).map(Place::Rocks).map(Cursor),
+            Kind::Journal(journal) => journal.cursor(space).map(Place::Journal).map(Cursor),
+            Kind::Memory(memory) => memory.cursor(space).map(Place::Memory).map(Cursor),
         }
     }
 }

@@ -8,7 +8,8 @@ use std::{collections::BTreeMap, fmt, future::Future, pin::Pin, sync::Arc};
 
 use parking_lot::Mutex;
 
-use crate::{Batch, Durability, Space, memory::Keys};
+use super::Keys;
+use crate::{Batch, Durability, Space};
 
 type Wait = dyn Fn() -> Pin<Box<dyn Future<Output = ()> + Send>> + Send + Sync;
 
