@@ -198,3 +198,14 @@ pub struct AuthAnswer {
     /// The auth revision after the change.
     pub auth_revision: u64,
 }
+
+/// A lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lease {
+    /// The lease's id.
+    pub id: LeaseId,
+    /// The time to live that was granted.
+    pub ttl: Duration,
+    /// The stored remaining time; `None` for the full TTL. The next leader continues with it.
+    pub remaining: Option<Duration>,
+}

@@ -18,7 +18,9 @@ mod codec;
 mod command;
 mod error;
 mod hash;
+mod indexed_read;
 mod key_index;
+mod key_set;
 mod layout;
 mod lease_cleanup;
 mod lessor;
@@ -26,10 +28,14 @@ mod limits;
 mod merged_rows;
 mod paged_range;
 mod pinned_revision;
+mod pins;
+mod raised_alarms;
 mod revision_reader;
 mod row_cache;
+mod state;
 mod sweep;
 mod transfer;
+mod user;
 mod validate;
 mod varint;
 mod view;
@@ -43,27 +49,25 @@ mod tests;
 
 pub use alarm::{Alarm, AlarmChange, AlarmKind};
 pub use answer::{
-    AlarmAnswer, Answer, AuthAnswer, CompactAnswer, DeleteRangeAnswer, KeyValue, LeaseCheckpointAnswer,
+    AlarmAnswer, Answer, AuthAnswer, CompactAnswer, DeleteRangeAnswer, KeyValue, Lease, LeaseCheckpointAnswer,
     LeaseCleanupAnswer, LeaseGrantAnswer, LeaseRevokeAnswer, OpAnswer, PutAnswer, RangeAnswer, TxnAnswer,
 };
 pub use apply::Store;
-pub use auth::{
-    Access, Actor, Auth, AuthCommand, AuthRefusal, Entry, PasswordHash, Permission, PermissionKind, ROOT, Role,
-    TokenDigest, User,
-};
+pub use auth::{Access, Actor, Auth, Entry};
 pub use command::{
-    Bounds, Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, LeaseCheckpoint, LeaseGrant,
-    LeaseRevoke, Op, Order, OrderBy, Put, PutLease, PutValue, Range, ReadOnlyTxn, Show, Txn,
+    AuthCommand, Bounds, Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, LeaseCheckpoint,
+    LeaseGrant, LeaseRevoke, Op, Order, OrderBy, Put, PutLease, PutValue, Range, ReadOnlyTxn, Show, TokenDigest, Txn,
 };
-pub use error::{DecodeError, Failure, Refusal, StoreError};
+pub use error::{AuthRefusal, DecodeError, Failure, Refusal, StoreError};
 pub use hash::{CompleteHistory, KeyHash};
 pub use lessor::{Lessor, Renewal};
 pub use limits::{AutoCompaction, LEASE_TTL_MAX, Limits, QueueLimits};
 pub use paged_range::PagedRange;
 pub use sweep::{Sweep, Sweeper};
 pub use transfer::{Export, Load, LoadError, Loaded, Step, Steps};
+pub use user::{PasswordHash, Permission, PermissionKind, ROOT, Role, User};
 pub use validate::{validate, validate_range, validate_read_only};
-pub use view::{Lease, View};
+pub use view::View;
 pub use watch::{
     Change, Delivery, DuplicateWatch, Event, Events, Filter, WatchHub, WatchId, WatchLoad, WatchRequest, WatchStart,
     WatchStream,

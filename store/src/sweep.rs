@@ -21,7 +21,7 @@ use types::{Bug, Revision};
 use crate::{
     StoreError,
     layout::{self, Compacted, HistoryPosition, HistoryRow},
-    view::{CurrentState, Shared},
+    state::{CurrentState, Shared},
 };
 
 /// Deletes the rows of compacted history. There is one for each store.

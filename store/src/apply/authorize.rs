@@ -8,11 +8,7 @@ use engine::Batch;
 use types::LeaseId;
 
 use super::Store;
-use crate::{
-    Actor, AuthAnswer, AuthCommand, Command, Failure,
-    auth::{Edit, KeySet},
-    layout,
-};
+use crate::{Actor, AuthAnswer, AuthCommand, Command, Failure, auth::Edit, key_set::KeySet, layout};
 
 impl Store {
     /// Refuses a command that its actor may not run, according to the users and roles at this point of the log.

@@ -26,13 +26,12 @@ use types::Revision;
 use self::overlay::Overlay;
 use crate::{
     AlarmAnswer, AlarmChange, Answer, Auth, Command, Compact, CompactAnswer, Entry, Failure, Refusal, StoreError,
-    Sweeper, WatchHub,
-    alarm::Alarms,
-    auth,
+    Sweeper, WatchHub, auth,
     layout::{self, Compacted},
     lease_cleanup::LeaseCleanups,
+    raised_alarms::Alarms,
     revision_reader::RevisionReader,
-    view::{CurrentState, Published, Shared},
+    state::{CurrentState, Published, Shared},
     watch::{DispatchQueue, WatchUpdate},
 };
 

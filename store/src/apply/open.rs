@@ -18,16 +18,15 @@ use types::KeyRange;
 
 use super::{Overlay, Store};
 use crate::{
-    Limits, StoreError, View, WatchHub,
-    alarm::Alarms,
-    auth,
+    Limits, StoreError, View, WatchHub, auth,
     key_index::{KeyIndex, LatestVersion},
     layout,
     lease_cleanup::LeaseCleanups,
-    pinned_revision::PinnedRevisions,
+    pins::PinnedRevisions,
+    raised_alarms::Alarms,
     revision_reader::RevisionReader,
     row_cache::RowCache,
-    view::{Head, Published, Shared},
+    state::{Head, Published, Shared},
     watch::DispatchQueue,
 };
 

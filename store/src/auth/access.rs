@@ -9,8 +9,7 @@
 
 use types::{KeyRange, LeaseId};
 
-use super::{AuthRefusal, KeySet};
-use crate::{Compare, DeleteRange, Failure, Op, Put, PutLease, ReadOnlyTxn, Txn};
+use crate::{AuthRefusal, Compare, DeleteRange, Failure, Op, Put, PutLease, ReadOnlyTxn, Txn, key_set::KeySet};
 
 /// The permissions of one actor at one auth revision. Created by [`Auth::access`](super::Auth::access).
 #[derive(Clone, Copy, Debug)]

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use engine::Batch;
 use types::KeyRange;
 
-use super::{Auth, AuthCommand, AuthRefusal, PasswordHash, Permission, ROOT, Role, User, rows};
+use super::{Auth, rows};
+use crate::{AuthCommand, AuthRefusal, PasswordHash, Permission, ROOT, Role, User};
 
 type Result = std::result::Result<(), AuthRefusal>;
 

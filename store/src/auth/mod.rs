@@ -1,7 +1,7 @@
 //! Authentication and authorization: users, roles and permissions.
 //!
 //! Owns: users, roles and permissions, whether authentication is enabled, and the auth revision.
-//! In:   [`AuthCommand`]s from the log; the [`Actor`] of each command and read.
+//! In:   [`AuthCommand`](crate::AuthCommand)s from the log; the [`Actor`] of each command and read.
 //! Out:  [`Auth`], an immutable state that the writer and the readers query.
 //!
 //! - The state is a function of the log. So every member permits or refuses a command alike.
@@ -11,24 +11,16 @@
 
 mod access;
 mod actor;
-mod command;
 mod edit;
-mod keys;
-mod refusal;
 mod rows;
 mod state;
-mod user;
 
 #[cfg(test)]
 mod tests;
 
 pub use access::Access;
 pub use actor::{Actor, Entry};
-pub use command::{AuthCommand, TokenDigest};
-pub use refusal::AuthRefusal;
 pub use state::Auth;
-pub use user::{PasswordHash, Permission, PermissionKind, ROOT, Role, User};
 
 pub(crate) use edit::Edit;
-pub(crate) use keys::{End, KeySet};
 pub(crate) use rows::{SPACE, load};

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use engine::{Batch, Read, Space};
 use types::KeyRange;
 
-use super::{Auth, PasswordHash, Permission, PermissionKind, Role, User, state::Account};
-use crate::{StoreError, layout::corrupt, varint};
+use super::{Auth, state::Account};
+use crate::{PasswordHash, Permission, PermissionKind, Role, StoreError, User, layout::corrupt, varint};
 
 /// Users, roles and permissions.
 pub(crate) const SPACE: Space = Space::new("store-auth");

@@ -3,9 +3,10 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
-    Access, Actor, AuthRefusal, KeySet, Role, User,
+    Access, Actor,
     access::{Grants, Scope},
 };
+use crate::{AuthRefusal, Role, User, key_set::KeySet};
 
 /// The auth revision before the first change. Source: etcd.
 const REVISION_FIRST: u64 = 1;

@@ -19,7 +19,7 @@ use crate::{
     layout::{self, Compacted, HistoryPosition, HistoryRow, KEYS, Row, corrupt},
     lease_cleanup::LeaseCleanups,
     revision_reader::{RevisionReader, check_readable},
-    view::Shared,
+    state::Shared,
 };
 
 /// Number of writes that are hashed together.

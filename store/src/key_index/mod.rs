@@ -7,7 +7,6 @@
 //! - The index has no data of its own. It is rebuilt at each start.
 //! - Keys are in sorted blocks of limited size. A lookup takes two binary searches, and counting only visits blocks.
 
-mod read;
 mod run;
 
 use std::sync::Arc;
@@ -21,7 +20,6 @@ use crate::{
 };
 
 use self::run::Run;
-pub(crate) use read::{count, range_at_latest, range_from_memory};
 
 /// A block that would exceed this size is split.
 const BLOCK_KEYS_MAX: usize = 256;
@@ -40,7 +38,7 @@ impl LatestVersion {
     }
 
     /// Combines it with its row. Without a row, the value is empty.
-    fn key_value(self, key: Bytes, row: Option<Bytes>) -> Result<KeyValue, StoreError> {
+    pub(crate) fn key_value(self, key: Bytes, row: Option<Bytes>) -> Result<KeyValue, StoreError> {
         let value = row.map_or_else(|| Ok(Bytes::new()), |row| self.meta.value_in(row))?;
         Ok(self.meta.key_value(key, value, self.modified))
     }
@@ -48,9 +46,9 @@ impl LatestVersion {
 
 /// An indexed key, by the prefix of its rows: see [`key_prefix`](crate::layout::key_prefix).
 #[derive(Clone, Copy, Debug)]
-struct Entry<'a> {
-    prefix: &'a [u8],
-    newest: LatestVersion,
+pub(crate) struct Entry<'a> {
+    pub(crate) prefix: &'a [u8],
+    pub(crate) newest: LatestVersion,
 }
 
 /// All current keys in order.
@@ -146,7 +144,7 @@ impl KeyIndex {
     }
 
     /// The keys from `start` on.
-    fn from(&self, start: &[u8]) -> impl Iterator<Item = Entry<'_>> {
+    pub(crate) fn from(&self, start: &[u8]) -> impl Iterator<Item = Entry<'_>> {
         let Place { block, key } = self.place_of(start);
         let blocks = self.blocks.entries().get(block..).into_iter().flatten();
         let keys = blocks.flat_map(|block| block.value.entries()).skip(key);

@@ -34,7 +34,7 @@ pub(crate) use row::{EncodedWrite, HistoryPosition, HistoryRow, Meta, Row, decod
 
 use crate::{
     KeyValue, Lease, StoreError,
-    auth::{End, KeySet},
+    key_set::{End, KeySet},
     lease_cleanup::LeaseCleanup,
     varint,
 };

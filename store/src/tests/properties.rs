@@ -59,7 +59,7 @@ proptest! {
         rig.apply(commands);
         while at <= view.revision() {
             let visited = view.range(&Range { revision: Some(at), ..Range::new(keys.clone()) }).expect("readable").kvs.len();
-            if let Some(counted) = key_index::count(&view.shared(), &keys, at).expect("the engine works") {
+            if let Some(counted) = indexed_read::count(&view.shared(), &keys, at).expect("the engine works") {
                 prop_assert_eq!(counted, visited as u64, "{}", at);
             }
             at = at.next();

@@ -111,7 +111,7 @@ fn history_is_read_for_a_count_only_if_that_is_shorter_than_a_visit() {
     rig.apply(of("a", 10).chain(of("b", 20)).collect());
     let (view, keys) = (rig.view(), KeyRange::prefix("a"));
     let at = view.revision();
-    let count = || key_index::count(&view.shared(), &keys, at).expect("the engine works");
+    let count = || indexed_read::count(&view.shared(), &keys, at).expect("the engine works");
     rig.apply(vec![put("a0", "again"), put("a", "")]);
     assert_eq!(count(), Some(10));
     rig.apply(vec![delete(KeyRange::prefix("b"))]);

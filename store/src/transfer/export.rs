@@ -6,10 +6,9 @@ use types::Revision;
 
 use super::Step;
 use crate::{
-    Alarm, Auth, Change, Lease, StoreError,
-    alarm::Alarms,
-    auth,
+    Alarm, Auth, Change, Lease, StoreError, auth,
     layout::{self, Compacted, HISTORY, HistoryPosition, HistoryRow, KEYS, Row, corrupt},
+    raised_alarms::Alarms,
 };
 
 /// The content of a store at one point in time.

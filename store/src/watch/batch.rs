@@ -11,7 +11,7 @@ use bytes::Bytes;
 use types::Revision;
 
 use super::{Change, Event, RevisionEvents, WatchId};
-use crate::{KeyValue, StoreError, view::Shared};
+use crate::{KeyValue, StoreError, state::Shared};
 
 /// Events of one or more revisions for one watcher, in order. There is at least one event, and no revision is split.
 #[derive(Clone, Debug)]

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use types::{LeaseId, Revision};
 
-use crate::{KeyValue, StoreError, layout, view::Shared, watch::Filter};
+use crate::{KeyValue, StoreError, layout, state::Shared, watch::Filter};
 
 /// A change of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]

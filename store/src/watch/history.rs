@@ -15,7 +15,7 @@ use super::{Change, Event, RevisionEvents};
 use crate::{
     StoreError,
     layout::{self, HistoryRow, Row},
-    view::Shared,
+    state::Shared,
 };
 
 /// A chunk ends at the first revision after so many rows or bytes. Then the stream checks its queue again.

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     Limits, QueueLimits,
-    view::{CurrentState, Shared},
+    state::{CurrentState, Shared},
 };
 
 /// Number of revisions that are dispatched before the lock is released.

@@ -13,12 +13,12 @@ use bytes::Bytes;
 use engine::Cursor;
 use types::{KeyRange, Revision};
 
-use super::{Entry, LatestVersion};
 use crate::{
     Range, RangeAnswer, Show, StoreError,
+    key_index::{Entry, LatestVersion},
     layout::{self, HISTORY, HistoryPosition, HistoryRow, KEYS, corrupt},
     revision_reader::Outcome,
-    view::{Head, Shared},
+    state::{Head, Shared},
 };
 
 /// Maximum number of keys whose rows are read one by one.

@@ -6,12 +6,15 @@
 //! - Special values of the wire format, such as 0 or "ignore", are enum variants here. So each request has one
 //!   representation.
 
+mod auth;
+
 use std::{num::NonZeroU64, time::Duration};
 
 use bytes::Bytes;
 use types::{KeyRange, LeaseId, Revision};
 
-use crate::{AlarmChange, AuthCommand, Refusal};
+use crate::{AlarmChange, Refusal};
+pub use auth::{AuthCommand, TokenDigest};
 
 /// The command of a log [`Entry`](crate::Entry).
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,7 +4,7 @@
 
 use types::KeyRange;
 
-use super::{PasswordHash, Permission};
+use crate::{PasswordHash, Permission};
 
 /// A change of users and roles, or a login. Each change takes one auth revision. Source: etcd v3 `Auth`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,7 +75,7 @@ pub enum AuthCommand {
         /// The user's name.
         user: String,
         /// The auth revision at which the password was checked. The login fails with
-        /// [`OldRevision`](super::AuthRefusal) if it is outdated.
+        /// [`OldRevision`](crate::AuthRefusal) if it is outdated.
         checked_at: u64,
         /// Identifies the token that the user gets; `None` for tokens that are verified by their signature.
         token: Option<TokenDigest>,

@@ -5,9 +5,11 @@
 //! - A refusal is part of the log's outcome: it is the same on every member, and nothing was written.
 //! - A [`StoreError`] concerns only this member. If apply returns one, the member must stop.
 
+mod auth;
+
 use types::{LeaseId, Revision};
 
-use crate::AuthRefusal;
+pub use auth::AuthRefusal;
 
 /// Why the store refused a request. Nothing was written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,0 +1,140 @@
+//! The published state, which the writer, the sweeper and the readers share.
+//!
+//! Owns: what readers can see: the published revision and compaction, leases, alarms, and permissions.
+//!
+//! - Readers see a batch after `publish`, completely or not at all.
+//! - The whole state can be replaced by that of another member. A read uses either the old or the new state, never
+//!   both.
+//! - Whether a revision is compacted is checked after the rows are pinned. So a read never misses swept rows.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::AtomicU64},
+};
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use engine::Engine;
+use parking_lot::RwLock;
+use tokio::sync::watch;
+use types::{LeaseId, Revision};
+
+use crate::{
+    Auth, Lease, Limits, StoreError,
+    key_index::{KeyIndex, LatestVersion},
+    layout::{self, Compacted},
+    lease_cleanup::LeaseCleanups,
+    pins::PinnedRevisions,
+    raised_alarms::Alarms,
+    revision_reader::RevisionReader,
+    row_cache::RowCache,
+};
+
+/// The current state. [`Store::reopen`](crate::Store::reopen) replaces it.
+pub(crate) type CurrentState = Arc<ArcSwap<Shared>>;
+
+/// One state of the store, shared by the writer, the sweeper and all readers.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) engine: Engine,
+    pub(crate) limits: Limits,
+    pub(crate) head: RwLock<Head>,
+    pub(crate) row_cache: RowCache,
+    pub(crate) leases: RwLock<BTreeMap<LeaseId, Lease>>,
+    pub(crate) alarms: RwLock<Alarms>,
+    /// Ended leases whose keys are not all deleted yet.
+    pub(crate) lease_cleanups: watch::Sender<LeaseCleanups>,
+    pub(crate) auth: ArcSwap<Auth>,
+    /// The compaction up to which the sweeper has deleted rows.
+    pub(crate) swept: watch::Sender<Compacted>,
+    /// Number of rows that sweeps have deleted since the store was opened, including those of replaced states.
+    pub(crate) swept_rows: Arc<AtomicU64>,
+    /// The published compaction. Wakes the sweeper.
+    pub(crate) compacted: watch::Sender<Compacted>,
+    /// Revisions that paged reads use.
+    pub(crate) pinned_revisions: PinnedRevisions,
+    /// Set when another state has replaced this one. This state does not change any more then.
+    pub(crate) replaced: watch::Sender<bool>,
+}
+
+/// The latest published keys.
+#[derive(Debug)]
+pub(crate) struct Head {
+    pub(crate) published: Published,
+    /// Whether the index has exactly the visible keys. While keys of ended leases are being deleted, it still contains
+    /// them.
+    pub(crate) key_index_is_exact: bool,
+    pub(crate) key_index: KeyIndex,
+}
+
+/// The published revision and compaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Published {
+    pub(crate) revision: Revision,
+    pub(crate) compacted: Compacted,
+}
+
+impl Shared {
+    pub(crate) fn published(&self) -> Published {
+        self.head.read().published
+    }
+
+    /// The last revision up to `to` whose history is complete.
+    pub(crate) fn last_complete_revision(&self, to: Revision) -> Option<Revision> {
+        match self.lease_cleanups.borrow().first_revision() {
+            Some(first) if first <= to => first.previous(),
+            _ => Some(to),
+        }
+    }
+
+    /// Waits until the engine holds all history up to a revision. Some is missing while the keys of an ended lease are
+    /// being deleted. Returns `false` if another state replaced this one first, because this one is never completed
+    /// then.
+    pub(crate) async fn history_is_complete(&self, through: Revision) -> bool {
+        let mut lease_cleanups = self.lease_cleanups.subscribe();
+        let is_complete =
+            |lease_cleanups: &LeaseCleanups| lease_cleanups.first_revision().is_none_or(|first| through < first);
+        tokio::select! {
+            biased;
+            _ = lease_cleanups.wait_for(is_complete) => true,
+            () = self.replaced() => false,
+        }
+    }
+
+    /// Waits until another state has replaced this one.
+    pub(crate) async fn replaced(&self) {
+        let mut replaced = self.replaced.subscribe();
+        replaced.wait_for(|replaced| *replaced).await.expect("self holds the sender");
+    }
+
+    pub(crate) fn lease(&self, id: LeaseId) -> Option<Lease> {
+        self.leases.read().get(&id).copied()
+    }
+
+    /// Reads the row of a key's latest version; `None` if it was swept.
+    pub(crate) fn version(&self, prefix: &[u8], newest: LatestVersion) -> Result<Option<Bytes>, StoreError> {
+        if let Some(row) = self.row_cache.get(newest.position()) {
+            return Ok(Some(row));
+        }
+        let mut key = Vec::with_capacity(prefix.len() + layout::REVISION_BYTES);
+        layout::version_key_at(&mut key, prefix, newest.modified);
+        let row = self.engine.get(layout::KEYS, &key)?;
+        if let Some(row) = &row {
+            self.row_cache.insert(newest.position(), row.clone());
+        }
+        Ok(row)
+    }
+
+    /// Creates a reader of the published revision.
+    ///
+    /// The cursor is created before the compaction is read. So every row that a sweep deleted before belongs to a
+    /// revision that this compaction makes unreadable.
+    pub(crate) fn reader(&self) -> Result<RevisionReader<'_>, StoreError> {
+        let published = self.published();
+        // Read before the cursor is created: once a cleanup is removed from the list, its deletes are on the engine.
+        let lease_cleanups = self.lease_cleanups.borrow().clone();
+        let cursor = self.engine.cursor(layout::KEYS)?;
+        let compacted = self.published().compacted;
+        Ok(RevisionReader::published(cursor, published.revision, compacted, lease_cleanups))
+    }
+}
