@@ -46,6 +46,8 @@ const REQUESTS_MAX: usize = 64;
 const BATCH_ENTRIES_MAX: usize = 256;
 const BATCH_BYTES_MAX: usize = 16 << 20;
 
+pub(crate) type Openraft = openraft::Raft<Types, ApplyHandle>;
+
 enum Request {
     Apply(Vec<Entry>),
     Ask(Query),

@@ -18,8 +18,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use openraft::EntryPayload;
 
 use crate::{
-    RaftError,
-    membership::{Node, Roster},
+    Node, RaftError,
+    membership::Roster,
     start_history::{Disk, HeldEntry, LastSeen, SESSIONS_MAX},
     types::{COUNT_MAX, Entry, LogId, Membership, Proposal, StoredMembership, Tag, Vote, log_id},
 };

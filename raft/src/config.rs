@@ -1,34 +1,10 @@
-//! A member's identity and limits.
+//! A member's configuration.
 
-use std::{collections::BTreeMap, fmt, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use types::Release;
 
-use crate::{Node, RaftError};
-
-/// Identifies a cluster: one Raft group. Chosen when the cluster is formed. A member refuses the log of another
-/// cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ClusterId(pub u64);
-
-/// Identifies a member. Never used again for another disk: a voter that forgot its votes could undo acknowledged
-/// writes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct MemberId(pub u64);
-
-/// Lower-case hexadecimal, as in etcd.
-impl fmt::Display for ClusterId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:x}", self.0)
-    }
-}
-
-/// Lower-case hexadecimal, as in etcd.
-impl fmt::Display for MemberId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:x}", self.0)
-    }
-}
+use crate::{ClusterId, MemberId, Node, RaftError};
 
 /// What a member does that has no log yet. Ignored if it has one.
 #[derive(Clone, Debug, PartialEq, Eq)]

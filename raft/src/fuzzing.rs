@@ -13,7 +13,8 @@ use crate::{
     ClusterId, Config, MemberId,
     codec::{self, Damage},
     log,
-    peer::{ImageOffer, wire},
+    peer::wire,
+    service::ImageOffer,
     types::{COUNT_MAX, log_id},
 };
 

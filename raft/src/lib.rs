@@ -25,6 +25,7 @@ mod error;
 mod fatal;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod identity;
 mod log;
 mod member;
 mod member_state;
@@ -35,6 +36,7 @@ mod pending_proposals;
 mod propose;
 mod read;
 mod release;
+mod service;
 mod start_history;
 mod state_machine;
 mod status;
@@ -44,12 +46,13 @@ mod watchdog;
 
 use engine::Space;
 
-pub use config::{ClusterId, Config, Formation, MemberId};
+pub use config::{Config, Formation};
 pub use dialer::{DialError, Dialer, Lane, NoPeers, tune_endpoint};
 pub use error::{ChangeError, MachineError, ProposeError, RaftError, ReadError};
+pub use identity::{ClusterId, MemberId, Node};
 pub use member::Raft;
-pub use membership::{Member, Node, Role};
-pub use peer::AuthenticatedPeer;
+pub use membership::{Member, Role};
+pub use service::AuthenticatedPeer;
 pub use state_machine::{CommittedEntry, Image, ImagePart, ImageReceiver, StateMachine};
 pub use status::{Leadership, Progress, Status};
 

@@ -25,18 +25,20 @@ use types::{Bug, Durations, Release};
 
 use crate::{
     ChangeError, Config, Dialer, Leadership, Member, MemberId, Node, Progress, ProposeError, RaftError, ReadError,
-    StateMachine, Status, apply,
+    StateMachine, Status,
+    apply::{self, Openraft},
     fatal::Fatal,
     log::Closed,
     member::parts::{Parts, openraft_config, prepare, stop_on_fatal, stopped},
     member_state::{MemberState, watch_leadership},
     membership::Roster,
     membership_change::{Change, Changes},
-    peer::{self, ImageSlot, KnownPeers, Network, PingResults, Service},
+    peer::{self, KnownPeers, Network, PingResults},
     propose::{Batcher, Queue},
     read::{LeaderCheck, Reader, Rounds},
+    service::{self, ImageSlot, Service},
     threads::Threads,
-    types::{LogId, Openraft, Types},
+    types::{LogId, Types},
     watchdog::Watchdog,
 };
 
@@ -178,7 +180,7 @@ impl<M: StateMachine> Raft<M> {
         tasks.close();
 
         let (member, election_timeout) = (config.member, config.election_timeout);
-        let service = Service::new(peer::Inner {
+        let service = Service::new(service::Inner {
             config,
             raft: openraft.clone(),
             last_vote,

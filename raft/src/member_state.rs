@@ -18,8 +18,9 @@ use tracing::info;
 
 use crate::{
     Leadership, MemberId, RaftError,
+    apply::Openraft,
     fatal::Fatal,
-    types::{LogId, Openraft, Types},
+    types::{LogId, Types},
 };
 
 /// This member's term, role and health. Reading it costs an atomic load.

@@ -3,38 +3,9 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    MemberId,
+    MemberId, Node,
     types::{LogId, StoredMembership},
 };
-
-/// A member's name and URLs. Replicated in the log, so every member has the same.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Node {
-    /// A name for people. Empty until the member has sent it.
-    pub name: String,
-    /// URLs for other members.
-    pub peer_urls: Vec<String>,
-    /// URLs for clients. Empty until the member has sent them.
-    pub client_urls: Vec<String>,
-    /// A learner that should get a vote as soon as it has caught up.
-    pub wants_vote: bool,
-}
-
-impl Node {
-    /// Limits for a node's texts, and for its URLs of each kind.
-    pub(crate) const TEXT_BYTES_MAX: usize = 4_096;
-    pub(crate) const URLS_MAX: usize = 64;
-
-    /// What is wrong with the node, if anything.
-    pub(crate) fn fault(&self) -> Option<String> {
-        let urls = || self.peer_urls.iter().chain(&self.client_urls);
-        if self.peer_urls.len() > Self::URLS_MAX || self.client_urls.len() > Self::URLS_MAX {
-            return Some(format!("a member has more than {} URLs", Self::URLS_MAX));
-        }
-        let too_long = urls().chain([&self.name]).any(|text| text.len() > Self::TEXT_BYTES_MAX);
-        too_long.then(|| format!("a name or URL is longer than {} bytes", Self::TEXT_BYTES_MAX))
-    }
-}
 
 /// Whether a member has a vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -26,10 +26,11 @@ use tokio::{
 
 use crate::{
     ChangeError, Config, Leadership, MemberId, Node,
+    apply::Openraft,
     member_state::MemberState,
     membership::Roster,
     peer::{Peers, wire},
-    types::{Openraft, Types},
+    types::Types,
 };
 
 /// A requested change.

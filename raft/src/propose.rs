@@ -40,10 +40,11 @@ use types::Bug;
 use self::leader_link::{LeaderLink, SendOutcome};
 use crate::{
     Config, Leadership, ProposeError,
+    apply::Openraft,
     member_state::MemberState,
     peer::Peers,
     pending_proposals::{Caller, EntryState, PendingEntry, PendingProposals},
-    types::{Openraft, Proposal},
+    types::Proposal,
 };
 
 /// A command, and the caller that waits for its answer.

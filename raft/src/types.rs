@@ -7,7 +7,7 @@ use engine::ExecutionMode;
 use openraft::type_config::alias::{EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::{ImageReceiver, apply::ApplyHandle, membership::Node};
+use crate::{ImageReceiver, Node};
 
 openraft::declare_raft_types!(
     /// There is one leader a term, so a term alone is a fencing token. Answers do not go through openraft (see
@@ -21,7 +21,6 @@ openraft::declare_raft_types!(
         LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>,
 );
 
-pub(crate) type Openraft = openraft::Raft<Types, ApplyHandle>;
 pub(crate) type Entry = EntryOf<Types>;
 pub(crate) type LogId = LogIdOf<Types>;
 pub(crate) type Membership = openraft::Membership<u64, Node>;

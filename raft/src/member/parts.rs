@@ -9,7 +9,7 @@ use types::Durations;
 
 use crate::{
     Config, Dialer, RaftError, StateMachine,
-    apply::{self, ApplyHandle},
+    apply::{self, ApplyHandle, Openraft},
     codec::Record,
     fatal::Fatal,
     log::{self, Closed, DiskStall, LastVote, LogStore, Recovered},
@@ -17,7 +17,6 @@ use crate::{
     pending_proposals::PendingProposals,
     release::{Releases, check_not_too_old},
     threads::Threads,
-    types::Openraft,
 };
 
 /// Everything that exists before openraft starts.

@@ -219,7 +219,7 @@ impl Peers {
 
     /// Whether an earlier start of a member, identified by its session, is still running at the member's address. The
     /// answer is known before the later start, which must wait for it, gives up its ping.
-    pub(super) async fn is_running(&self, member: u64, session: u64) -> bool {
+    pub(crate) async fn is_running(&self, member: u64, session: u64) -> bool {
         let Ok(mut client) = self.client(member, None, Lane::Heartbeat) else { return false };
         let answer = timeout(self.config.election_timeout * 3 / 4, client.identify(pb::IdentifyRequest {})).await;
         let is_it = |there: pb::IdentifyResponse| {

@@ -14,11 +14,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::{
-    MemberId, ReadError,
-    peer::Peers,
-    types::{Openraft, Vote},
-};
+use crate::{MemberId, ReadError, apply::Openraft, peer::Peers, types::Vote};
 
 /// The leader's own view, which is true only if a quorum confirms it.
 struct LeaderClaim {

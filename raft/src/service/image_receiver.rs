@@ -17,10 +17,10 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
-use super::{refusal::Refusal, wire};
 use crate::{
     Config, ImagePart, ImageReceiver,
     codec::Record,
+    peer::{Refusal, wire},
     types::{ReceivedImage, Snapshot, SnapshotContent, SnapshotMeta, Vote},
 };
 

@@ -1,5 +1,7 @@
 //! The server side of calls from other members.
 
+mod image_receiver;
+
 use std::sync::Arc;
 
 use futures_util::{FutureExt, Stream, StreamExt, future::BoxFuture, stream::BoxStream, stream::FuturesUnordered};
@@ -15,23 +17,21 @@ use tokio::{
 use tonic::{Request, Response, Status, Streaming};
 use types::Release;
 
-use super::{
-    Peers,
-    client::message_bytes_max,
-    image_receiver::{self, ImageOffer, ImageSlot},
-    refusal::Refusal,
-    wire::{self, Fault},
-};
+pub(crate) use self::image_receiver::{ImageOffer, ImageSlot};
 use crate::{
     ChangeError, Config, Leadership, MemberId, ReadError,
-    apply::WeakApplyHandle,
+    apply::{Openraft, WeakApplyHandle},
     codec,
     log::LastVote,
     member_state::MemberState,
     membership_change::{Change, Changes},
+    peer::{
+        Peers, Refusal, message_bytes_max,
+        wire::{self, Fault},
+    },
     propose::is_refusal,
     read::{Reader, read_index_with_vote},
-    types::{LogId, Openraft, Proposal, ReceivedImage, Types},
+    types::{LogId, Proposal, ReceivedImage, Types},
 };
 
 /// Proposals of one member that are appended at the same time.
