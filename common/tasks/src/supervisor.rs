@@ -170,7 +170,7 @@ impl TaskGroup {
         F: Future<Output = ()> + Send + 'static,
     {
         let group = self.clone();
-self.supervisor.update(name, |_| ());
+        self.supervisor.update(name, |_| ());
         self.tracker.spawn(async move {
 let mut backoff = RESTART;
 while !group.stop.is_cancelled() {
@@ -212,8 +212,8 @@ group.supervisor.update(name, |status| status.down -= 1);
 
     /// Runs a task once, and records its failure.
     async fn run<T>(&self, name: &'static str, task: impl Future<Output = T>) -> (Option<T>, Option<TaskFailure>) {
-#[cfg(debug_assertions)]
-let task = with_planted_panic(name, task);
+        #[cfg(debug_assertions)]
+        let task = with_planted_panic(name, task);
         self.record(name, AssertUnwindSafe(task).catch_unwind().await)
     }
 

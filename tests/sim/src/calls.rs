@@ -1,13 +1,37 @@
 //! Makes a history's calls with the real client.
 
+use std::time::Duration;
+
 use client::{
     Client, ClientError, Compare as ClientCompare, Delete, Event as ClientEvent, Get, KeyValue as ClientKeyValue, Op,
     OpResponse, Put, Txn,
 };
 use history::{Answer, Change, Compare, Event, KeyValue, Keys, Outcome, Recorder, Request, Response, Target};
+use tokio::time::{Instant, sleep};
 use types::{KeyRange, LeaseId, Revision};
 
 use crate::context::RunContext;
+
+/// How soon a failed call is repeated.
+pub(crate) const PAUSE: Duration = Duration::from_millis(100);
+
+/// The hosts of the current members.
+pub(crate) async fn members(context: &RunContext, until: Instant) -> Result<Vec<String>, String> {
+    let client = context.client(0);
+    loop {
+        match client.member_list().await {
+            Ok(list) => {
+                let host = |url: &String| url.strip_prefix("https://")?.split(':').next().map(str::to_owned);
+                let hosts = list.members.iter().filter_map(|member| member.peer_urls.first().and_then(host));
+                // If the answer to an addition was lost, that member was never started.
+                let started = context.hosts();
+                return Ok(hosts.filter(|host| started.contains(host)).collect());
+            }
+            Err(error) if Instant::now() > until => return Err(format!("no member serves: {error}")),
+            Err(_) => sleep(PAUSE).await,
+        }
+    }
+}
 
 /// Makes a call, and records it with its outcome.
 pub(crate) async fn call(

@@ -16,7 +16,11 @@ use history::Recorder;
 use raft::{ClusterId, MemberId};
 
 use crate::{
-    leases::LeaseBook, machine::Machine, network::client_channel, permissions::PermissionBook, plan::Plan, users,
+    lease_book::LeaseBook,
+    machine::Machine,
+    network::client_channel,
+    permissions::{self, PermissionBook},
+    plan::Plan,
 };
 
 /// How long a client waits for an answer.
@@ -133,7 +137,7 @@ impl RunContext {
 
     /// A client of these members, with all permissions.
     pub(crate) fn client_of(&self, hosts: Vec<String>) -> Client {
-        dialed(hosts, self.plan().has_users.then(users::root))
+        dialed(hosts, self.plan().has_users.then(permissions::root))
     }
 
     /// A client of these members for `user`.

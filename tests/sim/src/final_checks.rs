@@ -8,11 +8,15 @@ use history::{Keys, Request};
 use tokio::time::{Instant, sleep};
 use types::Revision;
 
-use crate::{calls::call, clients::Ended, context::RunContext, leases, users};
+use crate::{
+    calls::{PAUSE, call, members},
+    clients::Ended,
+    context::RunContext,
+    leases, users,
+};
 
 /// How long the cluster may take to recover.
 const RECOVERY_MAX: Duration = Duration::from_mins(1);
-const PAUSE: Duration = Duration::from_millis(100);
 
 /// Runs all checks. Repeats those that may fail during the recovery.
 pub(crate) async fn check_cluster(context: RunContext, client_id: u32) -> Ended {
@@ -70,24 +74,6 @@ async fn check_all_serve(
         put.map_err(|error| format!("{host} does not serve: {error}"))?;
     }
     Ok(())
-}
-
-/// The hosts of the current members.
-pub(crate) async fn members(context: &RunContext, until: Instant) -> Result<Vec<String>, String> {
-    let client = context.client(0);
-    loop {
-        match client.member_list().await {
-            Ok(list) => {
-                let host = |url: &String| url.strip_prefix("https://")?.split(':').next().map(str::to_owned);
-                let hosts = list.members.iter().filter_map(|member| member.peer_urls.first().and_then(host));
-                // If the answer to an addition was lost, that member was never started.
-                let started = context.hosts();
-                return Ok(hosts.filter(|host| started.contains(host)).collect());
-            }
-            Err(error) if Instant::now() > until => return Err(format!("no member serves: {error}")),
-            Err(_) => sleep(PAUSE).await,
-        }
-    }
 }
 
 /// Checks that all members have the same data at the last revision, and returns that revision.

@@ -22,6 +22,7 @@ mod clients;
 mod context;
 mod fault_injection;
 mod final_checks;
+mod lease_book;
 mod leases;
 mod machine;
 mod network;

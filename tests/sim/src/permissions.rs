@@ -11,10 +11,23 @@
 
 use std::{ops::RangeInclusive, time::Duration};
 
+use client::{Password, User};
 use history::{Change as Changed, History, Keys, Operation, Outcome, Request, Watch};
 
 /// Client numbers of the user. All other clients are the administrator, who has all permissions.
 pub(crate) const USERS: RangeInclusive<u32> = 602..=699;
+
+pub(crate) const ROOT: &str = "root";
+
+/// The user with all permissions.
+pub(crate) fn root() -> User {
+    user(ROOT)
+}
+
+/// Every user's password is its name.
+pub(crate) fn user(name: &str) -> User {
+    User { name: name.to_owned(), password: Password::new(name.to_owned()) }
+}
 
 /// What an operation does with keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,20 +6,18 @@
 
 use std::time::Duration;
 
-use client::{Client, ClientError, Password, Permission, PermissionKind, User};
+use client::{Client, ClientError, Permission, PermissionKind};
 use history::{Compare, Keys, Request, Target};
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    calls::{call, range},
+    calls::{call, members, range},
     clients::Ended,
     context::RunContext,
-    final_checks,
-    permissions::{May, Subject},
+    permissions::{May, ROOT, Subject, user},
 };
 
-const ROOT: &str = "root";
 const USER: &str = "u";
 const ROLE: &str = "r";
 /// Number of ranges that are granted and revoked at a time.
@@ -36,16 +34,6 @@ const REVOKED_WRITE_PAUSE: Duration = Duration::from_millis(5);
 pub(crate) const PERMISSION_USERS: [u32; 2] = [602, 603];
 pub(crate) const REVOKED_WRITERS: u32 = 610;
 const PERMISSION_CHECKER: u32 = 604;
-
-/// The user with all permissions.
-pub(crate) fn root() -> User {
-    user(ROOT)
-}
-
-/// Every user's password is its name.
-fn user(name: &str) -> User {
-    User { name: name.to_owned(), password: Password::new(name.to_owned()) }
-}
 
 /// Enables authentication, and changes permissions until the faults end.
 pub(crate) async fn administer(context: RunContext, client_id: u32) -> Ended {
@@ -283,7 +271,7 @@ impl PermissionChecker<'_> {
                 Err(error) => retry_until(self.until, &error).await?,
             }
             // The member may have been removed since it was listed.
-            if !final_checks::members(self.context, self.until).await?.contains(host) {
+            if !members(self.context, self.until).await?.contains(host) {
                 return Ok(());
             }
         }

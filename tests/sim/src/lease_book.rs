@@ -1,0 +1,68 @@
+//! Checks that leases expire neither too early nor too late.
+//!
+//! Owns: for each key with a lease, the earliest time at which it may expire, counted from the start of the call that
+//!       granted or last renewed the lease; and each lease's TTL, to check that it expires when nobody renews it.
+//!
+//! - `history` checks that all keys of a lease disappear together.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use history::{Change, History, Notification};
+use types::LeaseId;
+
+/// How much later than due a lease may expire: the leader looks for due leases at intervals, and the expiry must be
+/// replicated.
+const LATE_MAX: Duration = Duration::from_secs(1);
+
+/// Leases that clients requested, and the times that they were promised.
+#[derive(Default)]
+pub(crate) struct LeaseBook {
+    asked: BTreeMap<LeaseId, Duration>,
+    /// By key. No key ever has two leases.
+    promised: BTreeMap<String, Duration>,
+}
+
+impl LeaseBook {
+    /// Records that a lease is about to be requested.
+    pub(crate) fn ask(&mut self, lease: LeaseId, ttl: Duration) {
+        self.asked.insert(lease, ttl);
+    }
+
+    /// Records that the lease of these keys was granted or renewed, by a call that began at `called`.
+    pub(crate) fn promise(&mut self, keys: &[String], called: Duration, ttl: Duration) {
+        for key in keys {
+            let until = self.promised.entry(key.clone()).or_default();
+            *until = (*until).max(called + ttl);
+        }
+    }
+
+    /// Records that the lease of these keys is about to be revoked.
+    pub(crate) fn release(&mut self, keys: &[String]) {
+        self.promised.retain(|key, _| !keys.contains(key));
+    }
+
+    /// Keys that disappeared too early.
+    pub(crate) fn check(&self, history: &History) -> Vec<String> {
+        let mut early = Vec::new();
+        for (at, notification) in history.watches.iter().flat_map(|watch| &watch.notifications) {
+            let Notification::Events { events, .. } = notification else { continue };
+            for event in events {
+                let Change::Delete(key) = &event.change else { continue };
+                let told_at = Duration::from_nanos(at.ns);
+                if let Some(until) = self.promised.get(key).filter(|until| told_at < **until) {
+                    let revision = event.revision;
+                    early.push(format!(
+                        "{key} expired by {told_at:?} (revision {revision}), but was promised until {until:?}"
+                    ));
+                }
+            }
+        }
+        early
+    }
+
+    /// The longest time that a lease may remain without renewals and changes of leaders. A new leader gives each lease
+    /// its full TTL again, and an election timeout more.
+    pub(crate) fn stays(&self, lease: LeaseId, election_timeout: Duration) -> Option<Duration> {
+        Some(*self.asked.get(&lease)? + election_timeout + LATE_MAX)
+    }
+}
