@@ -413,11 +413,12 @@ impl Registration {
                 check_owner(found, resource)?;
             }
             let seen = found.as_ref().map(|record| record.version.modified);
-            if self.commit(Change::put(resource.clone()).with_lease(lease).if_revision(seen)).await?.problems.is_empty()
-            {
-                return Ok(());
-            }
+            let outcome = self.commit(Change::put(resource.clone()).with_lease(lease).if_revision(seen)).await?;
+            let Some(problem) = outcome.problems.first() else { return Ok(()) };
             found = self.entry(resource).await?;
+            if found.as_ref().map(|record| record.version.modified) == seen {
+                return Err(Status::failed_precondition(format!("{}: {}", problem.field, problem.message)));
+            }
         }
         Err(Status::aborted("another client kept changing the registration at the same time, try again"))
     }

@@ -10,6 +10,7 @@
     reason = "a test fails by panicking, and prints what a person needs then; all of this is tests"
 )]
 
+mod any_order;
 mod attacks;
 mod beside_envoy;
 mod bootstrap;

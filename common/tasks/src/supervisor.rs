@@ -175,7 +175,8 @@ impl TaskGroup {
 let mut backoff = RESTART;
 while !group.stop.is_cancelled() {
 let started = Instant::now();
-let Some((_, Some(failure))) = group.stop.run_until_cancelled(group.run(name, async { start().await })).await else { return };
+let run = group.run(name, async { start().await });
+let Some((_, Some(failure))) = group.stop.run_until_cancelled(run).await else { return };
 backoff.reset_if_stable(started.elapsed());
 let delay = backoff.next_delay();
 tracing::error!(task = name, error = %failure, delay_ms = delay.as_millis(), "restarting a failed task");

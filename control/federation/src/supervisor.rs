@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use client::{ClientError, Comparison, Op};
+use client::{ClientError, Comparison, Op, Txn};
 use config::Peer;
 use control::{
     Mode,
@@ -69,7 +69,8 @@ async fn run_links(config: &Arc<Config>, fence: Comparison) -> Result<(), Client
         };
         links = view.peers().into_iter().map(keep_or_start).collect();
         for Leftover { peer, is_removed, deletions } in view.leftovers() {
-            config.store.write_fenced(&fence, vec![Op::delete(Record::key(&peer))]).await?;
+            let forget = Txn::new().when(fence.clone()).when(is_removed.clone()).then(Op::delete(Record::key(&peer)));
+            config.store.txn(forget).await?;
             config
                 .editor
                 .commit(deletions, Author::Peer(peer), Mode::PerObject { fence: vec![fence.clone(), is_removed] })

@@ -80,6 +80,9 @@ pub enum Author {
     Peer(String),
     /// A controller that mirrors another system, by its name.
     Controller(String),
+    /// A kind of author that a later release has added. It counts as a controller.
+    #[serde(untagged)]
+    Unknown(Value),
 }
 
 /// The kind of author that manages a resource. Other authors do not overwrite it.
@@ -103,6 +106,7 @@ impl Author {
             Self::Workload(_) => Owner::Registration,
             Self::Peer(_) => Owner::Federation,
             Self::Controller(name) => Owner::Controller(name.clone()),
+            Self::Unknown(author) => Owner::Controller(author.to_string()),
         }
     }
 }

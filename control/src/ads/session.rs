@@ -410,6 +410,8 @@ impl Subscription {
                 self.names.insert(name);
             }
         }
+        // By this answer, a client that resumes knows that its routes are current, and may drop the clusters of earlier ones.
+        self.needs_response |= first && resource_type == ResourceType::Route;
         if implicit_wildcard {
             self.wildcard = true;
             self.needs_response = true;

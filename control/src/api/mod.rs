@@ -13,6 +13,7 @@ use proto::mesh::{
     ResourceName, mesh_server::Mesh,
 };
 use resources::{Author, Documents, Id, Key, Kind, KindFilter, Problem};
+use std::collections::HashSet;
 use tonic::{Request, Response, Status};
 use types::Revision;
 
@@ -71,6 +72,9 @@ impl Mesh for MeshApi {
         let DeleteRequest { names, sources, default_namespace, dry_run, strict, ignore_not_found } =
             request.into_inner();
         let Documents { parsed, mut problems, .. } = read(sources, default_namespace.clone()).await?;
+        // Its `spec` need not be readable, or a document that `get` shows of an unreadable resource could not delete it.
+        let named: HashSet<_> = parsed.iter().map(|parsed| parsed.resource.id.to_string()).collect();
+        problems.retain(|problem| !problem.field.starts_with("spec.") || !named.contains(&problem.resource));
         let mut keys: Vec<_> = parsed.iter().map(|parsed| Key::from(&parsed.resource.id)).collect();
         for name in names {
             match self.key_of(name, namespace(&default_namespace)).await? {

@@ -330,6 +330,9 @@ async fn an_unreadable_policy_denies_and_can_be_listed_replaced_and_deleted() {
     let shown = bench.documents("authorizationpolicy", "no-admin").await.remove(0);
     let accepted = &shown["status"]["conditions"][0];
     assert!(accepted["reason"] == "Unreadable" && accepted["message"].to_string().contains("laterField"), "{shown}");
+    let sources = vec![Source { name: "shown.json".to_owned(), text: shown.to_string() }];
+    let deleted = bench.api.delete(by(ADMIN, DeleteRequest { sources, dry_run: true, ..Default::default() })).await;
+    assert_eq!(actions(&deleted.expect("answered").into_inner().changes), [Action::Deleted]);
     assert_eq!(actions(&bench.apply(DENY_ADMIN, false).await.changes), [Action::Updated]);
     assert!(bench.allows("details", "/").await);
 
@@ -346,6 +349,7 @@ async fn what_policies_depend_on_denies_too_if_it_is_unreadable() {
         ("security.istio.io/RequestAuthentication/default/x", "{}", "requestauthentication"),
         ("security.istio.io/LaterPolicy/default/x", "{}", "laterpolicy"),
         ("core/ConfigMap/istio-system/istio", settings, "configmap"),
+        ("networking.istio.io/WorkloadGroup/default/x", "{}", "workloadgroup"),
     ] {
         let bench = Bench::new();
         bench.apply(BOOKINFO, false).await;

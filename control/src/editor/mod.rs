@@ -61,8 +61,8 @@ pub enum Mode {
 }
 
 impl Mode {
-    /// A strict commit that stores its changes, and only warns of missing references.
-    pub const STRICT: Self = Self::Strict { dry_run: false, require_references: false };
+    /// A strict commit that stores its changes, unless they leave a reference unresolved.
+    pub const STRICT: Self = Self::Strict { dry_run: false, require_references: true };
     /// A per-object commit without a fence.
     pub const PER_OBJECT: Self = Self::PerObject { fence: Vec::new() };
 }

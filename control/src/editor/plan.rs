@@ -127,7 +127,10 @@ impl Planner {
         // What only this member cannot read is the last valid version for the others.
         let is_unreadable = current.is_some_and(|record| record.content.is_err() && !record.status.never_valid);
         if has_key && !is_unreadable && current.is_none_or(|record| record.status != status) {
-            plan.writes.push(self.write(change, valid.or(Some(invalid)), &status, current)?);
+            let write = self.write(change, valid.or(Some(invalid)), &status, current)?;
+            // The last valid version expires as it would have.
+            let lease = current.filter(|_| valid.is_some()).map_or(change.lease, |record| record.version.lease);
+            plan.writes.push(Write { lease, ..write });
         }
         Ok(())
     }

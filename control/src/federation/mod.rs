@@ -119,7 +119,8 @@ impl FederationView {
                 deletions: imports.iter().map(Import::delete).chain([Change::delete(state)]).collect(),
             }
         };
-        states.filter(|state| Peer::named(snapshot, &state.name).is_none()).map(leftover).collect()
+        let is_stored = |state: &Id| snapshot.stored_ids(Kind::ClusterPeer).any(|peer| peer.name == state.name);
+        states.filter(|state| !is_stored(state)).map(leftover).collect()
     }
 }
 

@@ -115,6 +115,11 @@ impl Session {
             })?;
             self.subscribe(client, false)?;
         }
+        // The server answers the first request for clusters, listeners and routes even if nothing has changed.
+        let routes =
+            self.subscribed.iter().filter(|(url, names)| **url == RouteConfiguration::type_url() && !names.is_empty());
+        let wildcards = RESOURCE_TYPES.iter().filter(|known| known.names.is_none()).map(|known| known.type_url);
+        client.builder.unanswered = wildcards.chain(routes.map(|(url, _)| *url)).collect();
         Ok(())
     }
 
@@ -135,6 +140,7 @@ impl Session {
     fn answer(&mut self, client: &mut Client, response: DeltaDiscoveryResponse) -> Result<(), SessionEnd> {
         let (type_url, nonce) = (response.type_url.clone(), response.nonce.clone());
         self.awaits_hosts &= type_url != RouteConfiguration::type_url();
+        client.builder.unanswered.remove(type_url.as_str());
         let refused = match ResourceType::find(&type_url) {
             Some(resource_type) => accept(client, resource_type, response),
             None => vec![format!("the proxy did not subscribe to type {type_url:?}")],

@@ -3,8 +3,10 @@
 //! - A snapshot is never changed, only replaced. A request uses one snapshot from start to end.
 //! - Make before break: a new route table waits for the endpoints of the clusters that it names, and the old table serves
 //!   meanwhile, with its clusters even if they were removed. So does a listener for its route tables and secrets.
-//! - Nothing waits for a cluster that has not arrived. As xDS demands, the control plane sends clusters before the routes that
-//!   name them, and removes them after these. So such a cluster does not exist, and its requests get 503.
+//! - As xDS demands, the control plane sends clusters before the routes that name them, and removes them after these. So a
+//!   cluster that has not arrived does not exist, and its requests get 503.
+//! - That order holds only once a new stream has answered for all types. Until then, tables wait for all of their clusters,
+//!   and none that they name is removed.
 
 mod on_demand;
 mod resource_type;
@@ -77,6 +79,8 @@ pub(crate) struct SnapshotBuilder {
     listeners: Accepted<ListenerConfig>,
     secrets: HashMap<Arc<str>, SecretContent>,
     pub(crate) hosts: SubscribedHosts,
+    /// The type URLs for which a new stream has yet to answer.
+    pub(crate) unanswered: HashSet<&'static str>,
     /// The last snapshot and its listeners.
     current: Arc<Snapshot>,
     current_listeners: BTreeMap<Arc<str>, Arc<ListenerConfig>>,
@@ -102,6 +106,7 @@ impl SnapshotBuilder {
             listeners: BTreeMap::new(),
             secrets: HashMap::new(),
             hosts: SubscribedHosts::default(),
+            unanswered: HashSet::new(),
             current: Arc::default(),
             current_listeners: BTreeMap::new(),
         }
@@ -217,15 +222,23 @@ impl SnapshotBuilder {
         self.cluster_builder.certificates.replace(&self.secrets);
         let sources = Sources { builder: &self.cluster_builder, endpoints: &self.endpoints, names: &self.names };
         let mut clusters = build_clusters(&sources, &self.clusters, &self.current, &mut may_wait);
-        let routes = choose_routes(&self.routes, &self.clusters, &clusters, &self.current, &mut may_wait);
+        let is_resuming = !self.unanswered.is_empty();
+        let is_awaited = |name: &Arc<str>| {
+            let exists = clusters.contains_key(name) || self.current.clusters.contains_key(name);
+            !exists && (is_resuming || self.clusters.contains_key(name))
+        };
+        let is_warm = |table: &RouteTable| !table.clusters.iter().any(is_awaited);
+        let routes: HashMap<_, _> = choose(&self.routes, is_warm, |name| self.current.routes.get(name), &mut may_wait);
         let complete = |listener: &ListenerConfig| {
             listener.route_names().iter().all(|name| routes.contains_key(name))
                 && listener.secret_names().iter().all(|name| self.secrets.contains_key(name))
         };
-        let listeners = choose_listeners(&self.listeners, complete, &self.current_listeners, &mut may_wait);
+        let listeners: BTreeMap<_, _> =
+            choose(&self.listeners, complete, |name| self.current_listeners.get(name), &mut may_wait);
         // A removed cluster stays for an old route table or listener, which serves until its successor is ready.
-        let old_routes = routes.iter().filter(|(name, table)| !is_accepted(&self.routes, name, table));
-        let old_listeners = listeners.iter().filter(|(name, listener)| !is_accepted(&self.listeners, name, listener));
+        let old_routes = routes.iter().filter(|(name, table)| is_resuming || !is_accepted(&self.routes, name, table));
+        let old_listeners =
+            listeners.iter().filter(|(name, listener)| is_resuming || !is_accepted(&self.listeners, name, listener));
         let named = old_routes.flat_map(|(_, table)| table.clusters.iter().cloned());
         for name in named.chain(old_listeners.flat_map(|(_, listener)| listener.clusters())) {
             if let (false, Some(old)) = (clusters.contains_key(&name), self.current.clusters.get(&name)) {
@@ -300,37 +313,16 @@ fn build_clusters(
     clusters
 }
 
-fn choose_routes(
-    accepted: &Accepted<RouteTable>,
-    accepted_clusters: &Accepted<ClusterConfig>,
-    clusters: &HashMap<Arc<str>, Arc<Cluster>>,
-    current: &Snapshot,
+/// For each name the accepted resource, or the `current` one while the accepted one waits to be ready.
+fn choose<'a, T: 'a, Chosen: FromIterator<(Arc<str>, Arc<T>)>>(
+    accepted: &'a Accepted<T>,
+    is_ready: impl Fn(&T) -> bool,
+    current: impl Fn(&str) -> Option<&'a Arc<T>>,
     may_wait: &mut impl FnMut(Instant) -> bool,
-) -> HashMap<Arc<str>, Arc<RouteTable>> {
-    let mut routes = HashMap::with_capacity(accepted.len());
-    for (name, (table, since)) in accepted {
-        let exists = |name: &&Arc<str>| clusters.contains_key(*name) || current.clusters.contains_key(*name);
-        let is_warming = table.clusters.iter().any(|name| !exists(&name) && accepted_clusters.contains_key(name));
-        let chosen = if is_warming && may_wait(*since) { current.routes.get(name) } else { Some(table) };
-        if let Some(table) = chosen {
-            routes.insert(name.clone(), table.clone());
-        }
-    }
-    routes
-}
-
-fn choose_listeners(
-    accepted: &Accepted<ListenerConfig>,
-    complete: impl Fn(&ListenerConfig) -> bool,
-    current: &BTreeMap<Arc<str>, Arc<ListenerConfig>>,
-    may_wait: &mut impl FnMut(Instant) -> bool,
-) -> BTreeMap<Arc<str>, Arc<ListenerConfig>> {
-    let mut listeners = BTreeMap::new();
-    for (name, (config, since)) in accepted {
-        let chosen = if complete(config) || !may_wait(*since) { Some(config) } else { current.get(name) };
-        if let Some(listener) = chosen {
-            listeners.insert(name.clone(), listener.clone());
-        }
-    }
-    listeners
+) -> Chosen {
+    let chosen = accepted.iter().filter_map(|(name, (resource, since))| {
+        let chosen = if is_ready(resource) || !may_wait(*since) { resource } else { current(name)? };
+        Some((name.clone(), chosen.clone()))
+    });
+    chosen.collect()
 }

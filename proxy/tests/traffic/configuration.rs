@@ -67,7 +67,7 @@ async fn the_last_configuration_outlives_the_server_and_a_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_request_fails_while_routes_and_clusters_change() {
-    let fixture = Fixture::start(vec![route_to("a")]).await;
+    let mut fixture = Fixture::start(vec![route_to("a")]).await;
     let (port, stop, failures) = (fixture.port, Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
     let (stopping, failed) = (stop.clone(), failures.clone());
     let traffic = tokio::spawn(async move {
@@ -102,6 +102,17 @@ async fn no_request_fails_while_routes_and_clusters_change() {
         .await;
         old = name;
     }
+    // A new stream tells of the removed cluster before it tells of the new route.
+    fixture.mesh.kill();
+    fixture.mesh.state.put("last", &cluster("last"));
+    fixture.mesh.state.put("routes", &table("routes", vec![route_to("last")]));
+    fixture.mesh.state.delete::<Cluster>(&old);
+    fixture.mesh.resume();
+    let dump = async || get(fixture.proxy.admin, "/config_dump", &[]).await.unwrap().body;
+    eventually("the cluster is accepted", async || dump().await.contains("\"last\"")).await;
+    assert_eq!(get(local(port), "/", &[]).await.unwrap().app(), "b");
+    fixture.mesh.state.put("last", &assignment("last", &[fixture.a.address]));
+    eventually("it serves", async || get(local(port), "/", &[]).await.unwrap().app() == "a").await;
     stop.store(true, SeqCst);
     assert!(traffic.await.unwrap() > 20);
     assert_eq!(failures.load(SeqCst), 0);

@@ -346,6 +346,7 @@ struct Subscription {
     names: BTreeSet<String>,
     sent: BTreeMap<String, u64>,
     told_missing: HashSet<String>,
+    is_answered: bool,
 }
 
 async fn serve_stream(
@@ -424,7 +425,8 @@ fn due(state: &State, proxy: &str, type_url: &str, subscription: &mut Subscripti
             response.removed_resources.push(name.clone());
         }
     }
-    (!response.resources.is_empty() || !response.removed_resources.is_empty()).then_some(response)
+    let is_first = !std::mem::replace(&mut subscription.is_answered, true);
+    (is_first || !response.resources.is_empty() || !response.removed_resources.is_empty()).then_some(response)
 }
 
 #[tonic::async_trait]

@@ -120,6 +120,8 @@ impl Net {
     }
 
     async fn connect(self, from: u64, to: u64, lane: Lane) -> io::Result<TokioIo<DuplexStream>> {
+        // Read before the listener, so that a member that stops from now on ends this connection.
+        let ends = self.0.rules.borrow().ends((from, to));
         let refused = || {
             self.0.refused.fetch_add(1, Ordering::Relaxed);
             io::Error::from(io::ErrorKind::ConnectionRefused)
@@ -134,8 +136,8 @@ impl Net {
         listener.send(far).await.map_err(|_| refused())?;
         let ((near_read, near_write), (far_read, far_write)) = (split(near_end), split(far_end));
         let broken = CancellationToken::new();
-        tokio::spawn(self.clone().pump(near_read, far_write, (from, to), lane == Lane::Images, broken.clone()));
-        tokio::spawn(self.pump(far_read, near_write, (to, from), false, broken));
+        tokio::spawn(self.clone().pump(near_read, far_write, ((from, to), ends), lane == Lane::Images, broken.clone()));
+        tokio::spawn(self.pump(far_read, near_write, ((to, from), ends), false, broken));
         Ok(TokioIo::new(near))
     }
 
@@ -143,13 +145,13 @@ impl Net {
         self,
         mut from: ReadHalf<DuplexStream>,
         mut to: WriteHalf<DuplexStream>,
-        direction: (u64, u64),
+        (direction, ends): ((u64, u64), u64),
         carries_images: bool,
         broken: CancellationToken,
     ) {
         let _breaks_both = broken.clone().drop_guard();
         let (mut rules, mut buffer, mut carried) = (self.0.rules.subscribe(), vec![0; BUFFER_BYTES], 0_u64);
-        let (mut ending, ends) = (rules.clone(), rules.borrow().ends(direction));
+        let mut ending = rules.clone();
         let carrying = async {
             while let Ok(bytes @ 1..) = from.read(&mut buffer).await {
                 let delay = match rules.wait_for(|rules| !rules.cut.contains(&direction)).await {

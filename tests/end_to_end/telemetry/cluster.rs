@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use client::Get;
 use harness::{Cluster, Process, eventually, free_port, meshstore};
 use serde_json::Value;
 
@@ -49,11 +48,12 @@ async fn taps_and_objectives_are_those_of_the_whole_cluster() {
     for at in 0..3 {
         eventually("the objective at each member", || objective(&cluster, at)).await;
     }
-    let election = Get::prefix("/mesh/objectives-member/");
-    let elected = cluster.client().get(election).await.unwrap().kvs.remove(0).value;
-    let at = (0..3).find(|at| cluster.member(*at).name.as_bytes() == elected).unwrap();
-    cluster.kill(at);
-    eventually("the objective at another member", || objective(&cluster, (at + 1) % 3)).await;
+    // One of them evaluates the objective.
+    for at in 0..3 {
+        cluster.kill(at);
+        eventually("the objective at another member", || objective(&cluster, (at + 1) % 3)).await;
+        cluster.start(at).await;
+    }
 }
 
 async fn objective(cluster: &Cluster, at: usize) -> Option<()> {

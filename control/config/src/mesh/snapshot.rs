@@ -10,6 +10,7 @@ use resources::{
     kinds::{
         config_map::{self, MeshConfig},
         service_export::merged_host,
+        sidecar::{OutboundTrafficMode, OutboundTrafficPolicy},
     },
 };
 use types::{ClusterDomain, Revision};
@@ -72,7 +73,12 @@ impl Snapshot {
             Err(ref unreadable) => unreadable.to_string(),
         };
         self.delete(&record.key);
-        let substitute = record.substitute().map(|resource| Arc::new(Stored::new(resource, created, modified)));
+        // Of resources that conflict, the oldest counts.
+        let substitute = record.substitute().map(|resource| Arc::new(Stored::new(resource, Revision::FIRST, modified)));
+        if substitute.is_some() && record.key.id().is_some_and(|id| config_map::has_settings(&id)) {
+            let closed = OutboundTrafficPolicy { mode: OutboundTrafficMode::RegistryOnly, egress_proxy: None };
+            self.set_settings(MeshConfig { outbound_traffic_policy: Some(closed), ..MeshConfig::default() });
+        }
         let unreadable = Unreadable { reason, substitute: substitute.as_ref().map(|stored| stored.id().clone()) };
         Arc::make_mut(&mut self.unreadable).insert(record.key, unreadable);
         if let Some(stored) = substitute {
@@ -107,6 +113,13 @@ impl Snapshot {
     /// The stored resources whose kind this release does not know.
     pub fn of_unknown_kinds(&self) -> impl Iterator<Item = &Key> {
         self.unreadable.keys().filter(|key| key.id().is_none())
+    }
+
+    /// The names of the stored resources of one kind, also of those that cannot be read.
+    pub fn stored_ids(&self, kind: Kind) -> impl Iterator<Item = Id> {
+        let readable = self.kinds.get(&kind).into_iter().flat_map(|of_kind| of_kind.values());
+        let unreadable = self.unreadable.keys().filter_map(Key::id).filter(move |id| id.kind == kind);
+        readable.map(|stored| stored.id().clone()).chain(unreadable)
     }
 
     /// A problem for each stored resource that cannot be read: why, and what happens meanwhile.

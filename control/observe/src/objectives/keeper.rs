@@ -81,7 +81,7 @@ impl Keeper<'_> {
         let mut known = None;
         loop {
             let wanted = Arc::clone(&settings.borrow_and_update());
-            let ids: Vec<_> = wanted.objectives.keys().cloned().collect();
+            let ids = wanted.stored_objectives.clone();
             if known.as_ref() != Some(&ids) {
                 record::delete_others(&self.clients.store, &self.fence, &ids).await?;
                 known = Some(ids);

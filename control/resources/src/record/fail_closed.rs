@@ -3,7 +3,7 @@
 //! - Dropping it would fail open: a DENY policy would allow, a route that blocks a path would pass it, TLS origination would
 //!   become plain text. So a substitute refuses all traffic that the resource may have applied to.
 //! - The substitute keeps the fields that say where the resource applies, if they can be read by themselves. If not, a policy
-//!   applies to its whole namespace.
+//!   denies all requests of its namespace.
 //! - Other kinds only make something available, such as a Service, a Gateway or a Secret. Their absence is closed already.
 
 use serde_json::{Value, json};
@@ -27,13 +27,19 @@ impl Record {
         if !is_policy && matches!(self.content, Err(UnreadableResource::NeverValid(_))) {
             return None;
         }
-        let deny_all = json!({"action": "DENY", "rules": [{}]});
+        let backend = json!([{"name": NOWHERE, "port": 1}]);
         let nowhere = json!([{"route": [{"destination": {"host": NOWHERE}}]}]);
         let (kind, scope, spec): (_, &[&str], _) = match known.as_ref().map(|id| id.kind) {
             Some(kind @ Kind::PeerAuthentication) => (kind, &["selector"], json!({"mtls": {"mode": "STRICT"}})),
-            _ if is_policy => (Kind::AuthorizationPolicy, SCOPE, deny_all),
+            _ if is_policy => (Kind::AuthorizationPolicy, SCOPE, deny_all()),
             // Every policy depends on its trust domain aliases and on its normalization of paths.
-            _ if known.as_ref().is_some_and(config_map::has_settings) => (Kind::AuthorizationPolicy, &[], deny_all),
+            _ if known.as_ref().is_some_and(config_map::has_settings) => return self.deny_namespace(),
+            // Policies select workloads by the labels that their group gives them.
+            Some(Kind::WorkloadGroup) => return self.deny_namespace(),
+            // Requests to an unknown host pass through, without the TLS of its DestinationRule.
+            Some(kind @ Kind::ServiceEntry) => {
+                (kind, &["hosts", "addresses", "ports", "exportTo"], json!({"resolution": "STATIC"}))
+            }
             Some(kind @ Kind::Sidecar) => {
                 let spec = json!({"egress": [{"hosts": ["~/*"]}], "outboundTrafficPolicy": {"mode": "REGISTRY_ONLY"}});
                 (kind, &["workloadSelector"], spec)
@@ -45,11 +51,9 @@ impl Record {
                 let spec = json!({"trafficPolicy": {"tls": {"mode": "MUTUAL", "credentialName": NOWHERE}}});
                 (kind, &["host", "exportTo", "workloadSelector"], spec)
             }
-            Some(kind @ (Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute | Kind::TcpRoute)) => (
-                kind,
-                &["parentRefs", "hostnames"],
-                json!({"rules": [{"backendRefs": [{"name": NOWHERE, "port": 1}]}]}),
-            ),
+            Some(kind @ (Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute | Kind::TcpRoute)) => {
+                (kind, &["parentRefs", "hostnames"], json!({"rules": [{"backendRefs": backend}]}))
+            }
             Some(kind @ Kind::BackendTlsPolicy) => {
                 let authority = json!({"group": "", "kind": "ConfigMap", "name": NOWHERE});
                 (
@@ -60,25 +64,52 @@ impl Record {
             }
             _ => return None,
         };
-        // A substitute of another kind must not take the name of a real resource.
-        let other_kind =
-            || Id::new(kind, &self.key.namespace, &format!("{NOWHERE}-{}-{}", self.key.kind, self.key.name));
-        let id = known.filter(|id| id.kind == kind).unwrap_or_else(other_kind);
         let mut scoped = spec.clone();
         for (field, value) in scope.iter().filter_map(|field| Some((field, self.remains["spec"].get(field)?))) {
             scoped[field] = value.clone();
         }
-        let read = |spec: Value| {
-            let document = json!({"metadata": {"name": id.name, "namespace": id.namespace}, "spec": spec});
-            Resource::from_json(&id, document.to_string().as_bytes()).ok()
-        };
+        // A later release may have added fields to ports and to matches. Of each, the part that selects traffic is kept.
+        if let Some(ports) = scoped.get_mut("ports").and_then(Value::as_array_mut) {
+            for port in ports.iter_mut().filter_map(Value::as_object_mut) {
+                port.retain(|field, _| ["number", "protocol", "name"].contains(&field.as_str()));
+            }
+        }
+        if matches!(kind, Kind::HttpRoute | Kind::GrpcRoute) {
+            // Of several routes for a host, the most specific match wins.
+            let rules = self.remains["spec"]["rules"].as_array().into_iter().flatten();
+            let readable = |stored: &Value| {
+                let rule = |one: &Value| json!({"matches": [one], "backendRefs": backend});
+                let candidates = [rule(stored), rule(&json!({"path": stored["path"]}))];
+                candidates.into_iter().find(|rule| self.with_spec(kind, &json!({"rules": [rule]})).is_some())
+            };
+            let kept = rules.filter_map(|rule| rule["matches"].as_array()).flatten().filter_map(readable);
+            scoped["rules"] = std::iter::once(json!({"backendRefs": backend})).chain(kept).collect();
+        }
         // A target of an unknown kind is readable, but would select nothing.
         let selects = |resource: &Resource| {
             let [mistakes, _] = resource.validate();
             !mistakes.iter().any(|issue| SCOPE.iter().any(|field| issue.field.starts_with(&format!("spec.{field}"))))
         };
-        read(scoped).filter(selects).or_else(|| read(spec))
+        let found = self.with_spec(kind, &scoped).filter(selects);
+        found.or_else(|| if is_policy { self.deny_namespace() } else { self.with_spec(kind, &spec) })
     }
+
+    fn deny_namespace(&self) -> Option<Resource> {
+        self.with_spec(Kind::AuthorizationPolicy, &deny_all())
+    }
+
+    /// A substitute. One of another kind must not take the name of a real resource.
+    fn with_spec(&self, kind: Kind, spec: &Value) -> Option<Resource> {
+        let other_kind =
+            || Id::new(kind, &self.key.namespace, &format!("{NOWHERE}-{}-{}", self.key.kind, self.key.name));
+        let id = self.key.id().filter(|id| id.kind == kind).unwrap_or_else(other_kind);
+        let document = json!({"metadata": {"name": id.name, "namespace": id.namespace}, "spec": spec});
+        Resource::from_json(&id, document.to_string().as_bytes()).ok()
+    }
+}
+
+fn deny_all() -> Value {
+    json!({"action": "DENY", "rules": [{}]})
 }
 
 #[cfg(test)]
@@ -102,9 +133,32 @@ mod tests {
     #[test]
     fn each_kind_that_restricts_traffic_has_a_substitute() {
         let kinds = Kind::ALL.iter().filter(|kind| substitute(**kind, &json!({})).is_some());
-        let expected = "VirtualService DestinationRule HTTPRoute GRPCRoute TLSRoute TCPRoute BackendTLSPolicy \
-                        PeerAuthentication RequestAuthentication AuthorizationPolicy Sidecar";
-        assert_eq!(kinds.map(|kind| kind.name()).collect::<Vec<_>>().join(" "), expected);
+        let mut names: Vec<_> = kinds.map(|kind| kind.name()).collect();
+        names.sort_unstable();
+        let expected = "AuthorizationPolicy BackendTLSPolicy DestinationRule GRPCRoute HTTPRoute PeerAuthentication \
+                        RequestAuthentication ServiceEntry Sidecar TCPRoute TLSRoute VirtualService WorkloadGroup";
+        assert_eq!(names.join(" "), expected);
+    }
+
+    #[test]
+    fn a_substitute_does_not_lose_against_readable_resources() {
+        let lost_scope = substitute(Kind::PeerAuthentication, &json!({"selector": 7})).unwrap();
+        assert_eq!(lost_scope["action"], "DENY");
+        let admin = json!([{"path": {"type": "PathPrefix", "value": "/admin"}, "later": 1}]);
+        let route = substitute(Kind::HttpRoute, &json!({"rules": [{"matches": admin, "later": 1}]})).unwrap();
+        assert_eq!(route["rules"][1]["matches"][0]["path"]["value"], "/admin", "{route}");
+        assert_eq!(route["rules"][1]["backendRefs"][0]["name"], NOWHERE);
+        let entry = json!({"hosts": ["a.example"], "ports": [{"number": 80, "later": 1}]});
+        assert_eq!(substitute(Kind::ServiceEntry, &entry).unwrap()["hosts"][0], "a.example");
+    }
+
+    #[test]
+    fn an_author_of_a_later_release_leaves_a_resource_readable() {
+        let id = Id::new(Kind::AuthorizationPolicy, "shop", "a");
+        let json =
+            json!({"metadata": {"name": "a", "namespace": "shop"}, "spec": {}, "status": {"author": {"later": 1}}});
+        let version = Version { created: Revision::FIRST, modified: Revision::FIRST, generation: 1, lease: None };
+        assert!(Record::decode(Key::from(&id), version, Ok(json.to_string().as_bytes())).content.is_ok());
     }
 
     #[test]

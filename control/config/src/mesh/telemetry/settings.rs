@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use resources::kinds::{
+    Kind,
     objective::{Objective, ObjectiveSettings},
     telemetry_backend::{BackendSettings, BackendTarget, TelemetryBackend, settings_for},
 };
@@ -16,6 +17,8 @@ pub struct TelemetrySettings {
     pub backends: BTreeMap<String, BackendSettings>,
     /// The objectives, by namespace and name.
     pub objectives: BTreeMap<(String, String), ObjectiveSettings>,
+    /// Namespace and name of all stored objectives. One that cannot be read is not evaluated, but keeps its history.
+    pub stored_objectives: Vec<(String, String)>,
 }
 
 impl TelemetrySettings {
@@ -34,6 +37,7 @@ impl TelemetrySettings {
             let id = stored.id();
             Some(((id.namespace.clone(), id.name.clone()), objective.settings(stored)?))
         });
-        Self { backends: providers.chain(backends).collect(), objectives: objectives.collect() }
+        let stored_objectives = snapshot.stored_ids(Kind::Objective).map(|id| (id.namespace, id.name)).collect();
+        Self { backends: providers.chain(backends).collect(), objectives: objectives.collect(), stored_objectives }
     }
 }
