@@ -189,6 +189,12 @@ impl Record {
             }
             let resource = Resource::from_json(&id, json)?;
             config_map::check_settings(&resource)?;
+            if key.group == fail_closed::SECURITY
+                && let [mistakes, _] = resource.validate()
+                && let Some(mistake) = mistakes.first()
+            {
+                return Err(UnreadableResource::Invalid(format!("{}: {}", mistake.field, mistake.message)));
+            }
             Ok(resource)
         });
         let is_confidential = key.id().is_some_and(|id| id.kind.is_confidential());

@@ -336,6 +336,10 @@ async fn an_unreadable_policy_denies_and_can_be_listed_replaced_and_deleted() {
     assert_eq!(actions(&bench.apply(DENY_ADMIN, false).await.changes), [Action::Updated]);
     assert!(bench.allows("details", "/").await);
 
+    let later_key = json.replace("\"to\":", r#""when":[{"key":"later.key","values":["a"]}],"to":"#);
+    bench.damage(key, &later_key).await;
+    assert!(!bench.allows("details", "/").await, "it parses, but cannot be enforced");
+
     bench.damage(key, "\u{0}").await;
     assert!(!bench.allows("reviews", "/").await, "nothing says which workloads of the namespace it was for");
     assert_eq!(actions(&bench.delete("authorizationpolicy", "no-admin").await.changes), [Action::Deleted]);

@@ -80,6 +80,9 @@ pub enum UnreadableResource {
     /// A controller has only sent invalid versions of it.
     #[error("it has never been valid: {0}")]
     NeverValid(String),
+    /// A policy that this release would refuse, and so cannot enforce as it is meant.
+    #[error("it is not valid: {0}")]
+    Invalid(String),
 }
 
 message! {

@@ -12,7 +12,7 @@ use super::Record;
 use crate::kinds::{Id, Kind, Resource, UnreadableResource, config_map};
 
 /// The group of the kinds that are policies, also of those that a later release adds.
-const SECURITY: &str = "security.istio.io";
+pub(super) const SECURITY: &str = "security.istio.io";
 /// The fields by which a policy selects workloads.
 const SCOPE: &[&str] = &["selector", "targetRef", "targetRefs"];
 /// A name that no resource can have, since it is not in lower case. References to it fail.
@@ -64,6 +64,10 @@ impl Record {
             }
             _ => return None,
         };
+        // Nothing says which hosts it was for.
+        if !is_policy && kind != Kind::Sidecar && !self.remains["spec"].is_object() {
+            return None;
+        }
         let mut scoped = spec.clone();
         for (field, value) in scope.iter().filter_map(|field| Some((field, self.remains["spec"].get(field)?))) {
             scoped[field] = value.clone();
