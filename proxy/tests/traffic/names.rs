@@ -292,14 +292,13 @@ async fn routes_wait_for_an_unresolved_name_only_for_a_while() {
 #[tokio::test(flavor = "multi_thread")]
 async fn lookups_end_with_their_cluster() {
     let books = Books::strict(addresses(&[ONE])).await;
-    // While a route names the cluster, it serves and its name is looked up.
-    books.mesh.state.delete::<Cluster>("books");
     books.names.points(NAME, &[TWO]);
     books.answers_come_from(&["two"]).await;
     books.mesh.state.put("other", &cluster("other"));
     books.mesh.state.put("other", &assignment("other", &[books.one.address]));
     books.mesh.state.put("routes", &table("routes", vec![route_to("other")]));
     books.answers_come_from(&["one"]).await;
+    books.mesh.state.delete::<Cluster>("books");
     eventually("no more questions", async || {
         let asked = books.names.asked();
         tokio::time::sleep(Duration::from_millis(300)).await;
