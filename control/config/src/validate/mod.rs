@@ -41,7 +41,7 @@ pub(crate) fn validate(changed: &[Parsed], before: &Snapshot, after: &Snapshot, 
     verdict(changed, [&before, &after], &all, trust_domain)
 }
 
-/// The same as [`validate`], at the cost of only the checks that the change can affect.
+/// Validates the resources `changed`, which turn `before` into `after`. Runs only the checks that the change can affect.
 pub fn validate_affected(changed: &[Parsed], before: &Dependents, after: Snapshot) -> Verdict {
     let after = Mesh::new(after, Some(&before.mesh));
     verdict(changed, [&before.mesh, &after], &before.affected(&after), &before.trust_domain)

@@ -35,22 +35,22 @@ macro_rules! kinds {
                 match self { $(Self::$kind => &$kind::NAMES,)* }
             }
 
-            /// See [`ConfigKind::HAS_REFERENCES`].
+            /// Whether its resources refer to others, or others to them.
             pub fn has_references(self) -> bool {
                 match self { $(Self::$kind => $kind::HAS_REFERENCES,)* }
             }
 
-            /// See [`ConfigKind::IS_LEARNED`].
+            /// Whether its resources come from other clusters.
             pub fn is_learned(self) -> bool {
                 match self { $(Self::$kind => $kind::IS_LEARNED,)* }
             }
 
-            /// See [`ConfigKind::IS_NAMESPACED`].
+            /// Whether each of its resources belongs to a namespace.
             pub fn is_namespaced(self) -> bool {
                 match self { $(Self::$kind => $kind::IS_NAMESPACED,)* }
             }
 
-            /// See [`ConfigKind::IS_CONFIDENTIAL`].
+            /// Whether the store keeps its resources encrypted.
             pub fn is_confidential(self) -> bool {
                 match self { $(Self::$kind => $kind::IS_CONFIDENTIAL,)* }
             }

@@ -1,7 +1,7 @@
 //! Kubernetes' `ConfigMap`. The text `mesh` of the one named `istio` in the root namespace has the settings of the mesh, as
 //! in Istio.
 //!
-//! - Texts are stored as they were written, with comments. [`Snapshot`](crate::mesh::Snapshot) has the settings.
+//! - Texts are stored as they were written, with comments. The `config` crate's snapshot has the settings.
 //! - One with the text `ca.crt` holds certificate authorities, which resources of the Gateway API refer to.
 //! - All others are accepted with a warning, since they are often in one file with a program's Service.
 

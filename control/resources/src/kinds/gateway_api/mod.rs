@@ -1,8 +1,6 @@
 //! The kinds of Kubernetes' Gateway API, standard channel, version 1.6.
 //!
-//! Owns: their fields, which route attaches to which listener or Service, and their statuses.
-//! In:   a snapshot with its hosts, as a [`Resolver`].
-//! Out:  the listeners of a gateway proxy; routes, by way of the entries of a virtual service; the TLS of backends.
+//! Owns: their fields and their validation. The `config` crate attaches routes to listeners and Services.
 //!
 //! - A resource is refused for what Kubernetes refuses: mistakes that show without looking at other resources.
 //! - A broken reference is a [`Fault`]. The resource is stored, and its status and a warning name the fault.
