@@ -2,7 +2,7 @@
 //!
 //! Owns: what each resource means, and every decision that needs nothing but the configuration and the request.
 //! In:   xDS resources, from the proxy's ADS client or from the control plane's compiler.
-//! Out:  compiled clusters, endpoints, listeners, route tables and secrets for the proxy; [`verdict`], [`check_log_format`] and
+//! Out:  compiled clusters, endpoints, listeners, route tables and secrets for the proxy; [`request_verdict`], [`check_log_format`] and
 //!       [`check_expression`] for the control plane.
 //!
 //! - A resource is accepted as a whole or refused with a reason. A setting that the proxy cannot honour is refused by
@@ -81,5 +81,5 @@ pub use route::{Route, RouteTable, is_grpc};
 pub use secret::{MeshRoots, Secret, SecretContent};
 pub use tls_context::{DownstreamTls, Transport, WebTls};
 pub use tracing::{SpanTarget, Tracing};
-pub use verdict::{Verdict, VerdictError, verdict};
+pub use verdict::{Verdict, VerdictError, connection_verdict, request_verdict};
 pub use wire::{Invalid, unpack};

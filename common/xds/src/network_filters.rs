@@ -16,7 +16,7 @@ use proto::{
 use super::{
     ConnectionInfo,
     ext_authz::ConnectionAuthorizer,
-    rbac::{MarkMatch, Marks, Rules, ShadowRules, Subject},
+    rbac::{Denied, MarkMatch, Marks, Rules, ShadowRules, Subject},
     wire::{Invalid, Within, reject_unread_fields, unpack},
 };
 
@@ -61,6 +61,10 @@ pub struct Notes {
     marks: Marks,
     /// The `LOG` rules that it matches.
     pub audited: Vec<Arc<str>>,
+    /// The `ALLOW` rule that it matches.
+    pub(crate) allowed_by: Option<Arc<str>>,
+    /// Why it is refused.
+    pub(crate) denied: Option<Denied>,
 }
 
 /// Reads a filter that does not end its chain.
@@ -99,11 +103,14 @@ impl NetworkFilter for Authorization {
         }
         match self.enforced.as_ref().map(|rules| rules.check(subject)).transpose() {
             Ok(admitted) => {
-                notes.audited.extend(admitted.unwrap_or_default().audited);
+                let admitted = admitted.unwrap_or_default();
+                notes.audited.extend(admitted.audited);
+                notes.allowed_by = admitted.by;
                 Admission::Admitted
             }
             Err(denied) => {
                 tracing::debug!(%peer, verdict = %denied, "connection refused by a policy");
+                notes.denied = Some(denied);
                 Admission::Refused
             }
         }

@@ -1,17 +1,20 @@
-//! Whether a proxy with certain filters would accept a request, without one that runs.
-
-use std::{net::SocketAddr, sync::Arc};
+//! Whether a proxy with certain filters would accept a request or a connection, without a running proxy.
 
 use http::Request;
-use proto::envoy::extensions::filters::network::http_connection_manager::v3::HttpConnectionManager;
+use proto::envoy::{
+    config::listener::v3::{Filter, filter::ConfigType},
+    extensions::filters::network::http_connection_manager::v3::HttpConnectionManager,
+};
 
 use crate::{
-    Audited, ConnectionInfo, Decision, Direction, FilterRequest, HttpConfig, Invalid, Malformed, Question,
+    Admission, Audited, ConnectionInfo, Decision, Direction, FilterRequest, HttpConfig, Invalid, Malformed, Notes,
+    Question,
     http_filters::Decisive,
+    network_filters,
     normalize::{RequestRules, URI_BYTES_MAX, normalize},
 };
 
-/// What a proxy decides about a request.
+/// What a proxy decides about a request or a connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
     /// Whether the request passes all filters.
@@ -36,29 +39,20 @@ pub enum VerdictError {
 }
 
 /// Shows a request to the filters of an inbound port, as its proxy would after it has normalized the request. No service is
-/// asked. `caller`: the client's SPIFFE ID. `address`: the address of both ends of the connection.
-pub fn verdict(
+/// asked.
+pub fn request_verdict(
     manager: HttpConnectionManager,
     request: Request<()>,
-    caller: Option<&str>,
-    address: SocketAddr,
+    connection: &ConnectionInfo,
 ) -> Result<Verdict, VerdictError> {
     let (mut head, ()) = request.into_parts();
     let config = HttpConfig::compile(manager, Direction::Inbound)?;
     let rules = RequestRules { uri_bytes_max: URI_BYTES_MAX, paths: config.paths };
     normalize(&mut head, rules)?;
-    let connection = ConnectionInfo {
-        peer_address: address,
-        local_address: address,
-        peer_identity: caller.map(Arc::from),
-        certificate: None,
-        tls: caller.is_some(),
-        server_name: None,
-    };
     head.extensions.insert(Decisive::default());
     let (mut is_allowed, mut asking) = (true, Vec::new());
     for filter in config.filters.of_route(None) {
-        let mut request = FilterRequest { head: &mut head, connection: &connection, client: |_| None };
+        let mut request = FilterRequest { head: &mut head, connection, client: |_| None };
         match filter.request(&mut request) {
             Decision::Answer(answer) => {
                 is_allowed = false;
@@ -76,4 +70,22 @@ pub fn verdict(
     let audited = head.extensions.remove::<Audited>().unwrap_or_default().0;
     let auditing = audited.iter().map(ToString::to_string).collect();
     Ok(Verdict { is_allowed, rules, asking, auditing })
+}
+
+/// Shows a connection to the network filters that precede a port's TCP proxy. No service is asked.
+pub fn connection_verdict(filters: &[Filter], connection: &ConnectionInfo) -> Result<Verdict, VerdictError> {
+    let mut notes = Notes::default();
+    let mut asking = Vec::new();
+    for filter in filters {
+        let Some(ConfigType::TypedConfig(config)) = &filter.config_type else { continue };
+        match network_filters::compile(config)?.admits(connection, &mut notes) {
+            Admission::Admitted => {}
+            Admission::Refused => break,
+            Admission::Ask(authorizer) => asking.push(authorizer.asks.name.to_string()),
+        }
+    }
+    let allowed_by = notes.allowed_by.iter().map(ToString::to_string);
+    let rules = allowed_by.chain(notes.denied.iter().map(ToString::to_string)).collect();
+    let auditing = notes.audited.iter().map(ToString::to_string).collect();
+    Ok(Verdict { is_allowed: notes.denied.is_none(), rules, asking, auditing })
 }

@@ -23,7 +23,7 @@ pub mod testing;
 mod validate;
 mod wire;
 
-pub use access::{CheckError, check_access};
+pub use access::{Call, CheckError, check_access};
 pub use analyze::{Level, Message, analyze, declared_resources};
 pub use compile::{
     Compiled, Encoded, Named, ProxyConfig, ResourceType, Resources, Stage, TLS_MODE_LABEL,

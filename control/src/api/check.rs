@@ -1,8 +1,9 @@
 //! Reads the request of `mesh check`, and asks the compiled configuration.
 
-use config::{CheckError, Compiled, check_access};
+use config::{Call, CheckError, Compiled, check_access};
 use http::{HeaderName, HeaderValue, Method, Request, header::HOST};
 use proto::mesh::{CheckRequest, CheckResponse};
+use resources::{Id, Kind};
 use tonic::Status;
 use types::SpiffeId;
 
@@ -10,10 +11,18 @@ pub(super) fn check(compiled: &Compiled, asked: &CheckRequest) -> Result<CheckRe
     let caller = Some(&asked.caller).filter(|id| !id.is_empty()).map(|id| SpiffeId::parse(id)).transpose();
     let caller = caller.map_err(|error| Status::invalid_argument(error.to_string()))?;
     let address = asked.address.parse().map_err(|_| invalid(&asked.address, "an IP address"))?;
-    match check_access(compiled, (&asked.namespace, &asked.service), &request(asked)?, caller.as_ref(), address) {
+    let port = u16::try_from(asked.port).map_err(|_| invalid(&asked.port.to_string(), "a port"))?;
+    let call = Call {
+        service: Id::new(Kind::Service, &asked.namespace, &asked.service),
+        port: Some(port).filter(|port| *port != 0),
+        request: (!asked.method.is_empty()).then(|| request(asked)).transpose()?,
+        caller,
+        address,
+    };
+    match check_access(compiled, &call) {
         Ok(verdicts) => Ok(CheckResponse { verdicts }),
         Err(error @ CheckError::NoService(_)) => Err(Status::not_found(error.to_string())),
-        Err(error @ CheckError::Refused(_)) => Err(Status::failed_precondition(error.to_string())),
+        Err(error) => Err(Status::failed_precondition(error.to_string())),
     }
 }
 

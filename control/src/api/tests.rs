@@ -83,7 +83,7 @@ impl Bench {
             address: "10.0.0.1".to_owned(),
             method: "GET".to_owned(),
             path: path.to_owned(),
-            headers: Vec::new(),
+            ..CheckRequest::default()
         };
         let checked = self.api.check(by(ADMIN, request)).await.expect("answered").into_inner();
         checked.verdicts.iter().all(|verdict| verdict.is_allowed)

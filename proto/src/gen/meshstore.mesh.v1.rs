@@ -213,6 +213,7 @@ pub struct CheckRequest {
     /// The caller's IP address.
     #[prost(string, tag = "4")]
     pub address: ::prost::alloc::string::String,
+    /// Empty for a TCP connection.
     #[prost(string, tag = "5")]
     pub method: ::prost::alloc::string::String,
     /// With the query.
@@ -221,6 +222,9 @@ pub struct CheckRequest {
     /// Each is "NAME: VALUE".
     #[prost(string, repeated, tag = "7")]
     pub headers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// A port of the Service; 0 means its only one.
+    #[prost(uint32, tag = "8")]
+    pub port: u32,
 }
 /// What the proxy of one workload decides.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

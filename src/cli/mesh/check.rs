@@ -11,27 +11,32 @@ use client::mesh::{CheckRequest, CheckVerdict as Verdict};
 use serde_json::json;
 use types::{Namespace, ServiceAccount, SpiffeId, TrustDomain};
 
-use super::{Administration, failed};
+use super::{Administration, failed, overview, warn_of};
 use crate::cli::{
     document::Output,
     failure::{Exit, Failure},
     output::table,
 };
 
-/// Says whether the stored policies allow a request, and which rule decides; sends nothing
+/// Says whether the stored policies allow a request or a TCP connection, and which rule decides; sends nothing
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   meshstore mesh check --from default/reviews --to default/ratings 'GET /ratings/1'
-  meshstore mesh check --to ratings 'POST /ratings/1' -H 'x-team: red'")]
+  meshstore mesh check --to ratings 'POST /ratings/1' -H 'x-team: red'
+  meshstore mesh check --from orders --to postgres --port 5432")]
 pub(crate) struct CheckArgs {
-    /// Method and path
-    request: String,
+    /// Method and path [default: a TCP connection]
+    #[arg(value_parser = request_line)]
+    request: Option<(String, String)>,
     /// Service account of the caller, as NAMESPACE/NAME or NAME [default: a caller without a certificate]
     #[arg(long, value_name = "ACCOUNT")]
     from: Option<String>,
-    /// Service that is called, as NAMESPACE/NAME or NAME
+    /// Service that is called, as NAMESPACE/NAME, NAME.NAMESPACE or NAME
     #[arg(long, value_name = "SERVICE")]
     to: String,
+    /// Port of the service [default: its only port]
+    #[arg(long)]
+    port: Option<u16>,
     /// Header of the request, repeatable
     #[arg(short = 'H', long = "header", value_name = "NAME: VALUE")]
     headers: Vec<String>,
@@ -52,16 +57,14 @@ const DEFAULT_NAMESPACE: &str = "default";
 
 impl CheckArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let (namespace, service) = self.to.split_once('/').unwrap_or((DEFAULT_NAMESPACE, &self.to));
+        let (namespace, service) = service(&self.to);
         let mut headers = self.headers.clone();
         if let Some(path) = &self.token {
             let token = fs::read_to_string(path)
                 .map_err(|error| Failure::new(Exit::Io, format!("--token: cannot read {}: {error}", path.display())))?;
             headers.push(format!("authorization: Bearer {}", token.trim()));
         }
-        let line = self.request.split_once(' ');
-        let (method, path) =
-            line.ok_or_else(|| Failure::bad_args("write method and path, such as 'GET /ratings/1'"))?;
+        let (method, path) = self.request.unwrap_or_default();
         let trust_domain = self.administration.trust_domain()?;
         let caller = self.from.as_deref().map(|account| identity(account, &trust_domain)).transpose()?;
         let request = CheckRequest {
@@ -69,11 +72,15 @@ impl CheckArgs {
             service: service.to_owned(),
             caller: caller.as_ref().map(ToString::to_string).unwrap_or_default(),
             address: self.ip.to_string(),
-            method: method.to_owned(),
-            path: path.to_owned(),
+            method,
+            path,
             headers,
+            port: self.port.unwrap_or_default().into(),
         };
-        let mut verdicts = self.administration.client().await?.mesh_check(request).await.map_err(failed)?.verdicts;
+        let client = self.administration.client().await?;
+        let mut verdicts = client.mesh_check(request).await.map_err(failed)?.verdicts;
+        // A rule may be the substitute of an unreadable resource, which no file has.
+        warn_of(&overview(&client).await?.unreadable)?;
         for verdict in verdicts.iter_mut().filter(|verdict| verdict.workload.is_empty()) {
             "(none yet)".clone_into(&mut verdict.workload);
         }
@@ -81,6 +88,23 @@ impl CheckArgs {
         print(&verdicts, self.output, &mut io::stdout().lock())?;
         if all_allowed { Ok(()) } else { Err(Failure::already_printed(Exit::Error)) }
     }
+}
+
+/// Parses `METHOD /PATH`. Policies compare methods with their case, so `get` would match none of them.
+fn request_line(text: &str) -> Result<(String, String), &'static str> {
+    match text.split_once(' ') {
+        Some((method, path)) if !method.is_empty() && method == method.to_uppercase() && path.starts_with('/') => {
+            Ok((method.to_owned(), path.to_owned()))
+        }
+        _ => Err("write an uppercase method and an absolute path, such as 'GET /ratings/1'"),
+    }
+}
+
+/// The namespace and the name of a Service, which may be given by its DNS name.
+fn service(text: &str) -> (&str, &str) {
+    let mut labels = text.split('.');
+    let name = labels.next().unwrap_or(text);
+    text.split_once('/').unwrap_or((labels.next().unwrap_or(DEFAULT_NAMESPACE), name))
 }
 
 fn identity(account: &str, trust_domain: &TrustDomain) -> Result<SpiffeId, Failure> {
@@ -134,7 +158,7 @@ fn print(verdicts: &[Verdict], output: Output, out: &mut dyn Write) -> Result<()
     output.print(&list.collect(), out, |out| {
         let rows = verdicts.iter().map(|verdict| {
             let reasons = reasons(verdict);
-            let reasons = if reasons.is_empty() { "no policy".to_owned() } else { reasons.join(", ") };
+            let reasons = if reasons.is_empty() { "no policy denies it".to_owned() } else { reasons.join(", ") };
             vec![verdict.workload.clone(), word(verdict).to_owned(), reasons]
         });
         table::columns(&["WORKLOAD", "VERDICT", "DECIDED BY"], &rows.collect::<Vec<_>>(), out)
@@ -144,6 +168,18 @@ fn print(verdicts: &[Verdict], output: Output, out: &mut dyn Write) -> Result<()
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_service_has_several_spellings_and_a_request_one() {
+        for text in ["shop/orders", "orders.shop", "orders.shop.svc.cluster.local"] {
+            assert_eq!(service(text), ("shop", "orders"));
+        }
+        assert_eq!(service("orders"), ("default", "orders"));
+        assert_eq!(
+            ["GET /a", "get /a", "GET a", " /a"].map(|text| request_line(text).is_ok()),
+            [true, false, false, false]
+        );
+    }
 
     #[test]
     fn a_rule_names_its_provider() {

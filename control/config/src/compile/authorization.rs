@@ -131,7 +131,7 @@ impl Authorization {
     }
 
     /// The filters for the connections of a TCP port.
-    pub(super) fn tcp(&self, ports: &[u16], declared: Protocol) -> Vec<Filter> {
+    pub(crate) fn tcp(&self, ports: &[u16], declared: Protocol) -> Vec<Filter> {
         let filter = |Rules { name, enforced, dry_run }| {
             let config = NetworkRbac {
                 rules: enforced,
