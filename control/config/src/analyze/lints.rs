@@ -3,7 +3,6 @@
 use resources::{
     Code, Id, Parsed, Problem, Spec, covers,
     kinds::{
-        destination_rule::DestinationRule,
         gateway::{Gateway, Server, gateway_id},
         service::Service,
         sidecar::Sidecar,
@@ -19,7 +18,6 @@ pub(super) fn check(mesh: &Mesh, parsed: &Parsed) -> Vec<Problem> {
     let mut lints = Lints { mesh, parsed, id: &parsed.resource.id, found: Vec::new() };
     match &parsed.resource.spec {
         Spec::Service(service) => lints.protocols(service),
-        Spec::DestinationRule(rule) => lints.rule_host(rule),
         Spec::Sidecar(sidecar) => lints.other_sidecars(sidecar),
         Spec::VirtualService(service) => {
             lints.gateway_hosts(service);
@@ -49,14 +47,6 @@ impl Lints<'_> {
                 let message = format!("port {} declares no protocol, so proxies have to detect it", port.port);
                 self.note(Code::UndeclaredProtocol, &format!("spec.ports[{index}]"), message, "set appProtocol");
             }
-        }
-    }
-
-    fn rule_host(&mut self, rule: &DestinationRule) {
-        let (host, catalog) = (self.mesh.snapshot.domain.full_name(&rule.host, &self.id.namespace), &self.mesh.catalog);
-        if catalog.first(&host).is_none() && !catalog.names().any(|name| covers(&host, name)) {
-            let message = format!("there is no Service or ServiceEntry with host {host:?}");
-            self.note(Code::UnknownRuleHost, "spec.host", message, "");
         }
     }
 

@@ -24,7 +24,8 @@ impl<'a> Conditions<'a> {
         let ids = records.iter().filter_map(|record| record.key.id()).filter(|id| id.kind.group() != GROUP);
         let subjects: BTreeSet<_> = ids.flat_map(|id| [Subject::Kind(id.kind), Subject::Resource(id)]).collect();
         let found = References::default().check(compiled, compiled.trust_domain(), &subjects);
-        Self { compiled, conflicts: by_resource(found.conflicts), unresolved: by_resource(found.unresolved) }
+        let conflicts = by_resource([found.conflicts, found.shadowed].concat());
+        Self { compiled, conflicts, unresolved: by_resource(found.unresolved) }
     }
 
     /// The `status` of one of the records, without its owner.

@@ -27,7 +27,8 @@ pub use dependents::Dependents;
 pub struct Verdict {
     /// Why the change is refused.
     pub problems: Vec<Problem>,
-    /// The references of the changed resources that cannot be resolved, and those of others that the change breaks.
+    /// The references of the changed resources that cannot be resolved, and those of others that the change breaks. Also the resources
+    /// that an older one shadows.
     pub unresolved: Vec<Problem>,
     /// What the changed resources say without effect, or with another one than it seems.
     pub warnings: Vec<Problem>,
@@ -67,7 +68,7 @@ fn verdict(
     let own_warnings = now.warnings.into_iter().filter(|warning| origins.contains_key(&warning.id));
     let mut verdict = Verdict {
         problems: caused(now.conflicts, &earlier.conflicts),
-        unresolved: caused(now.unresolved, &earlier.unresolved),
+        unresolved: [caused(now.unresolved, &earlier.unresolved), caused(now.shadowed, &earlier.shadowed)].concat(),
         warnings: own_warnings.map(|warning| located(warning, &origins)).collect(),
     };
     for parsed in changed {

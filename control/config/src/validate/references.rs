@@ -1,5 +1,6 @@
 //! Checks the references between resources.
 
+mod destination;
 mod destination_rule;
 mod federation;
 mod gateway;
@@ -15,7 +16,9 @@ use std::{fmt::Display, sync::Arc};
 use resources::{Code, Id, Issue, Kind, Spec, Stored, kinds::gateway_api::GROUP};
 use types::TrustDomain;
 
-use crate::mesh::{Catalog, Mesh, Snapshot, destination_rules::DestinationRules, virtual_services::VirtualServices};
+use crate::mesh::{
+    Catalog, Host, Mesh, Snapshot, destination_rules::DestinationRules, virtual_services::VirtualServices,
+};
 
 /// The most mistakes of one change for which the whole mesh is searched for a similar name.
 const SUGGESTIONS_MAX: usize = 100;
@@ -44,12 +47,28 @@ pub(crate) struct MeshIndex<'a> {
     pub(crate) trust_domain: &'a TrustDomain,
 }
 
+impl<'a> MeshIndex<'a> {
+    /// The host that resource `id` means by a short or full name.
+    fn resolve(&self, host: &str, id: &Id) -> Option<&'a Host> {
+        let name = self.snapshot.domain.full_name(host, &id.namespace);
+        self.catalog.resolve(&name, &id.namespace).map(Arc::as_ref)
+    }
+}
+
 /// Checks the references of one resource to others. It runs again only when something that it read has changed.
 fn check_resource(stored: &Arc<Stored>, mesh: &MeshIndex<'_>, references: &mut References) {
     match &stored.resource.spec {
         Spec::ServiceEntry(entry) => services::check_service_entry(entry, stored, mesh, references),
         Spec::EndpointSlice(_) | Spec::Endpoints(_) => services::check_endpoints(stored, mesh.snapshot, references),
         Spec::VirtualService(service) => virtual_service::check(stored.id(), service, mesh, references),
+        Spec::Sidecar(sidecar) => {
+            if let Some(proxy) =
+                sidecar.outbound_traffic_policy.as_ref().and_then(|policy| policy.egress_proxy.as_ref())
+            {
+                destination::check(stored.id(), "spec.outboundTrafficPolicy.egressProxy", proxy, mesh, references);
+            }
+        }
+        Spec::Gateway(spec) => gateway::check_secrets(spec, stored.id(), mesh.snapshot, references),
         Spec::DestinationRule(rule) => destination_rule::check(rule, stored, mesh, references),
         Spec::HealthCheck(check) => destination_rule::check_health_check(check, stored, mesh, references),
         Spec::RequestAuthentication(policy) => {
@@ -84,6 +103,9 @@ fn check_kind(kind: Kind, mesh: &MeshIndex<'_>, references: &mut References) {
 pub(crate) struct References {
     /// Resources that contradict each other. No later resource can repair that, so a strict commit is refused.
     pub(super) conflicts: Vec<Issue>,
+    /// Resources without effect while an older one has their host or port. A renamed resource is in this state until the tool
+    /// that has applied it deletes the old one, so they count as unresolved.
+    pub(super) shadowed: Vec<Issue>,
     /// References to something that is missing. It may still come, since tools apply and delete in any order.
     pub(super) unresolved: Vec<Issue>,
     pub(super) warnings: Vec<Issue>,
@@ -135,6 +157,12 @@ impl References {
         suggestion: impl Into<String>,
     ) {
         self.conflicts.push(Issue { code, ..Issue::new(id, field, message, suggestion) });
+    }
+
+    /// Notes that an older resource takes precedence over `field` of resource `id`. `code`: Istio's, if it has one.
+    fn shadowed(&mut self, code: Option<Code>, id: &Id, field: impl Display, message: &str, suggestion: &str) {
+        let message = format!("{message}, and the older resource wins");
+        self.shadowed.push(Issue { code, ..Issue::new(id, field, message, suggestion) });
     }
 
     /// Notes that `field` of resource `id` cannot be resolved. `code`: Istio's, if it has one.

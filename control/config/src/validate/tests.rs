@@ -6,7 +6,7 @@ use types::Revision;
 use super::Verdict;
 use crate::{
     mesh::Snapshot,
-    testing::{BOOKINFO, mesh, problems, read, warnings, without},
+    testing::{BOOKINFO, istio, mesh, problems, read, trust_domain, warnings, with, without},
 };
 
 fn nothing() -> Snapshot {
@@ -261,7 +261,7 @@ fn a_deletion_reports_the_references_that_it_breaks() {
     ] {
         let Verdict { problems, unresolved, .. } = without(&bookinfo, std::slice::from_ref(&gone));
         assert!(problems.is_empty() && !unresolved.is_empty(), "{gone}");
-        assert!(unresolved.iter().all(|problem| problem.resource.starts_with("VirtualService")), "{unresolved:?}");
+        assert!(unresolved.iter().any(|problem| problem.resource.starts_with("VirtualService")), "{unresolved:?}");
     }
     assert_eq!(without(&bookinfo, &[id(Kind::Service, "details")]).unresolved, []);
     let both = [id(Kind::Gateway, "bookinfo"), id(Kind::VirtualService, "bookinfo")];
@@ -274,9 +274,9 @@ fn a_deletion_reports_the_references_that_it_breaks() {
 }
 
 #[test]
-fn one_host_is_routed_by_one_resource() {
+fn a_renamed_route_may_come_before_the_old_one_goes() {
     let text = format!("{}  http: [{{route: [{{destination: {{host: details}}}}]}}]\n", VS.replace("[a]", "[reviews]"));
-    let found = problems(&mesh(BOOKINFO), &text);
+    let found = warnings(&mesh(BOOKINFO), &text);
     assert_eq!((found.len(), &*found[0].field, found[0].line), (1, "spec.hosts[0]", 5), "{found:?}");
     assert!(found[0].message.contains("VirtualService default/reviews already routes"));
 }
@@ -293,4 +293,51 @@ fn a_route_that_came_first_does_not_block_its_service() {
     let waiting = mesh(&format!("{VS}  http: [{{route: [{{destination: {{host: a, subset: v1}}}}]}}]\n"));
     let found = warnings(&waiting, SERVICE);
     assert!(matches!(&found[..], [warning] if warning.message.contains("defines the subset")), "{found:?}");
+}
+
+#[test]
+fn each_kind_of_missing_reference_is_unresolved() {
+    let service = |name: &str, ports: &str| {
+        format!("---\n{{apiVersion: v1, kind: Service, metadata: {{name: {name}}}, spec: {{ports: [{ports}]}}}}\n")
+    };
+    let before = mesh(
+        &[
+            service("a", "{name: http, port: 80}, {name: http-admin, port: 81}, {name: tcp, port: 5432}"),
+            service("b", "{name: http, port: 80}, {name: http-other, port: 90}"),
+            istio("Gateway", "old", "servers: [{port: {number: 9, protocol: TCP}, hosts: ['*']}]"),
+        ]
+        .concat(),
+    );
+    let to_b = "route: [{destination: {host: b}}]";
+    let https = "port: {number: 443, protocol: HTTPS}, hosts: ['*'], tls: {mode: MUTUAL, credentialName: gone}";
+    for (kind, spec, expected) in [
+        ("VirtualService", format!("hosts: [a], http: [{{{to_b}}}]"), "spec.http[0].route[0].destination"),
+        ("VirtualService", format!("hosts: [a], http: [{{match: [{{port: 80}}], {to_b}}}]"), ""),
+        ("VirtualService", format!("hosts: [b], http: [{{{to_b}}}]"), ""),
+        ("Gateway", format!("servers: [{{{https}}}]"), "spec.servers[0].tls"),
+        ("Gateway", "servers: [{port: {number: 9, protocol: TCP}, hosts: ['*']}]".into(), "spec.servers[0].port"),
+        ("DestinationRule", "host: gone".into(), "spec.host"),
+        ("DestinationRule", "host: '*.local'".into(), ""),
+        (
+            "DestinationRule",
+            "host: a, trafficPolicy: {portLevelSettings: [{port: {number: 7}, tls: {mode: DISABLE}}]}".into(),
+            "spec.trafficPolicy.portLevelSettings[0].port.number",
+        ),
+        (
+            "Sidecar",
+            "outboundTrafficPolicy: {mode: ALLOW_ANY, egressProxy: {host: gone, port: {number: 80}}}".into(),
+            "spec.outboundTrafficPolicy.egressProxy.host",
+        ),
+    ] {
+        let text = istio(kind, "x", &spec);
+        let verdict = super::validate(&read(&text), &before, &with(&before, &text), &trust_domain());
+        let fields: Vec<_> = verdict.unresolved.iter().map(|problem| &*problem.field).collect();
+        assert_eq!((fields.join(" "), verdict.problems), (expected.to_owned(), Vec::new()), "{text}");
+    }
+}
+
+#[test]
+fn an_unrelated_service_is_not_suggested() {
+    let found = warnings(&mesh(BOOKINFO), &istio("DestinationRule", "x", "host: zookeeper"));
+    assert_eq!((found.len(), &*found[0].suggestion), (1, ""), "{found:?}");
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use resources::{
-    Id, Stored,
+    Code, Id, Stored, covers,
     kinds::{
         destination_rule::{DestinationRule, LocalityLbSetting, TrafficPolicy},
         health_check::HealthCheck,
@@ -11,17 +11,18 @@ use resources::{
     },
 };
 
-use super::{MeshIndex, References};
+use super::{MeshIndex, References, destination};
 use crate::mesh::destination_rules::is_checked;
 
 pub(super) fn check(rule: &DestinationRule, stored: &Arc<Stored>, mesh: &MeshIndex<'_>, references: &mut References) {
-    // Most rules have subsets only. They read nothing here, so no other change checks them again.
+    let id = stored.id();
+    let host = mesh.snapshot.domain.full_name(&rule.host, &id.namespace);
+    check_host(rule, &host, id, mesh, references);
+    // Most rules have subsets only. They read no more, so few other changes check them again.
     if rule.policies().next().is_none() {
         return;
     }
-    let id = stored.id();
     check_secrets(rule, id, mesh, references);
-    let host = mesh.snapshot.domain.full_name(&rule.host, &id.namespace);
     let owner = mesh.catalog.find(&host, &id.namespace).map_or(&*id.namespace, |host| host.namespace());
     let merged = mesh.destination_rules.merged_with(stored);
     let first = merged.iter().find(|(_, other)| other.traffic_policy.is_some());
@@ -35,6 +36,24 @@ pub(super) fn check(rule: &DestinationRule, stored: &Arc<Stored>, mesh: &MeshInd
     {
         let message = "failover and failoverPriority have no effect while nothing notices that endpoints fail";
         references.warn(id, "spec", message, "add outlierDetection, or a HealthCheck");
+    }
+}
+
+fn check_host(rule: &DestinationRule, name: &str, id: &Id, mesh: &MeshIndex<'_>, references: &mut References) {
+    let Some(host) = mesh.catalog.find(name, &id.namespace).or_else(|| mesh.catalog.first(name)) else {
+        if !(name.starts_with('*') && mesh.catalog.names().any(|known| covers(name, known))) {
+            destination::missing_host(Code::UnknownRuleHost, id, "spec.host", &rule.host, mesh, references);
+        }
+        return;
+    };
+    let subsets = rule.subsets.iter().enumerate();
+    let of_subsets = subsets.map(|(index, subset)| (format!("spec.subsets[{index}]"), &subset.traffic_policy));
+    for (field, policy) in [("spec".to_owned(), &rule.traffic_policy)].into_iter().chain(of_subsets) {
+        for (index, settings) in policy.iter().flat_map(|policy| &policy.port_level_settings).enumerate() {
+            let Some(port) = settings.port.as_ref().filter(|_| !name.starts_with('*')) else { continue };
+            let field = format!("{field}.trafficPolicy.portLevelSettings[{index}].port.number");
+            destination::check_port(id, &field, port.number, host, references);
+        }
     }
 }
 
@@ -67,13 +86,7 @@ pub(super) fn check_health_check(
     let name = mesh.snapshot.domain.full_name(&spec.host, &id.namespace);
     match mesh.catalog.find(&name, &id.namespace) {
         None if !name.starts_with('*') => {
-            references.unresolved(
-                None,
-                id,
-                "spec.host",
-                format!("there is no Service or ServiceEntry with host {name:?}"),
-                "",
-            );
+            destination::missing_host(Code::UnknownRuleHost, id, "spec.host", &spec.host, mesh, references);
         }
         Some(host) if !host.ports.iter().any(|port| is_checked(spec, port)) => {
             let suggestion = "check spec.ports; http needs a port for HTTP, and grpc one for gRPC or HTTP/2";

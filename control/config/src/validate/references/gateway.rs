@@ -1,14 +1,19 @@
 //! Checks the servers of all `Gateway`s together.
 
+use std::collections::BTreeSet;
+
 use resources::{
-    Code,
-    kinds::gateway::{Gateway, Port, Server},
+    Code, Id,
+    kinds::{
+        gateway::{Gateway, Port, Server},
+        secret::Secret,
+    },
 };
 
 use super::{MeshIndex, References};
+use crate::mesh::Snapshot;
 
 /// Checks that no two servers of one proxy conflict.
-/// Finds ports that another server already uses for another protocol.
 pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
     let gateways = mesh.snapshot.oldest_first::<Gateway>();
     for (at, (stored, gateway)) in gateways.iter().enumerate() {
@@ -20,16 +25,36 @@ pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
             for (other, earlier) in older.iter().copied().chain(own) {
                 let Some((field, message)) = conflict(server, earlier) else { continue };
                 let message = format!("{} already {message}", other.id());
-                references.conflict(
-                    Some(Code::ConflictingGateways),
-                    stored.id(),
-                    format!("spec.servers[{index}].{field}"),
-                    message,
-                    "use another one",
-                );
+                let field = format!("spec.servers[{index}].{field}");
+                let code = Some(Code::ConflictingGateways);
+                // Of two TCP servers the older one serves. Any other pair could break the older one, or weaken its TLS.
+                if other.id() != stored.id() && is_plain_tcp(server) && is_plain_tcp(earlier) {
+                    references.shadowed(code, stored.id(), field, &message, "use another one");
+                } else {
+                    references.conflict(code, stored.id(), field, message, "use another one");
+                }
             }
         }
     }
+}
+
+/// A gateway's secrets are in the namespace of its proxy, which the resource does not name.
+pub(super) fn check_secrets(gateway: &Gateway, id: &Id, snapshot: &Snapshot, references: &mut References) {
+    let exists = |name: &str| snapshot.all::<Secret>().any(|(secret, _)| secret.id().name == name);
+    for (index, server) in gateway.servers.iter().enumerate() {
+        let Some(tls) = server.tls() else { continue };
+        let ca = tls.authorities_secret().filter(|name| !exists(&format!("{name}-cacert")));
+        let names: BTreeSet<_> = tls.certificate_secrets().into_iter().chain(ca).collect();
+        for name in names.into_iter().filter(|name| !exists(name)) {
+            let message = format!("there is no Secret {name:?}, so this server accepts no connections");
+            let suggestion = "create it in the namespace of the gateway's proxy";
+            references.missing(id, format_args!("spec.servers[{index}].tls"), message, suggestion);
+        }
+    }
+}
+
+fn is_plain_tcp(server: &Server) -> bool {
+    server.tls().is_none() && server.protocol().is_tcp()
 }
 
 /// Why two servers of one proxy cannot listen at the same time: the field, and what the earlier one does. HTTP servers

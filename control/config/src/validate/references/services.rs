@@ -14,8 +14,7 @@ pub(super) fn check_endpoints(stored: &Stored, snapshot: &Snapshot, references: 
     }
 }
 
-/// Checks that no older resource of the namespace declares the same host differently.
-/// Finds hosts that another resource of the same namespace already declares.
+/// Finds hosts that an older resource of the same namespace declares differently.
 pub(super) fn check_service_entry(
     spec: &ServiceEntry,
     stored: &Arc<Stored>,
@@ -30,13 +29,8 @@ pub(super) fn check_service_entry(
         let entries = winner.stored.spec::<ServiceEntry>().zip(own.stored.spec::<ServiceEntry>());
         if winner.is_visible(&id.namespace) && !entries.is_some_and(|(other, own)| other.differs_in_ports_only(own)) {
             let message = format!("{} already declares {host:?}", winner.stored.id());
-            references.conflict(
-                None,
-                id,
-                format!("spec.hosts[{index}]"),
-                message,
-                "entries for one host may differ in their ports only",
-            );
+            let suggestion = "entries for one host may differ in their ports only";
+            references.shadowed(None, id, format_args!("spec.hosts[{index}]"), &message, suggestion);
         }
     }
 }

@@ -1,17 +1,16 @@
 //! Checks the references of virtual services to gateways, hosts and subsets.
 
 use resources::{
-    Code, Id, MESH, Resolution, Stored, closest, did_you_mean,
+    Code, Id, MESH, Protocol, Resolution, Stored, did_you_mean,
     kinds::{
-        destination_rule::DestinationRule,
         gateway::{Gateway, gateway_id},
         virtual_service::{Delegate, Destination, HttpRoute, VirtualService},
     },
 };
 
-use super::{MeshIndex, References};
+use super::{MeshIndex, References, destination};
 use crate::mesh::{
-    Host, Snapshot,
+    Port, Snapshot,
     virtual_services::{gateway_name, merged_entries},
 };
 
@@ -39,12 +38,21 @@ impl Checker<'_> {
             for (at, matched) in route.r#match.iter().enumerate() {
                 self.match_gateways(&format!("spec.http[{index}].match[{at}].gateways"), &matched.gateways);
             }
+            let ports: Vec<_> = route.r#match.iter().map(|matched| matched.port).collect();
             for (at, to) in route.route.iter().enumerate() {
-                self.destination(&format!("spec.http[{index}].route[{at}].destination"), to.destination.as_ref());
+                self.destination(
+                    &format!("spec.http[{index}].route[{at}].destination"),
+                    to.destination.as_ref(),
+                    &ports,
+                );
             }
-            self.destination(&format!("spec.http[{index}].mirror"), route.mirror.as_ref());
+            self.destination(&format!("spec.http[{index}].mirror"), route.mirror.as_ref(), &ports);
             for (at, to) in route.mirrors.iter().enumerate() {
-                self.destination(&format!("spec.http[{index}].mirrors[{at}].destination"), to.destination.as_ref());
+                self.destination(
+                    &format!("spec.http[{index}].mirrors[{at}].destination"),
+                    to.destination.as_ref(),
+                    &ports,
+                );
             }
             if let Some(delegate) = &route.delegate {
                 check_delegate(delegate, self.mesh.snapshot, self.id, (index, route), self.references);
@@ -54,8 +62,13 @@ impl Checker<'_> {
             for (at, matched) in route.r#match.iter().enumerate() {
                 self.match_gateways(&format!("spec.tcp[{index}].match[{at}].gateways"), &matched.gateways);
             }
+            let ports: Vec<_> = route.r#match.iter().map(|matched| matched.port).collect();
             for (at, to) in route.route.iter().enumerate() {
-                self.destination(&format!("spec.tcp[{index}].route[{at}].destination"), to.destination.as_ref());
+                self.destination(
+                    &format!("spec.tcp[{index}].route[{at}].destination"),
+                    to.destination.as_ref(),
+                    &ports,
+                );
             }
         }
     }
@@ -65,8 +78,13 @@ impl Checker<'_> {
             for (at, matched) in route.r#match.iter().enumerate() {
                 self.match_gateways(&format!("spec.tls[{index}].match[{at}].gateways"), &matched.gateways);
             }
+            let ports: Vec<_> = route.r#match.iter().map(|matched| matched.port).collect();
             for (at, to) in route.route.iter().enumerate() {
-                self.destination(&format!("spec.tls[{index}].route[{at}].destination"), to.destination.as_ref());
+                self.destination(
+                    &format!("spec.tls[{index}].route[{at}].destination"),
+                    to.destination.as_ref(),
+                    &ports,
+                );
             }
         }
     }
@@ -109,88 +127,36 @@ impl Checker<'_> {
         }
     }
 
-    fn destination(&mut self, field: &str, destination: Option<&Destination>) {
+    /// `matched`: the ports that the route's matches name, of which 0 is any.
+    fn destination(&mut self, field: &str, destination: Option<&Destination>, matched: &[u32]) {
         let Some(destination) = destination else { return };
-        let name = self.mesh.snapshot.domain.full_name(&destination.host, &self.id.namespace);
-        let mesh = self.mesh;
-        let Some(host) = mesh.catalog.find(&name, &self.id.namespace) else {
-            let message = format!("there is no Service or ServiceEntry with host {name:?}");
-            let suggestion = self.references.suggest(|| Self::suggest_host(mesh, &destination.host, &name));
-            return self.references.missing(self.id, format!("{field}.host"), message, suggestion);
-        };
-        let host = mesh.catalog.resolve(&name, &self.id.namespace).unwrap_or(host);
+        let Some(host) = destination::check(self.id, field, destination, self.mesh, self.references) else { return };
         if host.resolution == Resolution::Requested && field.contains(".mirror") {
             let message = format!("{} gets no copies: it has no endpoints of its own", host.name);
             self.references.warn(self.id, format_args!("{field}.host"), message, "use a host with the resolution DNS");
         }
         let is_at_gateway = self.service.gateways.iter().any(|gateway| gateway != MESH);
-        if is_at_gateway && host.resolution == Resolution::Requested && !field.starts_with("spec.http") {
+        let is_http = field.starts_with("spec.http");
+        if is_at_gateway && host.resolution == Resolution::Requested && !is_http {
             let message =
                 format!("a gateway cannot send connections to {}: only a request names its address", host.name);
             self.references.warn(self.id, format_args!("{field}.host"), message, "use a host with the resolution DNS");
         }
-        self.destination_port(field, destination, host);
-        if !destination.subset.is_empty() {
-            self.subset(field, destination, host);
+        if destination.port.is_some() || host.ports.len() < 2 {
+            return;
         }
-    }
-
-    /// `reviews.other` most often means the Service `reviews` of namespace `other`.
-    fn suggest_host(mesh: &MeshIndex<'_>, written: &str, name: &str) -> String {
-        let full = format!("{written}.svc.{}", mesh.snapshot.domain);
-        if mesh.catalog.first(&full).is_some() {
-            return format!("did you mean {full:?}?");
-        }
-        did_you_mean(name, mesh.catalog.names())
-    }
-
-    fn destination_port(&mut self, field: &str, destination: &Destination, host: &Host) {
-        let ports: Vec<_> = host.ports.iter().map(|port| port.number.to_string()).collect();
-        let ports = format!("its ports are {}", ports.join(", "));
-        match &destination.port {
-            Some(port) if host.ports.iter().all(|known| u32::from(known.number) != port.number) => {
-                let message = format!("{} has no port {}", host.name, port.number);
-                self.references.missing(self.id, format!("{field}.port.number"), message, ports);
-            }
-            // At a sidecar, the request's own port decides. At a gateway it has nothing to do with the service's ports.
-            None if host.ports.len() > 1 && self.service.gateways.iter().any(|gateway| gateway != MESH) => {
-                let message = format!("{} has several ports: add port.number", host.name);
-                self.references.unresolved(Some(Code::PortRequired), self.id, field, message, ports);
-            }
-            _ => {}
-        }
-    }
-
-    fn subset(&mut self, field: &str, destination: &Destination, host: &Host) {
-        let subset = &destination.subset;
-        let rules = self.mesh.destination_rules.of(&host.name, host.namespace(), &self.id.namespace);
-        let mut known = Vec::new();
-        for stored in &rules {
-            let Some(rule) = stored.spec::<DestinationRule>() else { continue };
-            if rule.subsets.iter().any(|defined| defined.name == *subset) {
-                return;
-            }
-            known.extend(rule.subsets.iter().map(|defined| defined.name.as_str()));
-        }
-        let (message, suggestion) = if rules.is_empty() {
-            let message = format!("no DestinationRule for {} defines the subset {subset:?}", host.name);
-            (message, format!("add a DestinationRule with host {:?}", host.name))
-        } else {
-            (format!("{} has no subset {subset:?}", names(&rules)), suggest_subset(subset, &known))
+        // At a sidecar, the request's own port decides. At a gateway it has nothing to do with the service's ports.
+        let is_routed = |port: &&Port| {
+            let is_matched =
+                matched.is_empty() || matched.iter().any(|number| [0, port.number.into()].contains(number));
+            is_matched && (port.protocol.is_http() == is_http || port.protocol == Protocol::Unknown)
         };
-        self.references.missing(self.id, format!("{field}.subset"), message, suggestion);
-    }
-}
-
-fn names(rules: &[std::sync::Arc<Stored>]) -> String {
-    rules.iter().map(|stored| stored.id().to_string()).collect::<Vec<_>>().join(", ")
-}
-
-fn suggest_subset(subset: &str, known: &[&str]) -> String {
-    match closest(subset, known.iter().copied()) {
-        Some(meant) => format!("did you mean {meant:?}?"),
-        None if known.is_empty() => "it has no subsets".to_owned(),
-        None => format!("its subsets are {}", known.join(", ")),
+        let is_lacking = |called: &Port| host.ports.iter().all(|port| port.number != called.number);
+        let called = self.service.hosts.iter().filter_map(|name| self.mesh.resolve(name, self.id));
+        if is_at_gateway || called.flat_map(|called| &called.ports).filter(is_routed).any(is_lacking) {
+            let message = format!("{} has several ports: add port.number", host.name);
+            self.references.unresolved(Some(Code::PortRequired), self.id, field, message, destination::ports(host));
+        }
     }
 }
 
@@ -203,9 +169,9 @@ fn check_duplicate_hosts(id: &Id, service: &VirtualService, mesh: &MeshIndex<'_>
         let host = mesh.snapshot.domain.full_name(host, &id.namespace);
         let oldest = mesh.virtual_services.of_host(&host).iter().find(|other| competes(other));
         if let Some(older) = oldest.filter(|oldest| oldest.id() != id) {
-            let message = format!("{} already routes {host:?}, and the older resource wins", older.id());
+            let message = format!("{} already routes {host:?}", older.id());
             let suggestion = "put both into one resource";
-            references.conflict(Some(Code::ConflictingHosts), id, format!("spec.hosts[{index}]"), message, suggestion);
+            references.shadowed(Some(Code::ConflictingHosts), id, format!("spec.hosts[{index}]"), &message, suggestion);
         }
     }
 }

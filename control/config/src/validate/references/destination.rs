@@ -1,0 +1,96 @@
+//! Checks that the host, port and subset of a destination exist.
+
+use resources::{
+    Code, Id, closest, did_you_mean,
+    kinds::{destination_rule::DestinationRule, virtual_service::Destination},
+};
+
+use super::{MeshIndex, References};
+use crate::mesh::Host;
+
+/// Checks the destination at `field` of resource `id`. Returns its host, if that exists.
+pub(super) fn check<'a>(
+    id: &Id,
+    field: &str,
+    destination: &Destination,
+    mesh: &MeshIndex<'a>,
+    references: &mut References,
+) -> Option<&'a Host> {
+    let Some(host) = mesh.resolve(&destination.host, id) else {
+        missing_host(Code::NotFound, id, &format!("{field}.host"), &destination.host, mesh, references);
+        return None;
+    };
+    if let Some(port) = &destination.port {
+        check_port(id, &format!("{field}.port.number"), port.number, host, references);
+    }
+    if !destination.subset.is_empty() {
+        check_subset(id, field, &destination.subset, host, mesh, references);
+    }
+    Some(host)
+}
+
+/// Notes that the host which `field` names as `written` does not exist.
+pub(super) fn missing_host(
+    code: Code,
+    id: &Id,
+    field: &str,
+    written: &str,
+    mesh: &MeshIndex<'_>,
+    references: &mut References,
+) {
+    let name = mesh.snapshot.domain.full_name(written, &id.namespace);
+    let suggestion = references.suggest(|| suggest_host(mesh, written, &name));
+    let message = format!("there is no Service or ServiceEntry with host {name:?}");
+    references.unresolved(Some(code), id, field, message, suggestion);
+}
+
+fn suggest_host(mesh: &MeshIndex<'_>, written: &str, name: &str) -> String {
+    // `reviews.other` most often means the Service `reviews` of namespace `other`.
+    let suffix = format!(".svc.{}", mesh.snapshot.domain);
+    let full = format!("{written}{suffix}");
+    if mesh.catalog.first(&full).is_some() {
+        return format!("did you mean {full:?}?");
+    }
+    // All Services share most of their full names, so any two would look similar.
+    let first_label = |name: &'_ str| name.split('.').next().unwrap_or_default().to_owned();
+    let wanted = first_label(name);
+    did_you_mean(name, mesh.catalog.names().filter(|known| closest(&wanted, [&*first_label(known)]).is_some()))
+}
+
+/// Checks that `host` has the port that `field` names.
+pub(super) fn check_port(id: &Id, field: &str, number: u32, host: &Host, references: &mut References) {
+    if host.ports.iter().all(|known| u32::from(known.number) != number) {
+        references.missing(id, field, format!("{} has no port {number}", host.name), ports(host));
+    }
+}
+
+/// The ports of a host, as a suggestion.
+pub(super) fn ports(host: &Host) -> String {
+    let ports: Vec<_> = host.ports.iter().map(|port| port.number.to_string()).collect();
+    format!("its ports are {}", ports.join(", "))
+}
+
+fn check_subset(id: &Id, field: &str, subset: &str, host: &Host, mesh: &MeshIndex<'_>, references: &mut References) {
+    let rules = mesh.destination_rules.of(&host.name, host.namespace(), &id.namespace);
+    let subsets = rules.iter().filter_map(|stored| stored.spec::<DestinationRule>()).flat_map(|rule| &rule.subsets);
+    let known: Vec<_> = subsets.map(|defined| defined.name.as_str()).collect();
+    if known.contains(&subset) {
+        return;
+    }
+    let (message, suggestion) = if rules.is_empty() {
+        let message = format!("no DestinationRule for {} defines the subset {subset:?}", host.name);
+        (message, format!("add a DestinationRule with host {:?}", host.name))
+    } else {
+        let names: Vec<_> = rules.iter().map(|stored| stored.id().to_string()).collect();
+        (format!("{} has no subset {subset:?}", names.join(", ")), suggest_subset(subset, &known))
+    };
+    references.missing(id, format!("{field}.subset"), message, suggestion);
+}
+
+fn suggest_subset(subset: &str, known: &[&str]) -> String {
+    match closest(subset, known.iter().copied()) {
+        Some(meant) => format!("did you mean {meant:?}?"),
+        None if known.is_empty() => "it has no subsets".to_owned(),
+        None => format!("its subsets are {}", known.join(", ")),
+    }
+}
