@@ -124,6 +124,14 @@ async fn our_proxy_and_envoy_accept_the_same_tokens() {
     assert_eq!(ours, envoy);
     let names: Vec<_> = ours.1.iter().map(|line| line.split(':').next().unwrap()).collect();
     assert_eq!(names, ["x-payload", "x-team", "x-user"], "{ours:?}");
+
+    let unreachable = "{apiVersion: security.istio.io/v1, kind: RequestAuthentication, metadata: {name: users}, \
+                       spec: {jwtRules: [{issuer: elsewhere, jwksUri: 'https://issuer.invalid/keys'}]}}";
+    mesh.apply_text("authentication.yaml", unreachable).await;
+    for (name, _, inbound) in &proxies {
+        let is_refused = || async { (seen(*inbound).await?.0 == 401).then_some(()) };
+        eventually(&format!("{name} accepts a listener whose JWKS is not fetched"), is_refused).await;
+    }
 }
 
 /// Each route has a status of its own.
@@ -215,6 +223,13 @@ async fn keys_are_fetched_once_and_outlive_their_issuer() {
     serving.abort();
     start_proxy(&mut mesh, "sidecar", "late", None, &flags(late)).await;
     eventually("the keys without the issuer", || async { (verdicts(late).await == expected).then_some(()) }).await;
+
+    let service = "{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {ports: [{name: http, port: 80}]}}";
+    mesh.apply_text("service.yaml", service).await;
+    for (token, is_allowed) in [(good, true), (forged, false)] {
+        let verdict = mesh.mesh(&["check", "--to=web", "GET /", "-H", &format!("authorization: Bearer {token}")]).await;
+        assert_eq!(verdict.is_ok(), is_allowed, "`mesh check` uses the fetched keys too: {verdict:?}");
+    }
 }
 
 /// The status, and the headers about the user that the application got.

@@ -35,8 +35,11 @@ use crate::mesh::{Snapshot, policies::jwt_rules};
 const TOKENS: &str = "envoy.filters.http.jwt_authn";
 /// Where the filter puts the claims.
 const CLAIMS: &str = "payload";
-/// Until an issuer has told its keys, all its tokens are refused.
-const NO_KEYS: &str = r#"{"keys":[]}"#;
+/// The JWKS of an issuer whose own is not fetched yet: it verifies no JWT. Envoy would reject a listener with an empty JWKS, and
+/// keep the old listener without the policy. No private key is known for this point: its `x` is the first one on the curve from
+/// the SHA-256 of "meshstore: no JWKS".
+const NO_KEYS: &str = r#"{"keys":[{"kty":"EC","alg":"ES256","crv":"P-256","x":"YA5Gi-yuHHwduqZfzc5s_aQO0lf-a2ifokT7uWxPSDM",
+"y":"fiyh6WfzWMZkrmFwncnfV9ueaRnAt2rsHuNMestul5g"}]}"#;
 /// Claims with several texts between spaces. As in Istio.
 const SPACE_DELIMITED: [&str; 2] = ["scope", "permission"];
 
