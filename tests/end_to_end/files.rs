@@ -43,6 +43,7 @@ async fn pruning_deletes_what_left_the_files_in_the_same_change() {
     // Both routes at once would be refused.
     fs::write(format!("{folder}/routes/new.yaml"), route("new")).unwrap();
     mesh.mesh(&["apply", "-R", "-f", &folder, "--prune"]).await.unwrap_err();
+    mesh.mesh(&["apply", "-R", "-f", &folder, "--prune", "--all=false"]).await.unwrap_err();
     let output = mesh.mesh(&["apply", "-R", "-f", &folder, "--prune", "-l", "team=a"]).await.unwrap();
     assert!(output.starts_with("virtualservice/new created\nvirtualservice/old deleted\nrevision"), "{output}");
     let output = mesh.mesh(&["apply", "-R", "-f", &folder, "--prune", "-l", "team=a"]).await.unwrap();

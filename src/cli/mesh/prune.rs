@@ -39,6 +39,10 @@ impl PruneArgs {
         if !self.prune {
             return Ok(None);
         }
+        // `--all=false` satisfies the parser.
+        if !self.all && self.selector.is_empty() {
+            return Err(Failure::bad_args("--prune needs --selector, or --all to prune resources with any labels"));
+        }
         let declared = config::declared_resources(sources.to_vec(), namespace);
         let kept: BTreeSet<_> = declared.iter().map(name).collect();
         let mut documents = Vec::new();
@@ -60,7 +64,7 @@ impl PruneArgs {
         let stored: Value = serde_json::from_str(json).ok()?;
         let has_labels = self.selector.iter().all(|(label, value)| stored["metadata"]["labels"][label] == **value);
         // No file has what workloads register, or what a controller mirrors.
-        let is_selected = (self.all || has_labels) && stored["status"]["owner"] == Owner::User.to_string();
+        let is_selected = has_labels && stored["status"]["owner"] == Owner::User.to_string();
         let metadata = json!({"name": name, "namespace": namespace, "resourceVersion": mod_revision.to_string()});
         let document =
             json!({"$patch": "delete", "apiVersion": stored.get("apiVersion")?, "kind": kind, "metadata": metadata});
