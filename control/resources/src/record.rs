@@ -232,8 +232,9 @@ impl Record {
             return serde_json::from_str(&shown.to_json()).unwrap_or_default();
         }
         let Key { group, kind, namespace, name } = &self.key;
-        let mut document =
-            if self.remains["metadata"].is_object() { self.remains.clone() } else { json!({"metadata": {}}) };
+        // Without a `spec`, `mesh get | mesh apply` would replace a damaged policy by an empty one, which allows more.
+        let lost = || json!({"metadata": {}, "spec": "UNREADABLE"});
+        let mut document = if self.remains["metadata"].is_object() { self.remains.clone() } else { lost() };
         document["apiVersion"] = self.key.id().map_or_else(|| format!("{group}/v1"), |id| id.kind.api_version()).into();
         document["kind"] = kind.as_str().into();
         document["metadata"]["name"] = name.as_str().into();

@@ -51,7 +51,8 @@ impl Planner {
         }
         if plan.problems.is_empty() {
             let parsed: Vec<Parsed> = self.changes.iter().filter_map(|change| change.put.clone()).collect();
-            let Verdict { problems, unresolved, warnings } = validate_affected(&parsed, known, self.result(before));
+            let Verdict { problems, unresolved, warnings } =
+                validate_affected(&parsed, known, self.result(before, current));
             plan.problems = problems;
             plan.warnings = warnings;
             if require_references { &mut plan.problems } else { &mut plan.warnings }.extend(unresolved);
@@ -156,13 +157,13 @@ impl Planner {
     }
 
     /// The configuration after the changes.
-    fn result(&self, before: &Snapshot) -> Snapshot {
+    fn result(&self, before: &Snapshot, current: &[Option<Record>]) -> Snapshot {
         let mut after = before.clone();
         after.revision = before.revision.next();
-        for change in &self.changes {
+        for (change, current) in self.changes.iter().zip(current) {
             match &change.put {
                 Some(Parsed { resource, .. }) => {
-                    let created = before.get(&resource.id).map_or(after.revision, |stored| stored.created);
+                    let created = current.as_ref().map_or(after.revision, |record| record.version.created);
                     after.replace(Stored::new(resource.clone(), created, after.revision));
                 }
                 None => after.delete(&change.key),

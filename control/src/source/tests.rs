@@ -30,7 +30,8 @@ async fn publishes_each_revision_and_keeps_unreadable_resources() {
 
     let written = client.put(Put::new("/mesh/config/core/Service/default/details", "{")).await.expect("stored");
     let now = reach(written.revision).await;
-    assert_eq!((now.revision(), now.snapshot.iter().count()), (written.revision, 14));
+    assert_eq!(now.revision(), written.revision);
+    assert!(now.snapshot.iter().all(|stored| stored.id().name != "details"));
     assert_eq!(now.snapshot.unreadable().len(), 1);
     client.put(Put::new("/elsewhere", "x")).await.expect("stored");
     let again = client.txn(txn).await.expect("stored").revision;

@@ -41,7 +41,8 @@ type Id = (String, String);
 /// Computes the objectives while there are any and this member is their leader. Runs until dropped.
 pub(crate) async fn run(shared: Arc<Shared>) {
     let needed = || async {
-        let is_stopping = shared.settings.clone().wait_for(|settings| !settings.objectives.is_empty()).await.is_err();
+        let is_stopping =
+            shared.settings.clone().wait_for(|settings| !settings.stored_objectives.is_empty()).await.is_err();
         if is_stopping {
             pending::<()>().await;
         }
@@ -86,7 +87,7 @@ impl Keeper<'_> {
                 record::delete_others(&self.clients.store, &self.fence, &ids).await?;
                 known = Some(ids);
             }
-            if wanted.objectives.is_empty() {
+            if wanted.stored_objectives.is_empty() {
                 return Ok(());
             }
             self.compute(&wanted).await?;

@@ -4,7 +4,7 @@
 //!   become plain text. So a substitute refuses all traffic that the resource may have applied to.
 //! - The substitute keeps the fields that say where the resource applies, if they can be read by themselves. If not, a policy
 //!   denies all requests of its namespace.
-//! - Other kinds only make something available, such as a Service, a Gateway or a Secret. Their absence is closed already.
+//! - Other kinds only make something available, such as a Gateway or a Secret. Their absence is closed already.
 
 use serde_json::{Value, json};
 
@@ -36,6 +36,9 @@ impl Record {
             _ if known.as_ref().is_some_and(config_map::has_settings) => return self.deny_namespace(),
             // Policies select workloads by the labels that their group gives them.
             Some(Kind::WorkloadGroup) => return self.deny_namespace(),
+            // A policy that targets a Service applies to the workloads that it selects.
+            Some(Kind::Service) if !self.remains["spec"].is_object() => return self.deny_namespace(),
+            Some(kind @ Kind::Service) => (kind, &["selector"], json!({})),
             // Requests to an unknown host pass through, without the TLS of its DestinationRule.
             Some(kind @ Kind::ServiceEntry) => {
                 (kind, &["hosts", "addresses", "ports", "exportTo"], json!({"resolution": "STATIC"}))
@@ -95,7 +98,9 @@ impl Record {
             !mistakes.iter().any(|issue| SCOPE.iter().any(|field| issue.field.starts_with(&format!("spec.{field}"))))
         };
         let found = self.with_spec(kind, &scoped).filter(selects);
-        found.or_else(|| if is_policy { self.deny_namespace() } else { self.with_spec(kind, &spec) })
+        found.or_else(|| {
+            if is_policy || kind == Kind::Service { self.deny_namespace() } else { self.with_spec(kind, &spec) }
+        })
     }
 
     fn deny_namespace(&self) -> Option<Resource> {
@@ -140,7 +145,7 @@ mod tests {
         let mut names: Vec<_> = kinds.map(|kind| kind.name()).collect();
         names.sort_unstable();
         let expected = "AuthorizationPolicy BackendTLSPolicy DestinationRule GRPCRoute HTTPRoute PeerAuthentication \
-                        RequestAuthentication ServiceEntry Sidecar TCPRoute TLSRoute VirtualService WorkloadGroup";
+                        RequestAuthentication Service ServiceEntry Sidecar TCPRoute TLSRoute VirtualService WorkloadGroup";
         assert_eq!(names.join(" "), expected);
     }
 
@@ -148,6 +153,9 @@ mod tests {
     fn a_substitute_does_not_lose_against_readable_resources() {
         let lost_scope = substitute(Kind::PeerAuthentication, &json!({"selector": 7})).unwrap();
         assert_eq!(lost_scope["action"], "DENY");
+        let service = substitute(Kind::Service, &json!({"selector": {"app": "a"}, "ports": 7})).unwrap();
+        assert_eq!(service["selector"]["app"], "a", "policies that target it keep their workloads");
+        assert_eq!(substitute(Kind::Service, &json!({"selector": 7})).unwrap()["action"], "DENY");
         let admin = json!([{"path": {"type": "PathPrefix", "value": "/admin"}, "later": 1}]);
         let route = substitute(Kind::HttpRoute, &json!({"rules": [{"matches": admin, "later": 1}]})).unwrap();
         assert_eq!(route["rules"][1]["matches"][0]["path"]["value"], "/admin", "{route}");
