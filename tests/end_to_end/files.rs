@@ -40,7 +40,6 @@ async fn pruning_deletes_what_left_the_files_in_the_same_change() {
     mesh.apply_text("before.yaml", &(others + &route("old"))).await;
     let folder = mesh.path("deploy");
     fs::create_dir_all(format!("{folder}/routes")).unwrap();
-    // Both routes at once would be refused.
     fs::write(format!("{folder}/routes/new.yaml"), route("new")).unwrap();
     mesh.mesh(&["apply", "-R", "-f", &folder, "--prune"]).await.unwrap_err();
     mesh.mesh(&["apply", "-R", "-f", &folder, "--prune", "--all=false"]).await.unwrap_err();
@@ -48,6 +47,12 @@ async fn pruning_deletes_what_left_the_files_in_the_same_change() {
     assert!(output.starts_with("virtualservice/new created\nvirtualservice/old deleted\nrevision"), "{output}");
     let output = mesh.mesh(&["apply", "-R", "-f", &folder, "--prune", "-l", "team=a"]).await.unwrap();
     assert_eq!(output.trim(), "virtualservice/new unchanged");
+
+    let grant =
+        "{apiVersion: meshstore.io/v1, kind: HostGrant, metadata: {name: vm-1}, spec: {serviceAccounts: [web]}}";
+    mesh.apply_text("invited.yaml", grant).await;
+    let output = mesh.mesh(&["apply", "-R", "-f", &folder, "--prune", "--all"]).await.unwrap();
+    assert!(output.contains("service/web deleted") && !output.contains("vm-1"), "{output}");
 }
 
 #[test]

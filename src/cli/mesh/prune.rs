@@ -15,6 +15,9 @@ use serde_json::{Value, json};
 use super::failed;
 use crate::cli::failure::Failure;
 
+/// Kinds that invitations create. They are pruned only by files that manage the kind themselves.
+const MADE_BY_COMMANDS: [&str; 2] = ["HostGrant", "ClusterPeer"];
+
 #[derive(Debug, clap::Args)]
 pub(super) struct PruneArgs {
     /// Also delete the resources of the files' namespaces that are not in the files; needs --selector or --all
@@ -53,6 +56,9 @@ impl PruneArgs {
             let stored = client.mesh_get(request).await.map_err(failed)?.resources;
             let gone =
                 stored.iter().filter(|resource| resource.namespace == *namespace && !kept.contains(&name(resource)));
+            let gone = gone.filter(|resource| {
+                !MADE_BY_COMMANDS.contains(&&*resource.kind) || declared.iter().any(|other| other.kind == resource.kind)
+            });
             documents.extend(gone.filter_map(|resource| self.deletion(resource)));
         }
         Ok(Some(Source { name: "--prune".to_owned(), text: documents.join("\n---\n") }))
