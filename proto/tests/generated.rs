@@ -34,7 +34,9 @@ fn checked_in_code_is_fresh() -> Result<(), Box<dyn Error>> {
     let generated = tempfile::tempdir()?;
     let descriptors = protox::compile(FILES, [root.join("proto")])?;
     let offer = ".meshstore.peer.v1.ImageRequest.step.offer";
-    tonic_prost_build::configure().bytes(".").boxed(offer).out_dir(generated.path()).compile_fds(descriptors)?;
+    // Every client is given a channel with our own TLS and timeouts, so none needs a `connect`.
+    let builder = tonic_prost_build::configure().build_transport(false);
+    builder.bytes(".").boxed(offer).out_dir(generated.path()).compile_fds(descriptors)?;
     let mut etcd = protox::Compiler::new([root.join("proto")])?;
     let etcd = etcd.include_source_info(false).include_imports(true).open_files(ETCD_FILES)?.file_descriptor_set();
     fs::write(generated.path().join("etcd.binpb"), etcd.encode_to_vec())?;

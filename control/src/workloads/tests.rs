@@ -81,7 +81,8 @@ struct Peer {
 
 impl Peer {
     async fn open(server: &str, first: RegisterRequest) -> Result<Self, Status> {
-        let mut client = WorkloadsClient::connect(server.to_owned()).await.expect("connected");
+        let endpoint = tonic::transport::Endpoint::new(server.to_owned()).expect("a URI");
+        let mut client = WorkloadsClient::new(endpoint.connect().await.expect("connected"));
         let (requests, outgoing) = mpsc::channel(8);
         requests.send(first).await.expect("open");
         let responses = client.register(ReceiverStream::new(outgoing)).await?.into_inner();

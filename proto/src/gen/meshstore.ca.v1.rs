@@ -433,17 +433,6 @@ pub mod certificate_authority_client {
     pub struct CertificateAuthorityClient<T> {
         inner: tonic::client::Grpc<T>,
     }
-    impl CertificateAuthorityClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
     impl<T> CertificateAuthorityClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
@@ -1495,17 +1484,6 @@ pub mod workload_tokens_client {
     pub struct WorkloadTokensClient<T> {
         inner: tonic::client::Grpc<T>,
     }
-    impl WorkloadTokensClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
     impl<T> WorkloadTokensClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
@@ -1878,17 +1856,6 @@ pub mod proofs_client {
     #[derive(Debug, Clone)]
     pub struct ProofsClient<T> {
         inner: tonic::client::Grpc<T>,
-    }
-    impl ProofsClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
     }
     impl<T> ProofsClient<T>
     where

@@ -266,17 +266,6 @@ pub mod federation_client {
     pub struct FederationClient<T> {
         inner: tonic::client::Grpc<T>,
     }
-    impl FederationClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
     impl<T> FederationClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
@@ -861,17 +850,6 @@ pub mod invitations_client {
     pub struct InvitationsClient<T> {
         inner: tonic::client::Grpc<T>,
     }
-    impl InvitationsClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
     impl<T> InvitationsClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
@@ -1159,17 +1137,6 @@ pub mod peering_client {
     #[derive(Debug, Clone)]
     pub struct PeeringClient<T> {
         inner: tonic::client::Grpc<T>,
-    }
-    impl PeeringClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
     }
     impl<T> PeeringClient<T>
     where

@@ -162,17 +162,6 @@ pub mod membership_client {
     pub struct MembershipClient<T> {
         inner: tonic::client::Grpc<T>,
     }
-    impl MembershipClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
     impl<T> MembershipClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
@@ -526,17 +515,6 @@ pub mod peers_client {
     #[derive(Debug, Clone)]
     pub struct PeersClient<T> {
         inner: tonic::client::Grpc<T>,
-    }
-    impl PeersClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
     }
     impl<T> PeersClient<T>
     where

@@ -455,17 +455,6 @@ pub mod mesh_client {
     pub struct MeshClient<T> {
         inner: tonic::client::Grpc<T>,
     }
-    impl MeshClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
     impl<T> MeshClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
@@ -959,17 +948,6 @@ pub mod workloads_client {
     #[derive(Debug, Clone)]
     pub struct WorkloadsClient<T> {
         inner: tonic::client::Grpc<T>,
-    }
-    impl WorkloadsClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
     }
     impl<T> WorkloadsClient<T>
     where
@@ -2083,17 +2061,6 @@ pub mod observe_client {
     #[derive(Debug, Clone)]
     pub struct ObserveClient<T> {
         inner: tonic::client::Grpc<T>,
-    }
-    impl ObserveClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
     }
     impl<T> ObserveClient<T>
     where
