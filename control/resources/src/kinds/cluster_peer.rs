@@ -28,8 +28,7 @@ message! {
 }
 
 impl ConfigKind for ClusterPeer {
-    const NAMES: Names =
-        Names { kind: "ClusterPeer", group: "meshstore.io", versions: &["v1"], plural: "clusterpeers", short: &[] };
+    const NAMES: Names = Names::meshstore("ClusterPeer", "clusterpeers", &[]);
 
     fn validate(&self, check: &mut Check) {
         if check.id().namespace != PEERS_NAMESPACE {

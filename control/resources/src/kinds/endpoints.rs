@@ -117,7 +117,7 @@ impl ConfigKind for EndpointSlice {
 }
 
 impl ConfigKind for Endpoints {
-    const NAMES: Names = Names { kind: "Endpoints", group: "", versions: &["v1"], plural: "endpoints", short: &["ep"] };
+    const NAMES: Names = Names::core("Endpoints", "endpoints", &["ep"]);
 
     const FILLED_IN: &'static [Ignored] = COPIED;
 

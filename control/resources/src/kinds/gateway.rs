@@ -4,12 +4,7 @@ mod tls;
 
 use std::collections::BTreeMap;
 
-use super::{
-    ConfigKind, Kind, Names,
-    check::Check,
-    names::{NETWORKING, NETWORKING_VERSIONS},
-    resource::Id,
-};
+use super::{ConfigKind, Kind, Names, check::Check, resource::Id};
 use crate::document::field::{choice, message};
 
 pub use tls::{ServerTls, TlsMode, TlsProtocol};
@@ -98,8 +93,7 @@ impl Server {
 }
 
 impl ConfigKind for Gateway {
-    const NAMES: Names =
-        Names { kind: "Gateway", group: NETWORKING, versions: NETWORKING_VERSIONS, plural: "gateways", short: &["gw"] };
+    const NAMES: Names = Names::networking("Gateway", "gateways", &["gw"]);
 
     fn validate(&self, check: &mut Check) {
         check.labels("spec.selector", &self.selector);

@@ -61,8 +61,7 @@ message! {
 }
 
 impl ConfigKind for HealthCheck {
-    const NAMES: Names =
-        Names { kind: "HealthCheck", group: "meshstore.io", versions: &["v1"], plural: "healthchecks", short: &["hc"] };
+    const NAMES: Names = Names::meshstore("HealthCheck", "healthchecks", &["hc"]);
 
     fn validate(&self, check: &mut Check) {
         check.host("spec.host", &self.host);

@@ -19,8 +19,7 @@ message! {
 pub const ALL: &str = "*";
 
 impl ConfigKind for HostGrant {
-    const NAMES: Names =
-        Names { kind: "HostGrant", group: "meshstore.io", versions: &["v1"], plural: "hostgrants", short: &[] };
+    const NAMES: Names = Names::meshstore("HostGrant", "hostgrants", &[]);
 
     const HAS_REFERENCES: bool = false;
 

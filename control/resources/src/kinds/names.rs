@@ -3,11 +3,6 @@
 use super::{Kind, gateway_api::GROUP};
 use crate::document::closest;
 
-/// The API group of Istio's traffic management.
-pub(super) const NETWORKING: &str = "networking.istio.io";
-/// The versions of that group. Their schemas are the same.
-pub(super) const NETWORKING_VERSIONS: &[&str] = &["v1", "v1beta1", "v1alpha3"];
-
 /// How a kind is named.
 #[derive(Debug)]
 pub struct Names {
@@ -20,6 +15,28 @@ pub struct Names {
     pub plural: &'static str,
     /// Short names for the command line.
     pub(crate) short: &'static [&'static str],
+}
+
+impl Names {
+    /// A kind of Kubernetes' core group.
+    pub(super) const fn core(kind: &'static str, plural: &'static str, short: &'static [&'static str]) -> Self {
+        Self { kind, group: "", versions: &["v1"], plural, short }
+    }
+
+    /// A kind of Istio's traffic management. The schemas of its versions are the same.
+    pub(super) const fn networking(kind: &'static str, plural: &'static str, short: &'static [&'static str]) -> Self {
+        Self { kind, group: "networking.istio.io", versions: &["v1", "v1beta1", "v1alpha3"], plural, short }
+    }
+
+    /// A kind of Istio's security API.
+    pub(super) const fn security(kind: &'static str, plural: &'static str, short: &'static [&'static str]) -> Self {
+        Self { kind, group: "security.istio.io", versions: &["v1", "v1beta1"], plural, short }
+    }
+
+    /// A kind of our own.
+    pub(super) const fn meshstore(kind: &'static str, plural: &'static str, short: &'static [&'static str]) -> Self {
+        Self { kind, group: "meshstore.io", versions: &["v1"], plural, short }
+    }
 }
 
 /// Selects resources by kind.

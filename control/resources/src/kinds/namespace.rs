@@ -11,8 +11,7 @@ message! {
 }
 
 impl ConfigKind for Namespace {
-    const NAMES: Names =
-        Names { kind: "Namespace", group: "", versions: &["v1"], plural: "namespaces", short: &["ns"] };
+    const NAMES: Names = Names::core("Namespace", "namespaces", &["ns"]);
 
     const FILLED_IN: &'static [Ignored] = &[("Namespace", "finalizers", &[])];
 

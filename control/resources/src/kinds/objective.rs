@@ -86,8 +86,7 @@ impl<'de> Deserialize<'de> for Window {
 }
 
 impl ConfigKind for Objective {
-    const NAMES: Names =
-        Names { kind: "Objective", group: "meshstore.io", versions: &["v1"], plural: "objectives", short: &["slo"] };
+    const NAMES: Names = Names::meshstore("Objective", "objectives", &["slo"]);
 
     fn validate(&self, check: &mut Check) {
         check.host("spec.service", &self.service);

@@ -38,13 +38,7 @@ choice! {
 }
 
 impl ConfigKind for PeerAuthentication {
-    const NAMES: Names = Names {
-        kind: "PeerAuthentication",
-        group: "security.istio.io",
-        versions: &["v1", "v1beta1"],
-        plural: "peerauthentications",
-        short: &["pa"],
-    };
+    const NAMES: Names = Names::security("PeerAuthentication", "peerauthentications", &["pa"]);
 
     const HAS_REFERENCES: bool = false;
 

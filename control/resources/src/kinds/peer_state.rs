@@ -29,8 +29,7 @@ message! {
 }
 
 impl ConfigKind for PeerState {
-    const NAMES: Names =
-        Names { kind: "PeerState", group: "meshstore.io", versions: &["v1"], plural: "peerstates", short: &[] };
+    const NAMES: Names = Names::meshstore("PeerState", "peerstates", &[]);
 
     const HAS_REFERENCES: bool = false;
 

@@ -26,13 +26,7 @@ const SELECTORS_MAX: usize = 8;
 const SELECTOR_BYTES_MAX: usize = 4096;
 
 impl ConfigKind for RegistrationEntry {
-    const NAMES: Names = Names {
-        kind: "RegistrationEntry",
-        group: "meshstore.io",
-        versions: &["v1"],
-        plural: "registrationentries",
-        short: &[],
-    };
+    const NAMES: Names = Names::meshstore("RegistrationEntry", "registrationentries", &[]);
 
     const HAS_REFERENCES: bool = false;
 

@@ -83,13 +83,7 @@ impl RequestAuthentication {
 }
 
 impl ConfigKind for RequestAuthentication {
-    const NAMES: Names = Names {
-        kind: "RequestAuthentication",
-        group: "security.istio.io",
-        versions: &["v1", "v1beta1"],
-        plural: "requestauthentications",
-        short: &["ra"],
-    };
+    const NAMES: Names = Names::security("RequestAuthentication", "requestauthentications", &["ra"]);
 
     const UNSUPPORTED: &'static [Unsupported] = &[Unsupported::ignored(
         "JwtRule",

@@ -73,7 +73,7 @@ const STAPLES: [&str; 2] = ["ocsp", "tls.ocsp-staple"];
 const HIDDEN: &str = "(not shown)";
 
 impl ConfigKind for Secret {
-    const NAMES: Names = Names { kind: "Secret", group: "", versions: &["v1"], plural: "secrets", short: &[] };
+    const NAMES: Names = Names::core("Secret", "secrets", &[]);
 
     const UNSUPPORTED: &'static [Unsupported] =
         &[Unsupported::ignored("Secret", &["immutable"], "administrators may change every resource")];

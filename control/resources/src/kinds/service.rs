@@ -59,7 +59,7 @@ choice! {
 }
 
 impl ConfigKind for Service {
-    const NAMES: Names = Names { kind: "Service", group: "", versions: &["v1"], plural: "services", short: &["svc"] };
+    const NAMES: Names = Names::core("Service", "services", &["svc"]);
 
     const UNSUPPORTED: &'static [Unsupported] = &[
         Unsupported::ignored("ServiceType", &["LoadBalancer", "NodePort"], FROM_OUTSIDE),

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use super::{
     ConfigKind, Names,
     check::Check,
-    names::{NETWORKING, NETWORKING_VERSIONS},
     service::TCP_ONLY,
     workload_entry::{WorkloadEntry, check_workload},
 };
@@ -60,13 +59,7 @@ message! {
 }
 
 impl ConfigKind for ServiceEntry {
-    const NAMES: Names = Names {
-        kind: "ServiceEntry",
-        group: NETWORKING,
-        versions: NETWORKING_VERSIONS,
-        plural: "serviceentries",
-        short: &["se"],
-    };
+    const NAMES: Names = Names::networking("ServiceEntry", "serviceentries", &["se"]);
 
     fn validate(&self, check: &mut Check) {
         check.hosts("spec.hosts", &self.hosts);

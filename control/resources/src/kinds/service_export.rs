@@ -19,8 +19,7 @@ message! {
 }
 
 impl ConfigKind for ServiceExport {
-    const NAMES: Names =
-        Names { kind: "ServiceExport", group: "meshstore.io", versions: &["v1"], plural: "serviceexports", short: &[] };
+    const NAMES: Names = Names::meshstore("ServiceExport", "serviceexports", &[]);
 
     fn validate(&self, check: &mut Check) {
         if !is_label(&check.id().name) {

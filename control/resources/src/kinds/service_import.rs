@@ -48,8 +48,7 @@ message! {
 }
 
 impl ConfigKind for ServiceImport {
-    const NAMES: Names =
-        Names { kind: "ServiceImport", group: "meshstore.io", versions: &["v1"], plural: "serviceimports", short: &[] };
+    const NAMES: Names = Names::meshstore("ServiceImport", "serviceimports", &[]);
 
     const HAS_REFERENCES: bool = false;
 

@@ -95,13 +95,7 @@ const QUEUE_BYTES_MIN: u32 = 64 << 10;
 const QUEUE_BYTES_MAX: u32 = 1 << 30;
 
 impl ConfigKind for TelemetryBackend {
-    const NAMES: Names = Names {
-        kind: "TelemetryBackend",
-        group: "meshstore.io",
-        versions: &["v1"],
-        plural: "telemetrybackends",
-        short: &[],
-    };
+    const NAMES: Names = Names::meshstore("TelemetryBackend", "telemetrybackends", &[]);
 
     const IS_CONFIDENTIAL: bool = true;
 

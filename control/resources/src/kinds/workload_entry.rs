@@ -6,7 +6,6 @@ use super::{
     ConfigKind, Names,
     check::{Check, is_dns_name},
     destination_rule::{LOCALITY_LABELS, Locality},
-    names::{NETWORKING, NETWORKING_VERSIONS},
 };
 use crate::document::field::message;
 
@@ -32,13 +31,7 @@ message! {
 pub(super) const NETWORK_LABEL: &str = "topology.istio.io/network";
 
 impl ConfigKind for WorkloadEntry {
-    const NAMES: Names = Names {
-        kind: "WorkloadEntry",
-        group: NETWORKING,
-        versions: NETWORKING_VERSIONS,
-        plural: "workloadentries",
-        short: &["we"],
-    };
+    const NAMES: Names = Names::networking("WorkloadEntry", "workloadentries", &["we"]);
 
     const HAS_REFERENCES: bool = false;
 

@@ -142,13 +142,7 @@ impl AuthorizationPolicy {
 }
 
 impl ConfigKind for AuthorizationPolicy {
-    const NAMES: Names = Names {
-        kind: "AuthorizationPolicy",
-        group: "security.istio.io",
-        versions: &["v1", "v1beta1"],
-        plural: "authorizationpolicies",
-        short: &["ap"],
-    };
+    const NAMES: Names = Names::security("AuthorizationPolicy", "authorizationpolicies", &["ap"]);
 
     const HAS_REFERENCES: bool = false;
 

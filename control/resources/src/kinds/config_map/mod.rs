@@ -47,8 +47,7 @@ pub const AUTHORITIES: &str = "ca.crt";
 pub const MESH: &str = "mesh";
 
 impl ConfigKind for ConfigMap {
-    const NAMES: Names =
-        Names { kind: "ConfigMap", group: "", versions: &["v1"], plural: "configmaps", short: &["cm"] };
+    const NAMES: Names = Names::core("ConfigMap", "configmaps", &["cm"]);
 
     const UNSUPPORTED: &'static [Unsupported] =
         &[Unsupported::ignored("ConfigMap", &["immutable"], "administrators may change every resource")];

@@ -6,13 +6,7 @@ mod validate;
 
 use std::collections::BTreeMap;
 
-use super::{
-    ConfigKind, Names,
-    check::Check,
-    names::{NETWORKING, NETWORKING_VERSIONS},
-    peer_authentication::MatchLabels,
-    virtual_service::PortSelector,
-};
+use super::{ConfigKind, Names, check::Check, peer_authentication::MatchLabels, virtual_service::PortSelector};
 use crate::document::{
     GoDuration, Unsupported,
     field::{choice, message},
@@ -203,13 +197,7 @@ choice! {
 }
 
 impl ConfigKind for DestinationRule {
-    const NAMES: Names = Names {
-        kind: "DestinationRule",
-        group: NETWORKING,
-        versions: NETWORKING_VERSIONS,
-        plural: "destinationrules",
-        short: &["dr"],
-    };
+    const NAMES: Names = Names::networking("DestinationRule", "destinationrules", &["dr"]);
 
     const UNSUPPORTED: &'static [Unsupported] = &[
         Unsupported::refused(

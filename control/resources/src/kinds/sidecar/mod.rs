@@ -8,11 +8,7 @@ use std::{
 };
 
 use super::{
-    ConfigKind, Names,
-    check::Check,
-    destination_rule::ConnectionPool,
-    names::{NETWORKING, NETWORKING_VERSIONS},
-    service_entry::WorkloadSelector,
+    ConfigKind, Names, check::Check, destination_rule::ConnectionPool, service_entry::WorkloadSelector,
     virtual_service::Destination,
 };
 use crate::{
@@ -90,8 +86,7 @@ choice! {
 }
 
 impl ConfigKind for Sidecar {
-    const NAMES: Names =
-        Names { kind: "Sidecar", group: NETWORKING, versions: NETWORKING_VERSIONS, plural: "sidecars", short: &[] };
+    const NAMES: Names = Names::networking("Sidecar", "sidecars", &[]);
 
     const UNSUPPORTED: &'static [Unsupported] = &[
         Unsupported::refused(

@@ -10,11 +10,7 @@ use std::collections::BTreeMap;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 
-use super::{
-    ConfigKind, Names,
-    check::Check,
-    names::{NETWORKING, NETWORKING_VERSIONS},
-};
+use super::{ConfigKind, Names, check::Check};
 use crate::{
     document::{
         GoDuration, Percent, StringMatch, Unsupported,
@@ -277,13 +273,7 @@ message! {
 }
 
 impl ConfigKind for VirtualService {
-    const NAMES: Names = Names {
-        kind: "VirtualService",
-        group: NETWORKING,
-        versions: NETWORKING_VERSIONS,
-        plural: "virtualservices",
-        short: &["vs"],
-    };
+    const NAMES: Names = Names::networking("VirtualService", "virtualservices", &["vs"]);
 
     const UNSUPPORTED: &'static [Unsupported] = &[
         Unsupported::ignored("L4Match", &["sourceSubnet"], "Istio ignores it, too"),

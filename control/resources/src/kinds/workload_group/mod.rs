@@ -13,7 +13,6 @@ use super::{
     ConfigKind, Names,
     check::Check,
     destination_rule::Locality,
-    names::{NETWORKING, NETWORKING_VERSIONS},
     workload_entry::{NETWORK_LABEL, WorkloadEntry, check_template},
 };
 use crate::document::{Unsupported, field::message};
@@ -42,13 +41,7 @@ message! {
 }
 
 impl ConfigKind for WorkloadGroup {
-    const NAMES: Names = Names {
-        kind: "WorkloadGroup",
-        group: NETWORKING,
-        versions: NETWORKING_VERSIONS,
-        plural: "workloadgroups",
-        short: &["wg"],
-    };
+    const NAMES: Names = Names::networking("WorkloadGroup", "workloadgroups", &["wg"]);
 
     const UNSUPPORTED: &'static [Unsupported] = &[Unsupported::refused(
         "ReadinessProbe",
