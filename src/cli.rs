@@ -114,7 +114,8 @@ pub(crate) async fn run() -> ExitCode {
 }
 
 fn command() -> clap::Command {
-    help::without_markup(empty_values::ignore_empty_variables(bool_flags::with_values(Cli::command())))
+    let command = Cli::command().mut_subcommands(etcd::with_connection_flags);
+    help::without_markup(empty_values::ignore_empty_variables(bool_flags::with_values(command)))
 }
 
 fn parse<T: Into<OsString> + Clone>(line: impl IntoIterator<Item = T>) -> Result<Cli, clap::Error> {
@@ -178,12 +179,12 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
         Command::Join(arguments) => Box::pin(arguments.run()).await,
         Command::Internal(part) => part.run().map_err(run::part_failed),
         Command::Proxy(proxy) => Box::pin(proxy.run()).await,
-        Command::Cluster(cluster) => cluster.run(cli.flags).await,
+        Command::Cluster(cluster) => Box::pin(cluster.run(&cli.flags)).await,
         Command::Mesh(mesh) => mesh.run().await,
         Command::Federation(federation) => federation.run().await,
         Command::Identity(identity) => identity.run().await,
         Command::Dashboard(dashboard) => dashboard.run().await,
-        Command::Etcd(command) => command.run(cli.flags).await,
+        Command::Etcd(command) => command.run(&cli.flags).await,
         Command::Version => print_version(),
         Command::Completion { shell } => print_completion(shell),
     }
@@ -204,7 +205,6 @@ fn print_completion(shell: clap_complete::Shell) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use etcd::EtcdCommand as _;
     use output::Format;
     use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
 
@@ -268,16 +268,19 @@ mod tests {
 
     #[tokio::test]
     async fn connection_flags_may_come_before_or_after_the_command() {
-        let lines: [&[&str]; 4] = [
+        let lines: [&[&str]; 9] = [
+            &["meshstore", "lease", "--endpoints=x:1", "grant", "5", "--endpoints=a:1,b:2"],
+            &["meshstore", "--endpoints=x:1", "snapshot", "--endpoints=a:1,b:2", "save", "file"],
+            &["meshstore", "snapshot", "export", "file", "--endpoints=a:1,b:2"],
+            &["meshstore", "--endpoints=a:1,b:2", "cluster", "probe"],
+            &["meshstore", "cluster", "status", "--endpoints=a:1,b:2"],
             &["meshstore", "--endpoints", "a:1,b:2", "get", "foo"],
             &["meshstore", "get", "foo", "--endpoints=a:1,b:2"],
             &["meshstore", "--endpoints=x:1", "get", "foo", "--endpoints", "a:1,b:2"],
             &["meshstore", "get", "--endpoints", "a:1", "--endpoints", "b:2", "foo"],
         ];
         for line in lines {
-            let cli = parse(line).unwrap();
-            let etcd::Command::Get(get) = etcd_command(cli.command) else { panic!("{line:?}") };
-            let connection = get.flags().clone().resolve(cli.flags, |_| None).await.unwrap();
+            let connection = parse(line).unwrap().flags.resolve(|_| None).await.unwrap();
             assert_eq!(connection.endpoints, ["a:1", "b:2"], "{line:?}");
         }
     }
@@ -285,15 +288,26 @@ mod tests {
     #[tokio::test]
     async fn connection_flags_may_come_between_group_and_command() {
         let line = ["meshstore", "--hex", "member", "--endpoints", "a:1", "list", "-w", "json"];
-        let cli = parse(line).unwrap();
-        let etcd::Command::Member(group) = etcd_command(cli.command) else { panic!() };
-        let flags = group.command.flags().clone();
-        let connection = flags.resolve(group.flags.or(cli.flags), |_| None).await.unwrap();
+        let connection = parse(line).unwrap().flags.resolve(|_| None).await.unwrap();
         assert_eq!((connection.endpoints, connection.printer.format), (vec!["a:1".to_owned()], Format::Json));
         assert!(connection.printer.hex);
         for line in [["meshstore", "endpoint", "--cluster", "health"], ["meshstore", "endpoint", "health", "--cluster"]]
         {
             assert!(parse(line).is_ok(), "{line:?}");
+        }
+    }
+
+    #[test]
+    fn only_commands_that_connect_have_connection_flags() {
+        for line in [["snapshot", "restore", "file"], ["snapshot", "status", "file"], ["cluster", "add", "b"]] {
+            let error = parse(["meshstore"].iter().chain(&line).chain(&["--endpoints=a:1"])).unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::UnknownArgument, "{line:?}");
+        }
+        for line in
+            [["-wjson", "snapshot", "status"], ["snapshot", "-wjson", "status"], ["snapshot", "status", "-wjson"]]
+        {
+            let cli = parse(["meshstore"].iter().chain(&line).chain(&["file"])).unwrap();
+            assert!(format!("{:?}", cli.command).contains("Some(Json)"), "{line:?}");
         }
     }
 

@@ -11,14 +11,13 @@ mod members;
 mod render;
 
 pub(crate) use invite::JoinLine;
-pub(crate) use join::Secret;
 
 use client::{Client, MemberInfo, Probed};
 
 use super::{
     bootstrap,
     connection::Flags,
-    etcd::{Context, EtcdCommand, run_command},
+    etcd::Context,
     failure::{Exit, Failure},
     token,
 };
@@ -32,14 +31,27 @@ use std::{
 pub(crate) enum Cluster {
     Bootstrap(Box<bootstrap::Args>),
     Join(Box<join::JoinArgs>),
-    #[command(visible_alias = "status")]
-    Members(Box<members::MembersArgs>),
-    Probe(Box<ProbeArgs>),
+    /// Prints the members with their role, health and lag
+    #[command(visible_alias = "status", args = Flags::global())]
+    #[command(after_help = "Example:
+  meshstore cluster members --endpoints 10.0.0.1:2379,10.0.0.2:2379
+  meshstore cluster status -o yaml")]
+    Members,
+    /// Checks that the cluster can commit an entry, and measures how long that takes
+    #[command(args = Flags::global(), after_help = "Example:\n  meshstore cluster probe")]
+    Probe,
     Add(Box<invite::AddArgs>),
-    Promote(Box<PromoteArgs>),
-    Remove(Box<RemoveArgs>),
+    /// Promotes a learner to a voting member
+    #[command(args = Flags::global(), after_help = "Example:\n  meshstore cluster promote c")]
+    Promote(OneArgs),
+    /// Removes a member from the cluster for good; it may be the leader
+    #[command(args = Flags::global(), after_help = "Example:\n  meshstore cluster remove c")]
+    Remove(OneArgs),
+    #[command(args = Flags::global())]
     Replace(Box<invite::ReplaceArgs>),
-    Transfer(Box<TransferArgs>),
+    /// Transfers leadership to another member
+    #[command(args = Flags::global(), after_help = "Example:\n  meshstore cluster transfer b")]
+    Transfer(OneArgs),
     #[command(subcommand)]
     Token(token::Token),
     #[command(subcommand)]
@@ -47,18 +59,18 @@ pub(crate) enum Cluster {
 }
 
 impl Cluster {
-    /// `outer`: the flags given before the command's name.
-    pub(crate) async fn run(self, outer: Flags) -> Result<(), Failure> {
+    pub(crate) async fn run(self, flags: &Flags) -> Result<(), Failure> {
+        let context = Context::new(flags);
         match self {
             Self::Bootstrap(command) => command.run().await,
             Self::Join(command) => command.run().await,
             Self::Add(command) => command.run().await,
-            Self::Members(command) => run_command(*command, outer).await,
-            Self::Probe(command) => run_command(*command, outer).await,
-            Self::Promote(command) => run_command(*command, outer).await,
-            Self::Remove(command) => run_command(*command, outer).await,
-            Self::Replace(command) => run_command(*command, outer).await,
-            Self::Transfer(command) => run_command(*command, outer).await,
+            Self::Members => members::run(&context.await?).await,
+            Self::Probe => probe(&context.await?).await,
+            Self::Promote(one) => promote(&context.await?, &one.member).await,
+            Self::Remove(one) => remove(&context.await?, &one.member).await,
+            Self::Replace(command) => command.run(context.await?).await,
+            Self::Transfer(one) => transfer(&context.await?, &one.member).await,
             Self::Token(token) => token.run().await,
             Self::Credential(credential) => credential.run().await,
         }
@@ -70,102 +82,44 @@ impl Cluster {
 pub(crate) struct OneArgs {
     /// Name of the member, or its ID in hexadecimal
     pub(crate) member: String,
-    #[command(flatten)]
-    flags: Flags,
 }
 
-/// Promotes a learner to a voting member
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  meshstore cluster promote c")]
-pub(crate) struct PromoteArgs {
-    #[command(flatten)]
-    one: OneArgs,
+async fn promote(context: &Context, name: &str) -> Result<(), Failure> {
+    let client = context.client()?;
+    let member = find(&client, name).await?;
+    client.member_promote(member.id).await?;
+    print_result(&member, "is a voting member now")
 }
 
-/// Removes a member from the cluster for good; it may be the leader
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  meshstore cluster remove c")]
-pub(crate) struct RemoveArgs {
-    #[command(flatten)]
-    one: OneArgs,
+async fn probe(context: &Context) -> Result<(), Failure> {
+    let client = context.client()?;
+    // Connects first, so that the time is that of the entry alone.
+    client.versions().await?;
+    let begun = Instant::now();
+    let Probed { index, cluster_version } = client.probe().await?;
+    let took = begun.elapsed().as_secs_f64() * 1000.0;
+    Ok(writeln!(io::stdout(), "committed entry {index} in {took:.1} ms (cluster version {cluster_version})")?)
 }
 
-/// Checks that the cluster can commit an entry, and measures how long that takes
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  meshstore cluster probe")]
-pub(crate) struct ProbeArgs {
-    #[command(flatten)]
-    flags: Flags,
+async fn remove(context: &Context, name: &str) -> Result<(), Failure> {
+    let client = context.client()?;
+    let member = find(&client, name).await?;
+    client.member_remove(member.id).await?;
+    print_result(&member, "is removed from the cluster; its data directory can be deleted")
 }
 
-/// Transfers leadership to another member
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  meshstore cluster transfer b")]
-pub(crate) struct TransferArgs {
-    #[command(flatten)]
-    one: OneArgs,
-}
-
-impl EtcdCommand for PromoteArgs {
-    fn flags(&self) -> &Flags {
-        &self.one.flags
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
-        let client = context.client()?;
-        let member = find(&client, &self.one.member).await?;
-        client.member_promote(member.id).await?;
-        print_result(&member, "is a voting member now")
-    }
-}
-
-impl EtcdCommand for ProbeArgs {
-    fn flags(&self) -> &Flags {
-        &self.flags
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
-        let client = context.client()?;
-        // Connects first, so that the time is that of the entry alone.
-        client.versions().await?;
-        let begun = Instant::now();
-        let Probed { index, cluster_version } = client.probe().await?;
-        let took = begun.elapsed().as_secs_f64() * 1000.0;
-        Ok(writeln!(io::stdout(), "committed entry {index} in {took:.1} ms (cluster version {cluster_version})")?)
-    }
-}
-
-impl EtcdCommand for RemoveArgs {
-    fn flags(&self) -> &Flags {
-        &self.one.flags
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
-        let client = context.client()?;
-        let member = find(&client, &self.one.member).await?;
-        client.member_remove(member.id).await?;
-        print_result(&member, "is removed from the cluster; its data directory can be deleted")
-    }
-}
-
-impl EtcdCommand for TransferArgs {
-    fn flags(&self) -> &Flags {
-        &self.one.flags
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
-        let client = context.client()?;
-        let members = client.member_list().await?.members;
-        let member = pick(&members, &self.one.member)?;
-        // Only the leader can transfer its leadership.
-        let leader = client.status().await?.leader;
-        let urls = members.iter().find(|member| member.id == leader).map(|member| member.client_urls.clone());
-        let urls = urls.filter(|urls| !urls.is_empty()).ok_or_else(|| {
-            Failure::new(Exit::Error, "the cluster has no leader").hint("run 'meshstore cluster members' to see why")
-        })?;
-        context.connection.client_of(urls)?.move_leader(member.id).await?;
-        print_result(member, "is the leader now")
-    }
+async fn transfer(context: &Context, name: &str) -> Result<(), Failure> {
+    let client = context.client()?;
+    let members = client.member_list().await?.members;
+    let member = pick(&members, name)?;
+    // Only the leader can transfer its leadership.
+    let leader = client.status().await?.leader;
+    let urls = members.iter().find(|member| member.id == leader).map(|member| member.client_urls.clone());
+    let urls = urls.filter(|urls| !urls.is_empty()).ok_or_else(|| {
+        Failure::new(Exit::Error, "the cluster has no leader").hint("run 'meshstore cluster members' to see why")
+    })?;
+    context.connection.client_of(urls)?.move_leader(member.id).await?;
+    print_result(member, "is the leader now")
 }
 
 async fn find(client: &Client, name: &str) -> Result<MemberInfo, Failure> {

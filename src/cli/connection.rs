@@ -105,70 +105,53 @@ impl Default for Connection {
 }
 
 impl Flags {
-    /// These flags, or those of `outer` where one is not given.
-    pub(crate) fn or(self, outer: Self) -> Self {
-        Self {
-            endpoints: self.endpoints.or(outer.endpoints),
-            cacert: self.cacert.or(outer.cacert),
-            cert: self.cert.or(outer.cert),
-            key: self.key.or(outer.key),
-            insecure_transport: self.insecure_transport.or(outer.insecure_transport),
-            insecure_skip_tls_verify: self.insecure_skip_tls_verify.or(outer.insecure_skip_tls_verify),
-            user: self.user.or(outer.user),
-            password: self.password.or(outer.password),
-            dial_timeout: self.dial_timeout.or(outer.dial_timeout),
-            command_timeout: self.command_timeout.or(outer.command_timeout),
-            keepalive_time: self.keepalive_time.or(outer.keepalive_time),
-            keepalive_timeout: self.keepalive_timeout.or(outer.keepalive_timeout),
-            write_out: self.write_out.or(outer.write_out),
-            hex: self.hex.or(outer.hex),
-        }
+    /// The flags for a subcommand. They are global, so clap passes their values up to the top-level flags, where commands
+    /// read them. A value after the subcommand's name overrides one before it.
+    pub(crate) fn global() -> Vec<clap::Arg> {
+        let flags = <Self as clap::Args>::augment_args(clap::Command::new("flags"));
+        flags.get_arguments().map(|flag| flag.clone().global(true)).collect()
     }
 
     /// Resolves flags, then environment variables, then defaults. Prompts for a missing password.
-    pub(crate) async fn resolve(
-        self,
-        outer: Self,
-        env: impl Fn(&str) -> Option<String>,
-    ) -> Result<Connection, Failure> {
-        let (flags, env) = (self.or(outer), Environment(env));
+    pub(crate) async fn resolve(self, env: impl Fn(&str) -> Option<String>) -> Result<Connection, Failure> {
+        let env = Environment(env);
         let default = Connection::default();
-        let cert = flags.cert.or_else(|| env.path("CERT"));
-        let key = flags.key.or_else(|| env.path("KEY"));
+        let cert = self.cert.or_else(|| env.path("CERT"));
+        let key = self.key.or_else(|| env.path("KEY"));
         let identity = match (cert, key) {
             (None, None) => None,
             (Some(cert), Some(key)) => Some((cert, key)),
             _ => return Err(Failure::bad_args("--cert and --key must be given together")),
         };
         let listed = env.get("ENDPOINTS").map(|list| list.split(',').map(str::to_owned).collect());
-        let endpoints: Vec<String> = flags.endpoints.or(listed).unwrap_or(default.endpoints);
+        let endpoints: Vec<String> = self.endpoints.or(listed).unwrap_or(default.endpoints);
         let endpoints: Vec<_> = endpoints.iter().map(|endpoint| endpoint.trim().to_owned()).collect();
         let secure = endpoints.iter().any(|endpoint| endpoint.starts_with("https://"))
             || identity.is_some()
-            || !env.bool(flags.insecure_transport, "INSECURE_TRANSPORT", true)?;
-        let named = flags.cacert.or_else(|| env.path("CACERT")).map(Trust::File);
+            || !env.bool(self.insecure_transport, "INSECURE_TRANSPORT", true)?;
+        let named = self.cacert.or_else(|| env.path("CACERT")).map(Trust::File);
         let trust = named.or(secure.then_some(Trust::System));
-        let skip_verify = env.bool(flags.insecure_skip_tls_verify, "INSECURE_SKIP_TLS_VERIFY", false)?;
+        let skip_verify = env.bool(self.insecure_skip_tls_verify, "INSECURE_SKIP_TLS_VERIFY", false)?;
         let trust = trust.map(|trust| if skip_verify { Trust::Unchecked } else { trust });
-        let format = match (flags.write_out, env.get("WRITE_OUT")) {
+        let format = match (self.write_out, env.get("WRITE_OUT")) {
             (Some(format), _) => format,
             (None, Some(name)) => Format::named(&name).map_err(|text| Failure::new(Exit::BadFeature, text))?,
             (None, None) => default.printer.format,
         };
-        let name = flags.user.or_else(|| env.get("USER").map(Secret));
-        let password = flags.password.or_else(|| env.get("PASSWORD").map(Secret));
+        let name = self.user.or_else(|| env.get("USER").map(Secret));
+        let password = self.password.or_else(|| env.get("PASSWORD").map(Secret));
         Ok(Connection {
             endpoints,
             trust,
             identity,
             user: user(name, password, "Password: ").await?,
-            dial_timeout: env.duration(flags.dial_timeout, "DIAL_TIMEOUT", default.dial_timeout)?,
-            command_timeout: env.duration(flags.command_timeout, "COMMAND_TIMEOUT", default.command_timeout)?,
+            dial_timeout: env.duration(self.dial_timeout, "DIAL_TIMEOUT", default.dial_timeout)?,
+            command_timeout: env.duration(self.command_timeout, "COMMAND_TIMEOUT", default.command_timeout)?,
             keepalive_time: env
-                .duration(flags.keepalive_time, "KEEPALIVE_TIME", default.keepalive_time)?
+                .duration(self.keepalive_time, "KEEPALIVE_TIME", default.keepalive_time)?
                 .max(KEEPALIVE_TIME_MIN),
-            keepalive_timeout: env.duration(flags.keepalive_timeout, "KEEPALIVE_TIMEOUT", default.keepalive_timeout)?,
-            printer: Printer { format, hex: env.bool(flags.hex, "HEX", false)? },
+            keepalive_timeout: env.duration(self.keepalive_timeout, "KEEPALIVE_TIMEOUT", default.keepalive_timeout)?,
+            printer: Printer { format, hex: env.bool(self.hex, "HEX", false)? },
             file_flags: default.file_flags,
         })
     }
@@ -237,9 +220,7 @@ impl Connection {
         };
         Client::connect(&config).map_err(|error| Failure::bad_args(error.to_string()))
     }
-}
 
-impl Connection {
     /// The failure for an unusable certificate file. It names the file's flag.
     fn tls_failure(&self, error: &CredentialsError) -> Failure {
         let [cacert, cert, key] = self.file_flags;

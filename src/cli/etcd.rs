@@ -47,44 +47,38 @@ pub(crate) enum Command {
     Txn(txn::TxnArgs),
     Compaction(keys::CompactionArgs),
     /// Grants, renews and revokes leases
-    Lease(Group<lease::Lease>),
+    #[command(subcommand)]
+    Lease(lease::Lease),
     Lock(lock::LockArgs),
     Elect(elect::ElectArgs),
     /// Lists, adds, removes and promotes members
-    Member(Group<member::Member>),
+    #[command(subcommand)]
+    Member(member::Member),
     Endpoint(endpoint::EndpointArgs),
     /// Lists and disarms alarms, which block writes
-    Alarm(Group<maintenance::Alarm>),
+    #[command(subcommand)]
+    Alarm(maintenance::Alarm),
     Defrag(maintenance::DefragArgs),
     MoveLeader(maintenance::MoveLeaderArgs),
     /// Saves, inspects and restores snapshots, etcd's too
-    Snapshot(Group<snapshot::Snapshot>),
+    #[command(subcommand)]
+    Snapshot(snapshot::Snapshot),
     MakeMirror(mirror::MirrorArgs),
     /// Enables and disables authentication
-    Auth(Group<auth::Auth>),
-    /// Manages users
-    User(Group<user::User>),
-    /// Manages roles and their permissions
-    Role(Group<role::Role>),
-    /// Measures the performance of a cluster
-    Check(Group<check::Check>),
-}
-
-/// Commands of one kind. Connection flags may also come between the kind and the command.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Group<C: clap::Subcommand> {
-    #[command(flatten)]
-    pub(crate) flags: Flags,
     #[command(subcommand)]
-    pub(crate) command: C,
+    Auth(auth::Auth),
+    /// Manages users
+    #[command(subcommand)]
+    User(user::User),
+    /// Manages roles and their permissions
+    #[command(subcommand)]
+    Role(role::Role),
+    /// Measures the performance of a cluster
+    #[command(subcommand)]
+    Check(check::Check),
 }
 
-/// A command that talks to the store.
-pub(crate) trait EtcdCommand {
-    fn flags(&self) -> &Flags;
 
-    async fn run(self, context: Context) -> Result<(), Failure>;
-}
 
 /// Where the store is, and how to print responses.
 #[derive(Clone)]
@@ -93,6 +87,11 @@ pub(crate) struct Context {
 }
 
 impl Context {
+    /// Resolves the flags and etcdctl's environment variables. Prompts for a missing password.
+    pub(crate) async fn new(flags: &Flags) -> Result<Self, Failure> {
+        Ok(Self { connection: flags.clone().resolve(|name| std::env::var(name).ok()).await? })
+    }
+
     pub(crate) fn client(&self) -> Result<Client, Failure> {
         self.connection.client()
     }
@@ -114,48 +113,44 @@ impl Context {
     }
 }
 
-/// Runs a command. `outer` are the flags given before its name; its own flags win.
-pub(crate) async fn run_command<C: EtcdCommand>(command: C, outer: Flags) -> Result<(), Failure> {
-    let connection = command.flags().clone().resolve(outer, |name| std::env::var(name).ok()).await?;
-    command.run(Context { connection }).await
+/// Gives `command` the connection flags, if it is one of etcdctl's.
+pub(crate) fn with_connection_flags(command: clap::Command) -> clap::Command {
+    match command.get_name() {
+        // Only some of its commands connect to a server. They have the flags themselves.
+        "snapshot" => command.args(Flags::global().into_iter().map(|flag| flag.global(false))),
+        name if <Command as clap::Subcommand>::has_subcommand(name) => command.args(Flags::global()),
+        _ => command,
+    }
 }
 
 impl Command {
-    /// `outer`: the flags given before the command's name.
-    pub(crate) async fn run(self, outer: Flags) -> Result<(), Failure> {
-        match self {
-            Self::Get(command) => run_command(command, outer).await,
-            Self::Put(command) => run_command(command, outer).await,
-            Self::Del(command) => run_command(command, outer).await,
-            Self::Watch(command) => run_command(command, outer).await,
-            Self::Txn(command) => run_command(command, outer).await,
-            Self::Compaction(command) => run_command(command, outer).await,
-            Self::Lease(group) => group.run(outer).await,
-            Self::Lock(command) => run_command(command, outer).await,
-            Self::Elect(command) => run_command(command, outer).await,
-            Self::Member(group) => group.run(outer).await,
-            Self::Endpoint(command) => {
-                let outer = command.outer.clone().or(outer);
-                run_command(command, outer).await
-            }
-            Self::Alarm(group) => group.run(outer).await,
-            Self::Defrag(command) => run_command(command, outer).await,
-            Self::MoveLeader(command) => run_command(command, outer).await,
-            Self::Snapshot(group) => Box::pin(group.command.run(group.flags.or(outer))).await,
-            Self::MakeMirror(command) => run_command(command, outer).await,
-            Self::Auth(group) => group.run(outer).await,
-            Self::User(group) => group.run(outer).await,
-            Self::Role(group) => group.run(outer).await,
-            Self::Check(group) => group.run(outer).await,
-        }
-    }
+    pub(crate) async fn run(self, flags: &Flags) -> Result<(), Failure> {
+ let context = Context::new(flags);
+ match self {
+Self::Get(command) => command.run(context.await?).await,
+Self::Put(command) => command.run(context.await?).await,
+Self::Del(command) => command.run(context.await?).await,
+Self::Watch(command) => command.run(context.await?).await,
+Self::Txn(command) => command.run(context.await?).await,
+Self::Compaction(command) => command.run(context.await?).await,
+Self::Lease(command) => command.run(context.await?).await,
+Self::Lock(command) => command.run(context.await?).await,
+Self::Elect(command) => command.run(context.await?).await,
+Self::Member(command) => command.run(context.await?).await,
+Self::Endpoint(command) => command.run(context.await?).await,
+Self::Alarm(command) => command.run(context.await?).await,
+Self::Defrag(command) => command.run(context.await?).await,
+Self::MoveLeader(command) => command.run(context.await?).await,
+Self::Snapshot(command) => Box::pin(command.run(flags)).await,
+Self::MakeMirror(command) => command.run(context.await?).await,
+Self::Auth(command) => command.run(context.await?).await,
+Self::User(command) => command.run(context.await?).await,
+Self::Role(command) => command.run(context.await?).await,
+Self::Check(command) => command.run(context.await?).await,
+}
+}
 }
 
-impl<C: EtcdCommand + clap::Subcommand> Group<C> {
-    async fn run(self, outer: Flags) -> Result<(), Failure> {
-        run_command(self.command, self.flags.or(outer)).await
-    }
-}
 
 /// Parses a lease ID, which etcd prints in hexadecimal.
 fn lease_id(text: &str) -> Result<LeaseId, String> {

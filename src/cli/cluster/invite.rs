@@ -10,9 +10,8 @@ use client::invitation::Invite;
 
 use super::{display_name, find, member_name};
 use crate::cli::{
-    connection::Flags,
     duration,
-    etcd::{Context, EtcdCommand},
+    etcd::Context,
     expiry,
     failure::Failure,
     mesh::{Administration, failed},
@@ -59,8 +58,6 @@ pub(crate) struct ReplaceArgs {
     name: Option<String>,
     #[command(flatten)]
     invitation: InvitationFlags,
-    #[command(flatten)]
-    flags: Flags,
 }
 
 impl AddArgs {
@@ -69,12 +66,8 @@ impl AddArgs {
     }
 }
 
-impl EtcdCommand for ReplaceArgs {
-    fn flags(&self) -> &Flags {
-        &self.flags
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl ReplaceArgs {
+    pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         let lost = find(&context.client()?, &self.member).await?;
         let name = self.name.unwrap_or_else(|| display_name(&lost));
         self.invitation.invite(name, false, Some(lost.id)).await

@@ -14,25 +14,14 @@ use tokio::time::timeout;
 
 use super::{display_name, render};
 use crate::cli::{
-    connection::Flags,
     document::Output,
-    etcd::{Context, EtcdCommand},
+    etcd::Context,
     failure::{Exit, Failure},
     output::Format,
 };
 
 /// Timeout for a list that a quorum confirms. It is long enough for several elections.
 const QUORUM_MAX: Duration = Duration::from_secs(3);
-
-/// Prints the members with their role, health and lag
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:
-  meshstore cluster members --endpoints 10.0.0.1:2379,10.0.0.2:2379
-  meshstore cluster status -o yaml")]
-pub(crate) struct MembersArgs {
-    #[command(flatten)]
-    flags: Flags,
-}
 
 /// A member and its status.
 #[derive(Debug)]
@@ -128,26 +117,21 @@ impl Report {
     }
 }
 
-impl EtcdCommand for MembersArgs {
-    fn flags(&self) -> &Flags {
-        &self.flags
+/// Prints the members. Fails if the cluster has no quorum.
+pub(super) async fn run(context: &Context) -> Result<(), Failure> {
+    let cluster = ask(context).await?;
+    let output = match context.format() {
+        Format::Json => Output::Json,
+        Format::Yaml => Output::Yaml,
+        Format::Wide => Output::Wide,
+        Format::Table | Format::Simple | Format::Fields => Output::Table,
+    };
+    render::print(&cluster, output, &mut io::stdout().lock())?;
+    if cluster.has_quorum() && cluster.leader().is_some() {
+        return Ok(());
     }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
-        let cluster = ask(&context).await?;
-        let output = match context.format() {
-            Format::Json => Output::Json,
-            Format::Yaml => Output::Yaml,
-            Format::Wide => Output::Wide,
-            Format::Table | Format::Simple | Format::Fields => Output::Table,
-        };
-        render::print(&cluster, output, &mut io::stdout().lock())?;
-        if cluster.has_quorum() && cluster.leader().is_some() {
-            return Ok(());
-        }
-        let failure = Failure::new(Exit::Error, "the cluster has no quorum, and cannot write");
-        Err(failure.hint("start the members that are down; if they are lost for good, see docs/operations.md"))
-    }
+    let failure = Failure::new(Exit::Error, "the cluster has no quorum, and cannot write");
+    Err(failure.hint("start the members that are down; if they are lost for good, see docs/operations.md"))
 }
 
 async fn ask(context: &Context) -> Result<Cluster, Failure> {

@@ -17,7 +17,7 @@ fn environment(name: &str) -> Option<String> {
 
 #[tokio::test]
 async fn without_flags_the_defaults_apply() {
-    let connection = Flags::default().resolve(Flags::default(), |_| None).await.unwrap();
+    let connection = Flags::default().resolve(|_| None).await.unwrap();
     assert_eq!(connection, Connection::default());
     assert_eq!(connection.endpoints, ["127.0.0.1:2379"]);
     assert_eq!((connection.dial_timeout.as_secs(), connection.command_timeout.as_secs()), (2, 5));
@@ -25,20 +25,19 @@ async fn without_flags_the_defaults_apply() {
 }
 
 #[tokio::test]
-async fn inner_flags_override_outer_flags_and_those_the_environment() {
-    let inner = Flags { endpoints: Some(vec!["inner:1".into()]), ..Flags::default() };
-    let outer = Flags {
-        endpoints: Some(vec!["outer:1".into()]),
+async fn flags_override_the_environment() {
+    let flags = Flags {
+        endpoints: Some(vec!["flag:1".into()]),
         command_timeout: Some(Duration::from_secs(7)),
         hex: Some(false),
         ..Flags::default()
     };
-    let connection = inner.resolve(outer, environment).await.unwrap();
-    assert_eq!(connection.endpoints, ["inner:1"]);
+    let connection = flags.resolve(environment).await.unwrap();
+    assert_eq!(connection.endpoints, ["flag:1"]);
     assert_eq!(connection.command_timeout, Duration::from_secs(7));
     assert_eq!(connection.trust, Some(Trust::File("/ca".into())));
     assert_eq!(connection.printer, Printer { format: Format::Json, hex: false });
-    let connection = Flags::default().resolve(Flags::default(), environment).await.unwrap();
+    let connection = Flags::default().resolve(environment).await.unwrap();
     assert_eq!(connection.endpoints, ["a:1", "b:2"]);
     assert_eq!(connection.command_timeout, Duration::from_secs(9));
     assert_eq!(connection.keepalive_time, KEEPALIVE_TIME_MIN);
@@ -63,14 +62,14 @@ async fn some_flags_enable_tls() {
     ];
     for (flags, expected) in cases {
         let shown = format!("{flags:?}");
-        assert_eq!(flags.resolve(Flags::default(), |_| None).await.unwrap().trust, expected, "{shown}");
+        assert_eq!(flags.resolve(|_| None).await.unwrap().trust, expected, "{shown}");
     }
 }
 
 #[tokio::test]
 async fn a_certificate_needs_its_key() {
     let half = Flags { cert: Some("c".into()), ..Flags::default() };
-    assert!(half.resolve(Flags::default(), |_| None).await.is_err());
+    assert!(half.resolve(|_| None).await.is_err());
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! `auth enable`, `disable` and `status`.
 
-use super::{Context, EtcdCommand};
-use crate::cli::{connection::Flags, failure::Failure, output::Response};
+use super::Context;
+use crate::cli::{failure::Failure, output::Response};
 use client::{Client, ClientError};
 use std::io::{self, Write};
 
@@ -16,42 +16,28 @@ pub(crate) enum Auth {
   meshstore user add root
   meshstore auth enable
   meshstore --user root auth status")]
-    Enable {
-        #[command(flatten)]
-        flags: Flags,
-    },
+    Enable,
     /// Disables authentication
     #[command(after_help = "Example:\n  meshstore --user root auth disable")]
-    Disable {
-        #[command(flatten)]
-        flags: Flags,
-    },
+    Disable,
     /// Prints whether authentication is enabled
     #[command(after_help = "Example:\n  meshstore auth status")]
-    Status {
-        #[command(flatten)]
-        flags: Flags,
-    },
+    Status,
 }
 
-impl EtcdCommand for Auth {
-    fn flags(&self) -> &Flags {
-        let (Self::Enable { flags } | Self::Disable { flags } | Self::Status { flags }) = self;
-        flags
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl Auth {
+    pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         let client = context.client()?;
         match self {
-            Self::Enable { .. } => {
+            Self::Enable => {
                 enable(&client).await?;
                 Ok(writeln!(io::stdout(), "Authentication Enabled")?)
             }
-            Self::Disable { .. } => {
+            Self::Disable => {
                 client.auth_disable().await?;
                 Ok(writeln!(io::stdout(), "Authentication Disabled")?)
             }
-            Self::Status { .. } => context.print(&Response::AuthStatus(&client.auth_status().await?)),
+            Self::Status => context.print(&Response::AuthStatus(&client.auth_status().await?)),
         }
     }
 }

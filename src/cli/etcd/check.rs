@@ -5,9 +5,8 @@ mod load;
 mod perf;
 mod progress;
 
-use super::{Context, EtcdCommand, maintenance};
+use super::{Context, maintenance};
 use crate::cli::{
-    connection::Flags,
     failure::{Exit, Failure},
 };
 use client::{Client, Delete, Get};
@@ -25,8 +24,6 @@ pub(crate) enum Check {
         /// Prefix of the keys; no such keys may exist
         #[arg(long, default_value = "/etcdctl-check-perf/")]
         prefix: String,
-        #[command(flatten)]
-        flags: Flags,
     },
     /// Writes many keys, and prints how much memory the first endpoint needs for them
     #[command(after_help = "Example:\n  meshstore check datascale --load s --auto-compact")]
@@ -36,8 +33,6 @@ pub(crate) enum Check {
         /// Prefix of the keys; no such keys may exist
         #[arg(long, default_value = "/etcdctl-check-datascale/")]
         prefix: String,
-        #[command(flatten)]
-        flags: Flags,
     },
 }
 
@@ -82,16 +77,11 @@ impl Load {
     }
 }
 
-impl EtcdCommand for Check {
-    fn flags(&self) -> &Flags {
-        let (Self::Perf { flags, .. } | Self::Datascale { flags, .. }) = self;
-        flags
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl Check {
+    pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         match self {
-            Self::Perf { common, prefix, .. } => perf::run(&context, &common, &prefix).await,
-            Self::Datascale { common, prefix, .. } => datascale::run(&context, &common, &prefix).await,
+            Self::Perf { common, prefix } => perf::run(&context, &common, &prefix).await,
+            Self::Datascale { common, prefix } => datascale::run(&context, &common, &prefix).await,
         }
     }
 }

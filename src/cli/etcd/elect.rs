@@ -1,8 +1,7 @@
 //! `elect`: takes part in a leader election, or observes it.
 
-use super::{Context, EtcdCommand, key_range};
+use super::{Context, key_range};
 use crate::cli::{
-    connection::Flags,
     failure::{Exit, Failure},
     output::{Response, Shown},
     signals,
@@ -31,16 +30,10 @@ pub(crate) struct ElectArgs {
     /// Only observe the election
     #[arg(short, long)]
     listen: bool,
-    #[command(flatten)]
-    flags: Flags,
 }
 
-impl EtcdCommand for ElectArgs {
-    fn flags(&self) -> &Flags {
-        &self.flags
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl ElectArgs {
+    pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         signals::until_stopped(|stop| async move {
             match &self.proposal {
                 Some(proposal) => self.campaign(&context, proposal.clone(), stop).await,
@@ -49,9 +42,7 @@ impl EtcdCommand for ElectArgs {
         })
         .await
     }
-}
 
-impl ElectArgs {
     async fn observe(&self, context: &Context, stop: CancellationToken) -> Result<(), Failure> {
         let client = context.client()?;
         let mut leaders = pin!(client.observe(&self.name));

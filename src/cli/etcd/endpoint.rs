@@ -1,8 +1,7 @@
 //! `endpoint status`, `health` and `hashkv`.
 
-use super::{Context, EtcdCommand};
+use super::Context;
 use crate::cli::{
-    connection::Flags,
     failure::{Exit, Failure},
     output::{EndpointHash, EndpointHealth, EndpointStatus, Response, alarm},
 };
@@ -18,8 +17,6 @@ use types::Revision;
 #[derive(Debug, clap::Args)]
 pub(crate) struct EndpointArgs {
     #[command(flatten)]
-    pub(crate) outer: Flags,
-    #[command(flatten)]
     endpoints: Endpoints,
     #[command(subcommand)]
     verb: Endpoint,
@@ -29,16 +26,10 @@ pub(crate) struct EndpointArgs {
 enum Endpoint {
     /// Prints the status of each endpoint
     #[command(after_help = "Example:\n  meshstore endpoint status --cluster -w table")]
-    Status {
-        #[command(flatten)]
-        flags: Flags,
-    },
+    Status,
     /// Checks that each endpoint can commit, and has no alarms
     #[command(after_help = "Example:\n  meshstore endpoint health --endpoints 10.0.0.1:2379,10.0.0.2:2379")]
-    Health {
-        #[command(flatten)]
-        flags: Flags,
-    },
+    Health,
     /// Prints a hash of each endpoint's keys and their history
     #[command(
         name = "hashkv",
@@ -48,8 +39,6 @@ enum Endpoint {
         /// Last revision to hash; 0 for the latest
         #[arg(long, value_name = "REVISION", default_value_t = 0)]
         rev: i64,
-        #[command(flatten)]
-        flags: Flags,
     },
 }
 
@@ -72,18 +61,13 @@ impl Endpoints {
     }
 }
 
-impl EtcdCommand for EndpointArgs {
-    fn flags(&self) -> &Flags {
-        let (Endpoint::Status { flags } | Endpoint::Health { flags } | Endpoint::HashKv { flags, .. }) = &self.verb;
-        flags
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl EndpointArgs {
+    pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         let endpoints = self.endpoints.of(&context).await?;
         match self.verb {
-            Endpoint::Status { .. } => status(&context, endpoints).await,
-            Endpoint::Health { .. } => health(&context, endpoints).await,
-            Endpoint::HashKv { rev, .. } => hash(&context, endpoints, Revision::new(rev)).await,
+            Endpoint::Status => status(&context, endpoints).await,
+            Endpoint::Health => health(&context, endpoints).await,
+            Endpoint::HashKv { rev } => hash(&context, endpoints, Revision::new(rev)).await,
         }
     }
 }

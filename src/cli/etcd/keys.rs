@@ -1,8 +1,7 @@
 //! `get`, `put`, `del` and `compaction`.
 
-use super::{Context, EtcdCommand, key_range, lease_id};
+use super::{Context, key_range, lease_id};
 use crate::cli::{
-    connection::Flags,
     failure::Failure,
     output::{Format, Response, Shown},
 };
@@ -24,8 +23,6 @@ pub(crate) struct GetArgs {
     /// Print only values, in format simple
     #[arg(long)]
     print_value_only: bool,
-    #[command(flatten)]
-    flags: Flags,
 }
 
 /// Arguments of a get, also in a transaction.
@@ -161,14 +158,8 @@ impl GetArgs {
             (false, false, _) => Ok(Shown::KeyAndValue),
         }
     }
-}
 
-impl EtcdCommand for GetArgs {
-    fn flags(&self) -> &Flags {
-        &self.flags
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+    pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         let (request, shown) = (self.request.read()?, self.shown(context.format())?);
         let response = context.client()?.get(request).await?;
         context.print(&Response::Get(&response, shown))
@@ -185,8 +176,6 @@ impl EtcdCommand for GetArgs {
 pub(crate) struct PutArgs {
     #[command(flatten)]
     request: PutRequest,
-    #[command(flatten)]
-    flags: Flags,
 }
 
 /// Arguments of a put, also in a transaction.
@@ -238,12 +227,8 @@ impl PutRequest {
     }
 }
 
-impl EtcdCommand for PutArgs {
-    fn flags(&self) -> &Flags {
-        &self.flags
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl PutArgs {
+    pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         let put = self.request.read(|| {
             let mut value = Vec::new();
             std::io::stdin().lock().read_to_end(&mut value)?;
@@ -268,8 +253,6 @@ impl EtcdCommand for PutArgs {
 pub(crate) struct DelArgs {
     #[command(flatten)]
     request: DelRequest,
-    #[command(flatten)]
-    flags: Flags,
 }
 
 /// Arguments of a delete, also in a transaction.
@@ -306,12 +289,8 @@ impl DelRequest {
     }
 }
 
-impl EtcdCommand for DelArgs {
-    fn flags(&self) -> &Flags {
-        &self.flags
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl DelArgs {
+    pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         let response = context.client()?.delete(self.request.read()?).await?;
         context.print(&Response::Delete(&response))
     }
@@ -328,16 +307,10 @@ pub(crate) struct CompactionArgs {
     /// Wait until the old revisions are removed from disk
     #[arg(long)]
     physical: bool,
-    #[command(flatten)]
-    flags: Flags,
 }
 
-impl EtcdCommand for CompactionArgs {
-    fn flags(&self) -> &Flags {
-        &self.flags
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl CompactionArgs {
+    pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         let malformed = || Failure::bad_args(format!("{} is not a revision", self.revision));
         let revision = Revision::new(self.revision).ok_or_else(malformed)?;
         let response = context.client()?.compact(revision, self.physical).await?;

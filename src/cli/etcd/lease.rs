@@ -1,8 +1,7 @@
 //! `lease grant`, `revoke`, `timetolive`, `list` and `keep-alive`.
 
-use super::{Context, EtcdCommand, lease_id};
+use super::{Context, lease_id};
 use crate::cli::{
-    connection::Flags,
     failure::{Exit, Failure},
     output::Response,
 };
@@ -18,8 +17,6 @@ pub(crate) enum Lease {
     Grant {
         /// Time to live in seconds
         ttl: u64,
-        #[command(flatten)]
-        flags: Flags,
     },
     /// Revokes a lease and deletes its keys
     #[command(after_help = "Example:\n  meshstore lease revoke 32695410dcc0ca06")]
@@ -27,8 +24,6 @@ pub(crate) enum Lease {
         /// Lease ID in hexadecimal
         #[arg(value_parser = lease_id)]
         id: LeaseId,
-        #[command(flatten)]
-        flags: Flags,
     },
     /// Prints the remaining time of a lease
     #[command(name = "timetolive", after_help = "Example:\n  meshstore lease timetolive --keys 32695410dcc0ca06")]
@@ -39,15 +34,10 @@ pub(crate) enum Lease {
         /// Print the attached keys, too
         #[arg(long)]
         keys: bool,
-        #[command(flatten)]
-        flags: Flags,
     },
     /// Lists all leases
     #[command(after_help = "Example:\n  meshstore lease list")]
-    List {
-        #[command(flatten)]
-        flags: Flags,
-    },
+    List,
     /// Renews a lease until Ctrl-C
     #[command(after_help = "Example:\n  meshstore lease keep-alive --once 32695410dcc0ca06")]
     KeepAlive {
@@ -57,43 +47,31 @@ pub(crate) enum Lease {
         /// Renew it only once
         #[arg(long)]
         once: bool,
-        #[command(flatten)]
-        flags: Flags,
     },
 }
 
-impl EtcdCommand for Lease {
-    fn flags(&self) -> &Flags {
-        match self {
-            Self::Grant { flags, .. }
-            | Self::Revoke { flags, .. }
-            | Self::TimeToLive { flags, .. }
-            | Self::List { flags }
-            | Self::KeepAlive { flags, .. } => flags,
-        }
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl Lease {
+    pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         let client = context.client()?;
         match self {
-            Self::Grant { ttl, .. } => {
+            Self::Grant { ttl } => {
                 context.print(&Response::Grant(&client.lease_grant(Duration::from_secs(ttl), None).await?))
             }
-            Self::Revoke { id, .. } => {
+            Self::Revoke { id } => {
                 let revoked = client.lease_revoke(id).await;
                 let failed = |error| Failure::new(Exit::Error, format!("failed to revoke lease ({error})"));
                 context.print(&Response::Done(Some(revoked.map_err(failed)?), format!("lease {id} revoked")))
             }
-            Self::TimeToLive { id, keys, .. } => {
+            Self::TimeToLive { id, keys } => {
                 context.print(&Response::TimeToLive(&client.lease_time_to_live(id, keys).await?, keys))
             }
-            Self::List { .. } => context.print(&Response::Leases(&client.leases().await?)),
-            Self::KeepAlive { id, once: true, .. } => {
+            Self::List => context.print(&Response::Leases(&client.leases().await?)),
+            Self::KeepAlive { id, once: true } => {
                 let kept = client.lease_keep_alive_once(id).await;
                 let kept = kept.map_err(|error| Failure::new(Exit::BadConnection, error.to_string()))?;
                 context.print(&Response::KeepAlive(&kept))
             }
-            Self::KeepAlive { id, .. } => keep_alive(&context, id).await,
+            Self::KeepAlive { id, once: false } => keep_alive(&context, id).await,
         }
     }
 }

@@ -1,8 +1,7 @@
 //! `lock`: holds a lock until Ctrl-C, or while a command runs.
 
-use super::{Context, EtcdCommand, exec, key_range};
+use super::{Context, exec, key_range};
 use crate::cli::{
-    connection::Flags,
     failure::{Exit, Failure},
     output::{Response, Shown},
     signals,
@@ -32,21 +31,13 @@ pub(crate) struct LockArgs {
     /// Seconds until the lock is released if this process dies
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     ttl: u64,
-    #[command(flatten)]
-    flags: Flags,
-}
-
-impl EtcdCommand for LockArgs {
-    fn flags(&self) -> &Flags {
-        &self.flags
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
-        signals::until_stopped(|stop| async move { self.work(&context, stop).await }).await
-    }
 }
 
 impl LockArgs {
+    pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
+        signals::until_stopped(|stop| async move { self.work(&context, stop).await }).await
+    }
+
     async fn work(&self, context: &Context, stop: CancellationToken) -> Result<(), Failure> {
         let mut holder = context.client()?.session(Duration::from_secs(self.ttl)).await?;
         let taken = stop.run_until_cancelled(holder.lock(&self.name)).await;

@@ -1,12 +1,11 @@
 //! `alarm list`, `alarm disarm`, `defrag` and `move-leader`.
 
 use super::{
-    Context, EtcdCommand,
+    Context,
     endpoint::{self, Endpoints},
     member::member_id,
 };
 use crate::cli::{
-    connection::Flags,
     failure::{Exit, Failure},
     output::{Format, Response},
 };
@@ -18,30 +17,19 @@ use std::io::{self, Write};
 pub(crate) enum Alarm {
     /// Lists all alarms
     #[command(after_help = "Example:\n  meshstore alarm list")]
-    List {
-        #[command(flatten)]
-        flags: Flags,
-    },
+    List,
     /// Disarms all alarms; an alarm comes back if its cause remains
     #[command(after_help = "Example: free space, then disarm the alarm
   meshstore compaction 1000
   meshstore alarm disarm")]
-    Disarm {
-        #[command(flatten)]
-        flags: Flags,
-    },
+    Disarm,
 }
 
-impl EtcdCommand for Alarm {
-    fn flags(&self) -> &Flags {
-        let (Self::List { flags } | Self::Disarm { flags }) = self;
-        flags
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl Alarm {
+    pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         let client = context.client()?;
         let raised = client.alarms().await?;
-        if let Self::List { .. } = self {
+        if let Self::List = self {
             return context.print(&Response::Alarms(&raised));
         }
         let mut disarmed = AlarmsResponse { header: Header::default(), revision: None, alarms: Vec::new() };
@@ -58,16 +46,10 @@ impl EtcdCommand for Alarm {
 pub(crate) struct DefragArgs {
     #[command(flatten)]
     endpoints: Endpoints,
-    #[command(flatten)]
-    flags: Flags,
 }
 
-impl EtcdCommand for DefragArgs {
-    fn flags(&self) -> &Flags {
-        &self.flags
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl DefragArgs {
+    pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         let mut failed = false;
         for endpoint in self.endpoints.of(&context).await? {
             match defragment(&context, &endpoint).await {
@@ -94,16 +76,10 @@ pub(crate) struct MoveLeaderArgs {
     /// ID of the new leader in hexadecimal
     #[arg(value_parser = member_id)]
     target: u64,
-    #[command(flatten)]
-    flags: Flags,
 }
 
-impl EtcdCommand for MoveLeaderArgs {
-    fn flags(&self) -> &Flags {
-        &self.flags
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl MoveLeaderArgs {
+    pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         let context = context.reject_formats(&[Format::Fields])?;
         let (leader, client) = endpoint::leader(&context).await?;
         client.move_leader(self.target).await?;

@@ -1,8 +1,7 @@
 //! `member list`, `add`, `remove`, `update` and `promote`.
 
-use super::{Context, EtcdCommand};
+use super::Context;
 use crate::cli::{
-    connection::Flags,
     failure::Failure,
     output::{Format, Response},
 };
@@ -14,10 +13,7 @@ use std::io::{self, Write};
 pub(crate) enum Member {
     /// Lists all members
     #[command(after_help = "Example:\n  meshstore member list -w table")]
-    List {
-        #[command(flatten)]
-        flags: Flags,
-    },
+    List,
     /// Adds a member, and prints the environment variables to start it with
     #[command(after_help = "Example:\n  meshstore member add b --peer-urls https://10.0.0.2:2380 --learner")]
     Add {
@@ -29,8 +25,6 @@ pub(crate) enum Member {
         /// Add it as a learner, without a vote
         #[arg(long)]
         learner: bool,
-        #[command(flatten)]
-        flags: Flags,
     },
     /// Removes a member for good
     #[command(after_help = "Example:\n  meshstore member remove 8e9e05c52164694d")]
@@ -38,8 +32,6 @@ pub(crate) enum Member {
         /// Member ID in hexadecimal
         #[arg(value_parser = member_id)]
         id: u64,
-        #[command(flatten)]
-        flags: Flags,
     },
     /// Changes the peer URLs of a member
     #[command(after_help = "Example:\n  meshstore member update 8e9e05c52164694d --peer-urls https://10.0.0.9:2380")]
@@ -50,8 +42,6 @@ pub(crate) enum Member {
         /// URLs where the other members reach it
         #[arg(long, value_name = "URL,…", value_delimiter = ',', required = true)]
         peer_urls: Vec<String>,
-        #[command(flatten)]
-        flags: Flags,
     },
     /// Promotes a learner to a voting member
     #[command(after_help = "Example:\n  meshstore member promote 8e9e05c52164694d")]
@@ -59,8 +49,6 @@ pub(crate) enum Member {
         /// Member ID in hexadecimal
         #[arg(value_parser = member_id)]
         id: u64,
-        #[command(flatten)]
-        flags: Flags,
     },
 }
 
@@ -69,33 +57,23 @@ pub(crate) fn member_id(text: &str) -> Result<u64, String> {
     u64::from_str_radix(text, 16).map_err(|_| format!("{text:?} is not a member ID in hexadecimal"))
 }
 
-impl EtcdCommand for Member {
-    fn flags(&self) -> &Flags {
-        match self {
-            Self::List { flags }
-            | Self::Add { flags, .. }
-            | Self::Remove { flags, .. }
-            | Self::Update { flags, .. }
-            | Self::Promote { flags, .. } => flags,
-        }
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
-        if let Self::List { .. } = self {
+impl Member {
+    pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
+        if let Self::List = self {
             return context.print(&Response::Members(&context.client()?.member_list().await?));
         }
         let context = context.reject_formats(&[Format::Fields])?;
         let client = context.client()?;
         let (members, id, verb) = match self {
-            Self::List { .. } => return Ok(()),
-            Self::Add { name, peer_urls, learner, .. } => {
+            Self::List => return Ok(()),
+            Self::Add { name, peer_urls, learner } => {
                 let added = client.member_add(peer_urls, learner).await?;
                 context.print(&Response::MemberAdded(&added))?;
                 return if context.format() == Format::Simple { Ok(print_environment(&name, &added)?) } else { Ok(()) };
             }
-            Self::Remove { id, .. } => (client.member_remove(id).await?, id, "removed from"),
-            Self::Update { id, peer_urls, .. } => (client.member_update(id, peer_urls).await?, id, "updated in"),
-            Self::Promote { id, .. } => (client.member_promote(id).await?, id, "promoted in"),
+            Self::Remove { id } => (client.member_remove(id).await?, id, "removed from"),
+            Self::Update { id, peer_urls } => (client.member_update(id, peer_urls).await?, id, "updated in"),
+            Self::Promote { id } => (client.member_promote(id).await?, id, "promoted in"),
         };
         let line = format!("Member {id:16x} {verb} cluster {:16x}", members.header.cluster_id);
         context.print(&Response::MembersChanged(&members, line))

@@ -1,9 +1,9 @@
 //! `make-mirror`: copies keys to another cluster, and keeps the copy up to date.
 
-use super::{Context, EtcdCommand, key_range, keys::revision};
+use super::{Context, key_range, keys::revision};
 use crate::cli::{
     bool_flags,
-    connection::{self, Connection, Flags},
+    connection::{self, Connection},
     failure::{Exit, Failure},
     password::Secret,
     signals,
@@ -55,8 +55,6 @@ pub(crate) struct MirrorArgs {
     max_txn_ops: usize,
     #[command(flatten)]
     to: DestinationFlags,
-    #[command(flatten)]
-    flags: Flags,
 }
 
 /// Connection flags of the destination.
@@ -104,12 +102,8 @@ impl DestinationFlags {
     }
 }
 
-impl EtcdCommand for MirrorArgs {
-    fn flags(&self) -> &Flags {
-        &self.flags
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl MirrorArgs {
+    pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         let from = revision(self.rev)?;
         let destination = self.to.resolve(&self.destination, &context.connection).await?.client()?;
         let destination_prefix = match &self.dest_prefix {

@@ -1,7 +1,7 @@
 //! `role add`, `get`, `list`, `delete`, `grant-permission` and `revoke-permission`.
 
-use super::{Context, EtcdCommand, key_range};
-use crate::cli::{connection::Flags, failure::Failure, output::Response};
+use super::{Context, key_range};
+use crate::cli::{failure::Failure, output::Response};
 use bytes::Bytes;
 use client::{Permission, PermissionKind};
 use types::KeyRange;
@@ -14,30 +14,21 @@ pub(crate) enum Role {
     Add {
         /// Name of the role
         name: String,
-        #[command(flatten)]
-        flags: Flags,
     },
     /// Prints the permissions of a role
     #[command(after_help = "Example:\n  meshstore role get readers")]
     Get {
         /// Name of the role
         name: String,
-        #[command(flatten)]
-        flags: Flags,
     },
     /// Lists all roles
     #[command(after_help = "Example:\n  meshstore role list")]
-    List {
-        #[command(flatten)]
-        flags: Flags,
-    },
+    List,
     /// Deletes a role, and revokes it from all users
     #[command(after_help = "Example:\n  meshstore role delete readers")]
     Delete {
         /// Name of the role
         name: String,
-        #[command(flatten)]
-        flags: Flags,
     },
     /// Grants a role permission to read or write keys
     #[command(after_help = "Examples:
@@ -51,8 +42,6 @@ pub(crate) enum Role {
         kind: Kind,
         #[command(flatten)]
         keys: Keys,
-        #[command(flatten)]
-        flags: Flags,
     },
     /// Revokes a permission; the keys must be exactly those that were granted
     #[command(after_help = "Example:\n  meshstore role revoke-permission readers --prefix /config/")]
@@ -61,8 +50,6 @@ pub(crate) enum Role {
         role: String,
         #[command(flatten)]
         keys: Keys,
-        #[command(flatten)]
-        flags: Flags,
     },
 }
 
@@ -96,30 +83,19 @@ impl Keys {
     }
 }
 
-impl EtcdCommand for Role {
-    fn flags(&self) -> &Flags {
-        match self {
-            Self::Add { flags, .. }
-            | Self::Get { flags, .. }
-            | Self::List { flags }
-            | Self::Delete { flags, .. }
-            | Self::GrantPermission { flags, .. }
-            | Self::RevokePermission { flags, .. } => flags,
-        }
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl Role {
+    pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         let client = context.client()?;
         let (by, line) = match self {
-            Self::Get { name, .. } => return context.print(&Response::Role(&client.role_get(&name).await?, &name)),
-            Self::List { .. } => return context.print(&Response::Roles(&client.role_list().await?)),
-            Self::Add { name, .. } => (client.role_add(&name).await?, format!("Role {name} created")),
-            Self::Delete { name, .. } => (client.role_delete(&name).await?, format!("Role {name} deleted")),
-            Self::GrantPermission { role, kind, keys, .. } => {
+            Self::Get { name } => return context.print(&Response::Role(&client.role_get(&name).await?, &name)),
+            Self::List => return context.print(&Response::Roles(&client.role_list().await?)),
+            Self::Add { name } => (client.role_add(&name).await?, format!("Role {name} created")),
+            Self::Delete { name } => (client.role_delete(&name).await?, format!("Role {name} deleted")),
+            Self::GrantPermission { role, kind, keys } => {
                 let permission = Permission { kind: kind.into(), range: keys.range()? };
                 (client.role_grant_permission(&role, permission).await?, format!("Role {role} updated"))
             }
-            Self::RevokePermission { role, keys, .. } => {
+            Self::RevokePermission { role, keys } => {
                 let range = keys.range()?;
                 let by = client.role_revoke_permission(&role, &range).await?;
                 (by, format!("Permission of {} is revoked from role {role}", describe(&range)))

@@ -10,27 +10,28 @@ use std::path::Path;
 
 use ::server::SnapshotError;
 
-use super::run_command;
+use super::Context;
 use crate::cli::{connection::Flags, failure::Failure};
 
 /// The commands of `snapshot`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Snapshot {
+    #[command(args = Flags::global())]
     Save(save::SaveArgs),
     Status(status::Args),
     #[command(visible_alias = "import")]
     Restore(restore::Args),
+    #[command(args = Flags::global())]
     Export(export::Args),
 }
 
 impl Snapshot {
-    /// `outer`: the flags given before the command's name.
-    pub(crate) async fn run(self, outer: Flags) -> Result<(), Failure> {
+    pub(crate) async fn run(self, flags: &Flags) -> Result<(), Failure> {
         match self {
-            Self::Save(arguments) => run_command(arguments, outer).await,
-            Self::Status(arguments) => arguments.run(&outer).await,
+            Self::Save(arguments) => arguments.run(Context::new(flags).await?).await,
+            Self::Status(arguments) => arguments.run().await,
             Self::Restore(arguments) => Box::pin(arguments.run()).await,
-            Self::Export(arguments) => arguments.run(outer).await,
+            Self::Export(arguments) => arguments.run(flags).await,
         }
     }
 }

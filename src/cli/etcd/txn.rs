@@ -3,12 +3,11 @@
 //! The input has three blocks: comparisons, requests if all of them are true, and requests if not. An empty line ends each.
 
 use super::{
-    Context, EtcdCommand,
+    Context,
     keys::{DelRequest, GetRequest, PutRequest},
     tokenizer::{self, Tokenizer},
 };
 use crate::cli::{
-    connection::Flags,
     failure::{Exit, Failure},
     output::Response,
 };
@@ -39,16 +38,10 @@ pub(crate) struct TxnArgs {
     /// Print a prompt for each block
     #[arg(short, long)]
     interactive: bool,
-    #[command(flatten)]
-    flags: Flags,
 }
 
-impl EtcdCommand for TxnArgs {
-    fn flags(&self) -> &Flags {
-        &self.flags
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl TxnArgs {
+    pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         let mut prompts = std::io::stdout();
         let ask = |block: &str| if self.interactive { writeln!(prompts, "{block}") } else { Ok(()) };
         let txn = read(&mut std::io::stdin().lock(), ask)?;

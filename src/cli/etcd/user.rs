@@ -1,9 +1,8 @@
 //! `user add`, `get`, `list`, `delete`, `passwd`, `grant-role` and `revoke-role`.
 
-use super::{Context, EtcdCommand};
+use super::Context;
 use crate::cli::{
     bool_flags,
-    connection::Flags,
     failure::Failure,
     output::{Format, Response},
     password::{self, Secret},
@@ -28,22 +27,15 @@ pub(crate) enum User {
         /// Print the permissions of the roles, too
         #[arg(long)]
         detail: bool,
-        #[command(flatten)]
-        flags: Flags,
     },
     /// Lists all users
     #[command(after_help = "Example:\n  meshstore user list")]
-    List {
-        #[command(flatten)]
-        flags: Flags,
-    },
+    List,
     /// Deletes a user
     #[command(after_help = "Example:\n  meshstore user delete ann")]
     Delete {
         /// Name of the user
         name: String,
-        #[command(flatten)]
-        flags: Flags,
     },
     /// Changes a user's password
     #[command(
@@ -54,8 +46,6 @@ pub(crate) enum User {
         name: String,
         #[command(flatten)]
         prompt: PasswordPrompt,
-        #[command(flatten)]
-        flags: Flags,
     },
     /// Grants a role to a user
     #[command(after_help = "Example:\n  meshstore user grant-role ann readers")]
@@ -65,8 +55,6 @@ pub(crate) enum User {
         user: String,
         /// Name of the role
         role: String,
-        #[command(flatten)]
-        flags: Flags,
     },
     /// Revokes a role from a user
     #[command(after_help = "Example:\n  meshstore user revoke-role ann readers")]
@@ -76,8 +64,6 @@ pub(crate) enum User {
         user: String,
         /// Name of the role
         role: String,
-        #[command(flatten)]
-        flags: Flags,
     },
 }
 
@@ -94,8 +80,6 @@ pub(crate) struct AddArgs {
     no_password: bool,
     #[command(flatten)]
     prompt: PasswordPrompt,
-    #[command(flatten)]
-    flags: Flags,
 }
 
 /// How to get a password.
@@ -113,35 +97,23 @@ impl PasswordPrompt {
     }
 }
 
-impl EtcdCommand for User {
-    fn flags(&self) -> &Flags {
-        match self {
-            Self::Add(AddArgs { flags, .. })
-            | Self::Get { flags, .. }
-            | Self::List { flags }
-            | Self::Delete { flags, .. }
-            | Self::Passwd { flags, .. }
-            | Self::GrantRole { flags, .. }
-            | Self::RevokeRole { flags, .. } => flags,
-        }
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl User {
+    pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         let client = context.client()?;
         let (by, line) = match self {
             Self::Add(arguments) => return arguments.run(&context).await,
-            Self::Get { name, detail: true, .. } => return detail(&context, &name).await,
+            Self::Get { name, detail: true } => return detail(&context, &name).await,
             Self::Get { name, .. } => return context.print(&Response::User(&client.user_get(&name).await?, &name)),
-            Self::List { .. } => return context.print(&Response::Users(&client.user_list().await?)),
-            Self::Delete { name, .. } => (client.user_delete(&name).await?, format!("User {name} deleted")),
-            Self::Passwd { name, prompt, .. } => {
+            Self::List => return context.print(&Response::Users(&client.user_list().await?)),
+            Self::Delete { name } => (client.user_delete(&name).await?, format!("User {name} deleted")),
+            Self::Passwd { name, prompt } => {
                 let password = prompt.password(&name).await?;
                 (client.user_change_password(&name, &password).await?, "Password updated".to_owned())
             }
-            Self::GrantRole { user, role, .. } => {
+            Self::GrantRole { user, role } => {
                 (client.user_grant_role(&user, &role).await?, format!("Role {role} is granted to user {user}"))
             }
-            Self::RevokeRole { user, role, .. } => {
+            Self::RevokeRole { user, role } => {
                 (client.user_revoke_role(&user, &role).await?, format!("Role {role} is revoked from user {user}"))
             }
         };

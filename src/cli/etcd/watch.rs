@@ -2,9 +2,8 @@
 
 mod interactive;
 
-use super::{Context, EtcdCommand, exec, key_range, keys::revision};
+use super::{Context, exec, key_range, keys::revision};
 use crate::cli::{
-    connection::Flags,
     failure::{Exit, Failure},
     output::{Response, quoted},
 };
@@ -35,8 +34,6 @@ pub(crate) struct WatchArgs {
     /// Read 'watch' and 'progress' commands from standard input
     #[arg(short, long)]
     interactive: bool,
-    #[command(flatten)]
-    flags: Flags,
 }
 
 /// Arguments of a watch, also on a line of interactive input.
@@ -146,12 +143,8 @@ fn variables(batch: &WatchBatch, event: &Event) -> [(&'static str, String); 4] {
     ]
 }
 
-impl EtcdCommand for WatchArgs {
-    fn flags(&self) -> &Flags {
-        &self.flags
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl WatchArgs {
+    pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         if self.interactive {
             return interactive::run(&context).await;
         }

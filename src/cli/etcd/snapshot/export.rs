@@ -1,7 +1,7 @@
 //! `snapshot export`: writes a snapshot of a server or a data directory for etcd.
 
 use super::{save::SaveArgs, snapshot_failure};
-use crate::cli::{connection::Flags, etcd::run_command, failure::Failure};
+use crate::cli::{connection::Flags, etcd::Context, failure::Failure};
 use std::{
     io::{self, Write},
     path::PathBuf,
@@ -17,15 +17,12 @@ pub(crate) struct Args {
     /// Data directory of a stopped server, instead of a running server
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    #[command(flatten)]
-    flags: Flags,
 }
 
 impl Args {
-    /// `outer`: the flags given before the command's name.
-    pub(super) async fn run(self, outer: Flags) -> Result<(), Failure> {
+    pub(super) async fn run(self, flags: &Flags) -> Result<(), Failure> {
         let Some(data_dir) = self.data_dir else {
-            return run_command(SaveArgs { file: self.file, flags: self.flags }, outer).await;
+            return SaveArgs { file: self.file }.run(Context::new(flags).await?).await;
         };
         let exported = ::server::export_snapshot(&data_dir, self.file.clone()).await;
         exported.map_err(|error| snapshot_failure(&self.file, error))?;

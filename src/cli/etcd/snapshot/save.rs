@@ -2,8 +2,7 @@
 
 use super::progress_bar::ProgressBar;
 use crate::cli::{
-    connection::Flags,
-    etcd::{Context, EtcdCommand},
+    etcd::{Context},
     failure::{Exit, Failure},
 };
 use std::{
@@ -20,16 +19,10 @@ use std::{
 pub(crate) struct SaveArgs {
     /// File to write; it is named FILE.part until it is complete
     pub(super) file: PathBuf,
-    #[command(flatten)]
-    pub(super) flags: Flags,
 }
 
-impl EtcdCommand for SaveArgs {
-    fn flags(&self) -> &Flags {
-        &self.flags
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl SaveArgs {
+    pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         if context.connection.endpoints.len() != 1 {
             let failure = Failure::bad_args("snapshot must be requested to one selected node, not multiple");
             return Err(failure.hint("give a single address by --endpoints"));

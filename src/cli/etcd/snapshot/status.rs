@@ -2,7 +2,6 @@
 
 use super::snapshot_failure;
 use crate::cli::{
-    connection::Flags,
     failure::{Exit, Failure},
     output::{Format, size, table},
 };
@@ -22,16 +21,16 @@ pub(crate) struct Args {
     /// Snapshot file of meshstore or etcd
     file: PathBuf,
     /// Output format [env: `ETCDCTL_WRITE_OUT`] [default: simple]
-    #[arg(short = 'w', long, visible_short_alias = 'o', visible_alias = "output", value_enum)]
+    #[arg(short = 'w', long, visible_short_alias = 'o', visible_alias = "output", value_enum, global = true)]
     write_out: Option<Format>,
 }
 
 impl Args {
-    pub(super) async fn run(self, outer: &Flags) -> Result<(), Failure> {
+    pub(super) async fn run(self) -> Result<(), Failure> {
         let named = std::env::var("ETCDCTL_WRITE_OUT").ok().filter(|name| !name.is_empty());
         let named = named.map(|name| Format::named(&name)).transpose();
         let named = named.map_err(|error| Failure::bad_args(format!("ETCDCTL_WRITE_OUT: {error}")))?;
-        let format = self.write_out.or(outer.write_out).or(named).unwrap_or_default();
+        let format = self.write_out.or(named).unwrap_or_default();
         let reading = tokio::task::spawn_blocking(move || {
             server::snapshot_status(&self.file).map_err(|error| snapshot_failure(&self.file, error))
         });
