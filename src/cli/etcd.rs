@@ -19,6 +19,7 @@ mod lock;
 mod maintenance;
 mod member;
 mod mirror;
+mod progress_bar;
 mod role;
 mod snapshot;
 mod tokenizer;
@@ -78,8 +79,6 @@ pub(crate) enum Command {
     Check(check::Check),
 }
 
-
-
 /// Where the store is, and how to print responses.
 #[derive(Clone)]
 pub(crate) struct Context {
@@ -125,32 +124,31 @@ pub(crate) fn with_connection_flags(command: clap::Command) -> clap::Command {
 
 impl Command {
     pub(crate) async fn run(self, flags: &Flags) -> Result<(), Failure> {
- let context = Context::new(flags);
- match self {
-Self::Get(command) => command.run(context.await?).await,
-Self::Put(command) => command.run(context.await?).await,
-Self::Del(command) => command.run(context.await?).await,
-Self::Watch(command) => command.run(context.await?).await,
-Self::Txn(command) => command.run(context.await?).await,
-Self::Compaction(command) => command.run(context.await?).await,
-Self::Lease(command) => command.run(context.await?).await,
-Self::Lock(command) => command.run(context.await?).await,
-Self::Elect(command) => command.run(context.await?).await,
-Self::Member(command) => command.run(context.await?).await,
-Self::Endpoint(command) => command.run(context.await?).await,
-Self::Alarm(command) => command.run(context.await?).await,
-Self::Defrag(command) => command.run(context.await?).await,
-Self::MoveLeader(command) => command.run(context.await?).await,
-Self::Snapshot(command) => Box::pin(command.run(flags)).await,
-Self::MakeMirror(command) => command.run(context.await?).await,
-Self::Auth(command) => command.run(context.await?).await,
-Self::User(command) => command.run(context.await?).await,
-Self::Role(command) => command.run(context.await?).await,
-Self::Check(command) => command.run(context.await?).await,
+        let context = Context::new(flags);
+        match self {
+            Self::Get(command) => command.run(context.await?).await,
+            Self::Put(command) => command.run(context.await?).await,
+            Self::Del(command) => command.run(context.await?).await,
+            Self::Watch(command) => command.run(context.await?).await,
+            Self::Txn(command) => command.run(context.await?).await,
+            Self::Compaction(command) => command.run(context.await?).await,
+            Self::Lease(command) => command.run(context.await?).await,
+            Self::Lock(command) => command.run(context.await?).await,
+            Self::Elect(command) => command.run(context.await?).await,
+            Self::Member(command) => command.run(context.await?).await,
+            Self::Endpoint(command) => command.run(context.await?).await,
+            Self::Alarm(command) => command.run(context.await?).await,
+            Self::Defrag(command) => command.run(context.await?).await,
+            Self::MoveLeader(command) => command.run(context.await?).await,
+            Self::Snapshot(command) => Box::pin(command.run(flags)).await,
+            Self::MakeMirror(command) => command.run(context.await?).await,
+            Self::Auth(command) => command.run(context.await?).await,
+            Self::User(command) => command.run(context.await?).await,
+            Self::Role(command) => command.run(context.await?).await,
+            Self::Check(command) => command.run(context.await?).await,
+        }
+    }
 }
-}
-}
-
 
 /// Parses a lease ID, which etcd prints in hexadecimal.
 fn lease_id(text: &str) -> Result<LeaseId, String> {

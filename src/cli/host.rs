@@ -62,7 +62,7 @@ pub(crate) struct InviteArgs {
 pub(crate) struct JoinArgs {
     /// The invitation; other users of this machine can see it on the command line, but not in the environment
     #[arg(env = "MESHSTORE_INVITATION", hide_env_values = true)]
-    invitation: super::cluster::Secret,
+    invitation: super::password::Secret,
     #[command(flatten)]
     dir: HostDir,
 }

@@ -11,7 +11,7 @@ use std::{
 };
 use tokio::sync::oneshot;
 
-/// A flag with a password, which is never printed.
+/// An argument with a password or a token, which is never printed.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Secret(pub(crate) String);
 

@@ -14,6 +14,7 @@ use super::member_name;
 use crate::cli::{
     failure::{Exit, Failure},
     logging::Logging,
+    password::Secret,
 };
 
 /// The default peer port.
@@ -47,24 +48,6 @@ pub(crate) struct JoinArgs {
     initial_advertise_peer_urls: Option<Vec<String>>,
     #[command(flatten)]
     logging: Logging,
-}
-
-/// A secret argument, never printed.
-#[derive(Clone)]
-pub(crate) struct Secret(pub(crate) String);
-
-impl std::str::FromStr for Secret {
-    type Err = std::convert::Infallible;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        Ok(Self(text.to_owned()))
-    }
-}
-
-impl std::fmt::Debug for Secret {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("[redacted]")
-    }
 }
 
 fn authority(text: &str) -> Result<AuthorityHash, String> {

@@ -3,12 +3,9 @@
 mod datascale;
 mod load;
 mod perf;
-mod progress;
 
 use super::{Context, maintenance};
-use crate::cli::{
-    failure::{Exit, Failure},
-};
+use crate::cli::failure::{Exit, Failure};
 use client::{Client, Delete, Get};
 use std::io::{self, Write};
 use types::Revision;

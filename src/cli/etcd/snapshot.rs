@@ -1,7 +1,6 @@
 //! `snapshot save`, `status`, `restore` and `export`. The files are compatible with etcd in both directions.
 
 mod export;
-mod progress_bar;
 mod restore;
 mod save;
 mod status;

@@ -1,6 +1,7 @@
 //! Format json. As in etcdctl, some objects omit zero values and others do not.
 
 use super::{EndpointHash, EndpointHealth, EndpointStatus, Response};
+use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use client::{
     AlarmsResponse, DeleteResponse, Event, GetResponse, Header, KeyValue, MemberInfo, MemberListResponse,
@@ -262,14 +263,5 @@ fn health(health: &EndpointHealth) -> Value {
 
 /// Standard base64 with padding.
 fn base64(bytes: &Bytes) -> String {
-    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let encode = |chunk: &[u8]| -> [char; 4] {
-        let byte = |index: usize| u32::from(chunk.get(index).copied().unwrap_or(0));
-        let bits = byte(0) << 16 | byte(1) << 8 | byte(2);
-        std::array::from_fn(|index| {
-            let sextet = bits >> (18 - 6 * index) & 0x3f;
-            if index <= chunk.len() { char::from(ALPHABET[sextet as usize]) } else { '=' }
-        })
-    };
-    bytes.chunks(3).flat_map(encode).collect()
+    STANDARD.encode(bytes)
 }

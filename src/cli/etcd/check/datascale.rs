@@ -3,11 +3,10 @@
 use super::{
     Common, Load, clean_up, clients,
     load::{self, Pacer, Shape},
-    progress::Progress,
     require_no_keys,
 };
 use crate::cli::{
-    etcd::Context,
+    etcd::{Context, progress_bar::ProgressBar},
     failure::{Exit, Failure},
 };
 use std::{
@@ -58,16 +57,14 @@ pub(super) async fn run(context: &Context, common: &Common, prefix: &str) -> Res
 
 /// Starts `count` writes as fast as the clients make them. Ctrl-C ends it.
 async fn write_all(count: usize, pacer: &Pacer) {
-    let mut progress = Progress::new(count as u64);
+    let mut progress = ProgressBar::new(count as u64);
     let writing = async {
         let (mut ticks, mut left) = (interval(TICK), count);
         while pacer.done() < count as u64 {
             ticks.tick().await;
             left -= pacer.start(left);
-            // The test goes on if standard error is closed.
-            let _ = progress.show(pacer.done());
+            progress.show("writing", pacer.done());
         }
-        let _ = progress.end();
     };
     tokio::select! {
         () = writing => {}

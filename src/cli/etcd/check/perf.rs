@@ -3,11 +3,10 @@
 use super::{
     Common, Load, clean_up, clients,
     load::{self, Outcome, Pacer, Shape},
-    progress::Progress,
     require_no_keys,
 };
 use crate::cli::{
-    etcd::Context,
+    etcd::{Context, progress_bar::ProgressBar},
     failure::{Exit, Failure},
 };
 use std::{
@@ -62,7 +61,7 @@ pub(super) async fn run(context: &Context, common: &Common, prefix: &str) -> Res
 
 /// Starts `rate` writes per second until the time is up.
 async fn write_at_rate(rate: u32, pacer: &Pacer) {
-    let mut progress = Progress::new(TEST.as_secs());
+    let mut progress = ProgressBar::new(TEST.as_secs());
     let (started, mut ticks, mut wanted) = (Instant::now(), interval(TICK), 0_u64);
     while started.elapsed() < TEST {
         ticks.tick().await;
@@ -70,11 +69,8 @@ async fn write_at_rate(rate: u32, pacer: &Pacer) {
         let due = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX).saturating_mul(rate.into()) / 1000;
         pacer.start(usize::try_from(due - wanted).unwrap_or(usize::MAX));
         wanted = due;
-        // The test goes on if standard error is closed.
-        let _ = progress.show(elapsed.as_secs());
+        progress.show("writing", elapsed.as_secs());
     }
-    let _ = progress.show(TEST.as_secs());
-    let _ = progress.end();
 }
 
 /// Prints the results like etcdctl, and fails if the cluster was too slow.

@@ -1,7 +1,7 @@
 //! `snapshot restore`, also called `snapshot import`: creates a data directory from a file.
 
-use super::{progress_bar::ProgressBar, snapshot_failure};
-use crate::cli::failure::Failure;
+use super::snapshot_failure;
+use crate::cli::{etcd::progress_bar::ProgressBar, failure::Failure};
 use ca::OpenSecrets;
 use server::{RestoreOptions, RestoreProgress, RestoreSummary};
 use std::{

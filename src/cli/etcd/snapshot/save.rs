@@ -1,8 +1,7 @@
 //! `snapshot save`: saves a snapshot of a member to a file.
 
-use super::progress_bar::ProgressBar;
 use crate::cli::{
-    etcd::{Context},
+    etcd::{Context, progress_bar::ProgressBar},
     failure::{Exit, Failure},
 };
 use std::{
