@@ -5,6 +5,29 @@ use bytes::Bytes;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use types::KeyRange;
 
+/// The arguments that select keys.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Keys {
+    /// The key, or the first key of a range
+    #[arg(value_parser = bytes())]
+    key: Bytes,
+    /// End of the range, exclusive
+    #[arg(value_parser = bytes())]
+    pub range_end: Option<Bytes>,
+    /// All keys with prefix KEY
+    #[arg(long)]
+    prefix: bool,
+    /// KEY and all greater keys
+    #[arg(long)]
+    from_key: bool,
+}
+
+impl Keys {
+    pub(crate) fn range(&self) -> Result<KeyRange, Failure> {
+        parse(&self.key, self.range_end.as_ref(), self.prefix, self.from_key)
+    }
+}
+
 /// Parses a key or a value, which need not be UTF-8.
 pub(crate) fn bytes() -> impl TypedValueParser<Value = Bytes> {
     OsStringValueParser::new().map(|argument| Bytes::from(argument.into_encoded_bytes()))

@@ -1,6 +1,10 @@
 //! `get`, `put`, `del` and `compaction`.
 
-use super::{Context, key_range, lease_id};
+use super::{
+    Context,
+    key_range::{self, Keys},
+    lease_id,
+};
 use crate::cli::{
     failure::Failure,
     output::{Format, Response, Shown},
@@ -27,20 +31,9 @@ pub(crate) struct GetArgs {
 
 /// Arguments of a get, also in a transaction.
 #[derive(Debug, clap::Args)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a flag of etcdctl's")]
 pub(crate) struct GetRequest {
-    /// The key, or the first key of a range
-    #[arg(value_parser = key_range::bytes())]
-    key: Bytes,
-    /// End of the range, exclusive
-    #[arg(value_parser = key_range::bytes())]
-    range_end: Option<Bytes>,
-    /// All keys with prefix KEY
-    #[arg(long)]
-    prefix: bool,
-    /// KEY and all greater keys
-    #[arg(long)]
-    from_key: bool,
+    #[command(flatten)]
+    keys: Keys,
     /// Most keys to get; 0 for all
     #[arg(long, value_name = "COUNT", default_value_t = 0, allow_negative_numbers = true)]
     limit: i64,
@@ -124,7 +117,7 @@ impl GetRequest {
             (None, None) => None,
             (by, order) => Some((by.unwrap_or(SortBy::Key), order.unwrap_or(SortOrder::Ascending))),
         };
-        let range = key_range::parse(&self.key, self.range_end.as_ref(), self.prefix, self.from_key)?;
+        let range = self.keys.range()?;
         Ok(Get {
             limit: (self.limit > 0).then(|| u32::try_from(self.limit).unwrap_or(u32::MAX)),
             // As in etcd, a negative revision is the latest one.
@@ -257,20 +250,9 @@ pub(crate) struct DelArgs {
 
 /// Arguments of a delete, also in a transaction.
 #[derive(Debug, clap::Args)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a flag of etcdctl's")]
 pub(crate) struct DelRequest {
-    /// The key, or the first key of a range
-    #[arg(value_parser = key_range::bytes())]
-    key: Bytes,
-    /// End of the range, exclusive
-    #[arg(value_parser = key_range::bytes())]
-    range_end: Option<Bytes>,
-    /// All keys with prefix KEY
-    #[arg(long)]
-    prefix: bool,
-    /// KEY and all greater keys
-    #[arg(long)]
-    from_key: bool,
+    #[command(flatten)]
+    keys: Keys,
     /// Require a range end
     #[arg(long)]
     range: bool,
@@ -281,10 +263,10 @@ pub(crate) struct DelRequest {
 
 impl DelRequest {
     pub(crate) fn read(&self) -> Result<Delete, Failure> {
-        if self.range && self.range_end.is_none() {
+        if self.range && self.keys.range_end.is_none() {
             return Err(Failure::bad_args("`--range` needs a range end after the key"));
         }
-        let range = key_range::parse(&self.key, self.range_end.as_ref(), self.prefix, self.from_key)?;
+        let range = self.keys.range()?;
         Ok(Delete { range, prev_kv: self.prev_kv })
     }
 }

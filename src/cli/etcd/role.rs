@@ -1,8 +1,7 @@
 //! `role add`, `get`, `list`, `delete`, `grant-permission` and `revoke-permission`.
 
-use super::{Context, key_range};
+use super::{Context, key_range::Keys};
 use crate::cli::{failure::Failure, output::Response};
-use bytes::Bytes;
 use client::{Permission, PermissionKind};
 use types::KeyRange;
 
@@ -58,29 +57,6 @@ pub(crate) enum Kind {
     Read,
     Write,
     Readwrite,
-}
-
-/// The keys of a permission.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Keys {
-    /// The key, or the first key of a range
-    #[arg(value_parser = key_range::bytes())]
-    key: Bytes,
-    /// End of the range, exclusive
-    #[arg(value_parser = key_range::bytes())]
-    range_end: Option<Bytes>,
-    /// All keys with prefix KEY
-    #[arg(long)]
-    prefix: bool,
-    /// KEY and all greater keys
-    #[arg(long)]
-    from_key: bool,
-}
-
-impl Keys {
-    fn range(&self) -> Result<KeyRange, Failure> {
-        key_range::parse(&self.key, self.range_end.as_ref(), self.prefix, self.from_key)
-    }
 }
 
 impl Role {
