@@ -125,7 +125,8 @@ impl Observer {
                 let leader = Observed::Leader { key: kv.key.clone(), next: kv.mod_revision.next() };
                 return Ok((found, leader));
             }
-            self.wait_for_candidate(found.revision.next()).await?;
+            let candidates = KeyRange::prefix(self.prefix.clone());
+            self.client.wait_for(candidates, found.revision.next(), Event::is_create).await?;
             observed = Observed::NoLeader;
         }
     }
@@ -134,18 +135,6 @@ impl Observer {
     async fn leader(&self) -> Result<GetResponse, ClientError> {
         let sort = Some((SortBy::CreateRevision, SortOrder::Ascending));
         self.client.get(Get { limit: Some(1), sort, ..Get::prefix(self.prefix.clone()) }).await
-    }
-
-    /// Waits until a candidate enters the election.
-    async fn wait_for_candidate(&self, from: Revision) -> Result<(), ClientError> {
-        let options = WatchOptions { start: Some(from), ..WatchOptions::default() };
-        let mut watch = self.client.watch(KeyRange::prefix(self.prefix.clone()), options).await?;
-        while let Some(batch) = watch.next().await {
-            if batch?.events.iter().any(Event::is_create) {
-                return Ok(());
-            }
-        }
-        Err(ClientError::Protocol("a watch ended without a reason"))
     }
 
     /// Waits for the leader's next proposal. `None` if its leadership ended.

@@ -21,29 +21,16 @@ use types::{LeaseId, Revision};
 /// etcd's error for an unknown lease.
 const NOT_FOUND: &str = "etcdserver: requested lease not found";
 
-/// A new lease.
+/// A lease that was granted or renewed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct GrantResponse {
+pub struct LeaseResponse {
     /// The responding member.
     pub header: Header,
     /// The store's revision.
     pub revision: Revision,
     /// The lease.
     pub id: LeaseId,
-    /// Its time to live, which may be longer than requested.
-    pub ttl: Duration,
-}
-
-/// A renewed lease.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KeepAliveResponse {
-    /// The responding member.
-    pub header: Header,
-    /// The store's revision.
-    pub revision: Revision,
-    /// The lease.
-    pub id: LeaseId,
-    /// Its time to live from now on.
+    /// Its time to live from now on, which may be longer than requested.
     pub ttl: Duration,
 }
 
@@ -94,12 +81,12 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Refused`] if the id is taken or the TTL is too long.
-    pub async fn lease_grant(&self, ttl: Duration, id: Option<LeaseId>) -> Result<GrantResponse, ClientError> {
+    pub async fn lease_grant(&self, ttl: Duration, id: Option<LeaseId>) -> Result<LeaseResponse, ClientError> {
         let ttl = i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX);
         let request = pb::LeaseGrantRequest { ttl, id: id.map_or(0, LeaseId::get) };
         let response = rpc!(self, Retry::IfUnsent, LeaseClient::lease_grant(request))?;
         let (header, revision) = Header::with_revision(response.header, None)?;
-        Ok(GrantResponse { header, revision, id: lease_id(response.id)?, ttl: seconds(response.ttl) })
+        Ok(LeaseResponse { header, revision, id: lease_id(response.id)?, ttl: seconds(response.ttl) })
     }
 
     /// Revokes a lease and deletes its keys in one revision. Returns the store's revision. Source: etcd v3
@@ -117,13 +104,13 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Refused`] with `NotFound` if there is no such lease.
-    pub async fn lease_keep_alive_once(&self, id: LeaseId) -> Result<KeepAliveResponse, ClientError> {
+    pub async fn lease_keep_alive_once(&self, id: LeaseId) -> Result<LeaseResponse, ClientError> {
         let response = self.transport.call(Retry::Always, |link| renew(link, id)).await?;
         let (header, revision) = Header::with_revision(response.header, None)?;
         if response.ttl <= 0 {
             return Err(ClientError::Refused { code: Code::NotFound, text: NOT_FOUND.to_owned() });
         }
-        Ok(KeepAliveResponse { header, revision, id: lease_id(response.id)?, ttl: seconds(response.ttl) })
+        Ok(LeaseResponse { header, revision, id: lease_id(response.id)?, ttl: seconds(response.ttl) })
     }
 
     /// Renews a lease in the background until the returned keeper is dropped.
@@ -192,7 +179,7 @@ pub enum LeaseLost {
 
 #[derive(Clone, Debug)]
 enum State {
-    Held(KeepAliveResponse),
+    Held(LeaseResponse),
     Lost(LeaseLost),
 }
 
@@ -223,7 +210,7 @@ impl LeaseKeeper {
     ///
     /// # Errors
     /// Why the lease is lost.
-    pub async fn renewed(&mut self) -> Result<KeepAliveResponse, LeaseLost> {
+    pub async fn renewed(&mut self) -> Result<LeaseResponse, LeaseLost> {
         if let State::Lost(lost) = &*self.state.borrow() {
             return Err(lost.clone());
         }
@@ -255,11 +242,7 @@ async fn keep(client: Client, id: LeaseId, sent: Instant, ttl: Duration, state: 
 }
 
 /// Returns the renewal, and the time when it was sent.
-async fn renew_within(
-    client: &Client,
-    id: LeaseId,
-    deadline: Instant,
-) -> Result<(Instant, KeepAliveResponse), LeaseLost> {
+async fn renew_within(client: &Client, id: LeaseId, deadline: Instant) -> Result<(Instant, LeaseResponse), LeaseLost> {
     let mut backoff = RETRY;
     let mut last = ClientError::Unavailable { text: "no response".to_owned() };
     loop {

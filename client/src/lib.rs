@@ -58,7 +58,7 @@ pub use error::ClientError;
 pub use kv::{
     CompactResponse, Delete, DeleteResponse, Get, GetResponse, Header, KeyValue, Put, PutResponse, SortBy, SortOrder,
 };
-pub use lease::{GrantResponse, KeepAliveResponse, LeaseKeeper, LeaseLost, LeasesResponse, TimeToLiveResponse};
+pub use lease::{LeaseKeeper, LeaseLost, LeaseResponse, LeasesResponse, TimeToLiveResponse};
 pub use lock::Lock;
 pub use login::{Password, User};
 pub use maintenance::{Alarm, AlarmKind, AlarmsResponse, HashKvResponse, StatusResponse};

@@ -125,10 +125,20 @@ impl Session {
 impl Client {
     /// Waits until a key is deleted, at revision `from` or later.
     pub(crate) async fn deleted(&self, key: Bytes, from: Revision) -> Result<(), ClientError> {
+        self.wait_for(KeyRange::One(key), from, |event| matches!(event, Event::Delete { .. })).await
+    }
+
+    /// Waits for an event of these keys that is `awaited`, at revision `from` or later.
+    pub(crate) async fn wait_for(
+        &self,
+        keys: KeyRange,
+        from: Revision,
+        awaited: fn(&Event) -> bool,
+    ) -> Result<(), ClientError> {
         let options = WatchOptions { start: Some(from), ..WatchOptions::default() };
-        let mut watch = self.watch(KeyRange::One(key), options).await?;
+        let mut watch = self.watch(keys, options).await?;
         while let Some(batch) = watch.next().await {
-            if batch?.events.iter().any(|event| matches!(event, Event::Delete { .. })) {
+            if batch?.events.iter().any(awaited) {
                 return Ok(());
             }
         }

@@ -9,9 +9,9 @@ pub(crate) mod table;
 use super::failure::{Exit, Failure};
 use bytes::Bytes;
 use client::{
-    AlarmKind, AlarmsResponse, AuthStatusResponse, DeleteResponse, GetResponse, GrantResponse, HashKvResponse, Header,
-    KeepAliveResponse, LeasesResponse, MemberAddResponse, MemberListResponse, NamesResponse, PutResponse,
-    RoleGetResponse, StatusResponse, TimeToLiveResponse, TxnResponse, WatchBatch,
+    AlarmKind, AlarmsResponse, AuthStatusResponse, DeleteResponse, GetResponse, HashKvResponse, Header, LeaseResponse,
+    LeasesResponse, MemberAddResponse, MemberListResponse, NamesResponse, PutResponse, RoleGetResponse, StatusResponse,
+    TimeToLiveResponse, TxnResponse, WatchBatch,
 };
 use std::{io, time::Duration};
 use types::Revision;
@@ -88,8 +88,8 @@ pub(crate) enum Response<'a> {
     Delete(&'a DeleteResponse),
     Txn(&'a TxnResponse),
     Watch(&'a WatchBatch),
-    Grant(&'a GrantResponse),
-    KeepAlive(&'a KeepAliveResponse),
+    Grant(&'a LeaseResponse),
+    KeepAlive(&'a LeaseResponse),
     TimeToLive(&'a TimeToLiveResponse, bool),
     Leases(&'a LeasesResponse),
     Members(&'a MemberListResponse),

@@ -105,8 +105,8 @@ fn events_are_printed_as_etcdctl_prints_them() {
 fn leases_are_printed_as_etcdctl_prints_them() {
     let id = LeaseId::new(0x390d_a205_3f7f_671e).unwrap();
     let ttl = Duration::from_secs(100);
-    let grant = GrantResponse { header: HEADER, revision: revision(9), id, ttl };
-    let kept = KeepAliveResponse { header: HEADER, revision: revision(9), id, ttl };
+    let grant = LeaseResponse { header: HEADER, revision: revision(9), id, ttl };
+    let kept = LeaseResponse { header: HEADER, revision: revision(9), id, ttl };
     let alive = TimeToLiveResponse {
         header: HEADER,
         revision: revision(9),
