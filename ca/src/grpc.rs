@@ -119,11 +119,7 @@ impl CertificateAuthority for AuthorityService {
         let CreateJoinTokenRequest { namespace, service_account, ttl_seconds, labels } = request.into_inner();
         let namespace = Namespace::parse(&namespace).map_err(invalid)?;
         let service_account = ServiceAccount::parse(&service_account).map_err(invalid)?;
-        let ttl = match u64::try_from(ttl_seconds) {
-            Ok(0) => None,
-            Ok(asked) => Some(Duration::from_secs(asked)),
-            Err(_) => return Err(Status::invalid_argument("ttl_seconds is negative")),
-        };
+        let ttl = requested_ttl(ttl_seconds)?;
         let made = self.0.create_token(namespace, service_account, labels.into_iter().collect(), ttl).await;
         let (token, spiffe_id, expires) = made.map_err(status)?;
         Ok(Response::new(CreateJoinTokenResponse {
@@ -224,6 +220,12 @@ impl AuthorityService {
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
 fn invalid(error: types::IdentityError) -> Status {
     Status::invalid_argument(error.to_string())
+}
+
+/// Reads the field `ttl_seconds`, in which 0 asks for the default.
+fn requested_ttl(seconds: i64) -> Result<Option<Duration>, Status> {
+    let seconds = u64::try_from(seconds).map_err(|_| Status::invalid_argument("ttl_seconds is negative"))?;
+    Ok((seconds > 0).then(|| Duration::from_secs(seconds)))
 }
 
 /// The identity in the connection's client certificate, which may have expired since the connection was opened.

@@ -151,23 +151,22 @@ impl Ledger {
     pub fn apply(&mut self, batch: &mut Batch, log_index: u64, command: LedgerCommand) -> Result<Outcome, LedgerError> {
         let checked = match &command {
             LedgerCommand::Genesis(genesis) => self.check_genesis(genesis).map(Accepted::Record),
-            LedgerCommand::CreateToken(token) => self.check_token(token)?.map(Accepted::Record),
-            LedgerCommand::DeleteToken(deletion) => self.check_deletion(deletion)?.map(Accepted::Record),
-            LedgerCommand::Issue(issue) => self.check_issue(issue)?,
-            LedgerCommand::Invite(invite) => self.check_invite(invite)?.map(Accepted::Record),
-            LedgerCommand::Admit(admit) => self.check_admit(admit)?,
-            LedgerCommand::PublishAuthority(new) => self.check_publication(new)?.map(Accepted::Record),
-            LedgerCommand::StepAuthority(step) => self.check_step(step)?.map(Accepted::Record),
-            LedgerCommand::ClaimApp(claim) => self.check_claim(claim)?.map(Accepted::Record),
-            LedgerCommand::Revoke(revoke) => self.check_revocation(revoke)?.map(Accepted::Record),
+            LedgerCommand::CreateToken(token) => self.check_token(token).map(Accepted::Record),
+            LedgerCommand::DeleteToken(deletion) => self.check_deletion(deletion).map(Accepted::Record),
+            LedgerCommand::Issue(issue) => self.check_issue(issue),
+            LedgerCommand::Invite(invite) => self.check_invite(invite).map(Accepted::Record),
+            LedgerCommand::Admit(admit) => self.check_admit(admit),
+            LedgerCommand::PublishAuthority(new) => self.check_publication(new).map(Accepted::Record),
+            LedgerCommand::StepAuthority(step) => self.check_step(step).map(Accepted::Record),
+            LedgerCommand::ClaimApp(claim) => self.check_claim(claim).map(Accepted::Record),
+            LedgerCommand::Revoke(revoke) => self.check_revocation(revoke).map(Accepted::Record),
             // Without a time, so that it works in a ledger that is far behind the clock.
-            LedgerCommand::RevokeSecrets => {
-                self.genesis_and_time(self.head.time).map(|(_, time)| Accepted::Record(time))
-            }
+            LedgerCommand::RevokeSecrets => self.time_after(self.head.time).map(Accepted::Record).map_err(Into::into),
             LedgerCommand::Tick { time } => return self.tick(batch, *time),
         };
         match checked {
-            Err(refusal) => Ok(Err(refusal)),
+            Err(CheckError::Refused(refusal)) => Ok(Err(refusal)),
+            Err(CheckError::Ledger(error)) => Err(error),
             Ok(Accepted::Repeat(answer)) => Ok(Ok(answer)),
             Ok(Accepted::Record(time)) => self.record(batch, log_index, time, command).map(Ok),
         }
@@ -181,50 +180,47 @@ impl Ledger {
         }
     }
 
-    fn check_genesis(&self, genesis: &Genesis) -> Result<Time, Refusal> {
+    fn check_genesis(&self, genesis: &Genesis) -> Result<Time, CheckError> {
         if self.genesis.is_some() {
-            return Err(Refusal::AuthorityExists);
+            return Err(Refusal::AuthorityExists.into());
         }
         let sized = |der: &[u8]| (1..=AUTHORITY_BYTES_MAX).contains(&der.len());
         if !sized(&genesis.root) || !sized(&genesis.issuing) {
-            return Err(Refusal::Malformed("authority certificate"));
+            return Err(Refusal::Malformed("authority certificate").into());
         }
         Ok(genesis.time)
     }
 
-    fn check_token(&self, token: &CreateToken) -> Result<Result<Time, Refusal>, LedgerError> {
-        let time = match self.genesis_and_time(token.time) {
-            Ok((_, time)) => time,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
+    fn check_token(&self, token: &CreateToken) -> Result<Time, CheckError> {
+        let time = self.time_after(token.time)?;
         if token.expires <= time {
-            return Ok(Err(Refusal::Malformed("token expiry")));
+            return Err(Refusal::Malformed("token expiry").into());
         }
-        if let Err(refusal) = self.check_trust_domain(&token.spiffe_id) {
-            return Ok(Err(refusal));
-        }
+        self.check_trust_domain(&token.spiffe_id)?;
         if is_system(&token.spiffe_id) {
-            return Ok(Err(Refusal::IdentityNotAllowed(token.spiffe_id.clone())));
+            return Err(Refusal::IdentityNotAllowed(token.spiffe_id.clone()).into());
         }
         if !token.labels.as_ref().is_none_or(labels::are_valid) {
-            return Ok(Err(Refusal::Malformed("labels")));
+            return Err(Refusal::Malformed("labels").into());
         }
         let exists = self.rows.get(&key::token(&token.token_hash))?.is_some();
-        Ok(if exists { Err(Refusal::TokenExists) } else { Ok(time) })
+        if exists { Err(Refusal::TokenExists.into()) } else { Ok(time) }
     }
 
     fn token(&self, hash: &[u8; 32]) -> Result<Option<Token>, LedgerError> {
         Ok(self.rows.get(&key::token(hash))?.as_deref().map(Token::decode).transpose()?)
     }
 
-    /// The genesis, and the ledger's time after a command with the time `stamped`.
-    fn genesis_and_time(&self, stamped: Time) -> Result<(&Genesis, Time), Refusal> {
-        let genesis = self.genesis.as_ref().ok_or(Refusal::NoAuthority)?;
+    /// The ledger's time after a command with the time `stamped`.
+    fn time_after(&self, stamped: Time) -> Result<Time, Refusal> {
+        if self.genesis.is_none() {
+            return Err(Refusal::NoAuthority);
+        }
         let ledger = self.head.time;
         if stamped > ledger.plus(JUMP_MAX) {
             return Err(Refusal::ClockAhead { asked: stamped, ledger });
         }
-        Ok((genesis, stamped.max(ledger)))
+        Ok(stamped.max(ledger))
     }
 
     fn check_trust_domain(&self, id: &SpiffeId) -> Result<(), Refusal> {
@@ -256,49 +252,29 @@ impl Ledger {
         let mut entry = Writer::default();
         entry.time(time).bytes(&command.encode());
         self.trust_changed |= command.changes_trust();
-        let answer = match command {
+        let position = Position { entry_number, log_index, time };
+        let mut answer = LedgerAnswer::Recorded(entry_number);
+        match command {
             LedgerCommand::Genesis(genesis) => {
                 self.rows.put(batch, key::GENESIS.to_vec(), genesis.encode());
                 self.genesis = Some(genesis);
-                LedgerAnswer::Recorded(entry_number)
             }
-            LedgerCommand::CreateToken(token) => {
-                self.put_token(batch, token);
-                LedgerAnswer::Recorded(entry_number)
-            }
-            LedgerCommand::DeleteToken(deletion) => {
-                self.delete_token(batch, &deletion.token_hash)?;
-                LedgerAnswer::Recorded(entry_number)
-            }
+            LedgerCommand::CreateToken(token) => self.put_token(batch, token),
+            LedgerCommand::DeleteToken(deletion) => self.delete_token(batch, &deletion.token_hash)?,
             LedgerCommand::Issue(issue) => {
-                let tbs_hash = self.put_issued(batch, Position { entry_number, log_index, time }, &issue)?;
+                let tbs_hash = self.put_issued(batch, position, &issue)?;
                 entry.array(&tbs_hash);
-                LedgerAnswer::Issued(entry_number)
+                answer = LedgerAnswer::Issued(entry_number);
             }
-            LedgerCommand::Invite(invite) => {
-                self.put_invitation(batch, invite);
-                LedgerAnswer::Recorded(entry_number)
-            }
-            LedgerCommand::Admit(admit) => self.put_admission(batch, &admit)?,
-            LedgerCommand::PublishAuthority(new) => {
-                self.publish_authority(batch, Position { entry_number, log_index, time }, new)?;
-                LedgerAnswer::Recorded(entry_number)
-            }
-            LedgerCommand::StepAuthority(step) => {
-                self.step_authority(batch, time, &step)?;
-                LedgerAnswer::Recorded(entry_number)
-            }
-            LedgerCommand::ClaimApp(ClaimApp { spiffe_id, app, time: _ }) => {
-                self.put_app(batch, &spiffe_id, &app);
-                LedgerAnswer::Recorded(entry_number)
-            }
-            LedgerCommand::Revoke(revoke) => self.revoke(batch, entry_number, time, revoke)?,
-            LedgerCommand::RevokeSecrets => {
-                self.revoke_secrets(batch)?;
-                LedgerAnswer::Recorded(entry_number)
-            }
-            LedgerCommand::Tick { .. } => LedgerAnswer::Time(time),
-        };
+            LedgerCommand::Invite(invite) => self.put_invitation(batch, invite),
+            LedgerCommand::Admit(admit) => answer = self.put_admission(batch, &admit)?,
+            LedgerCommand::PublishAuthority(new) => self.publish_authority(batch, position, new)?,
+            LedgerCommand::StepAuthority(step) => self.step_authority(batch, time, &step)?,
+            LedgerCommand::ClaimApp(ClaimApp { spiffe_id, app, time: _ }) => self.put_app(batch, &spiffe_id, &app),
+            LedgerCommand::Revoke(revoke) => answer = self.revoke(batch, entry_number, time, revoke)?,
+            LedgerCommand::RevokeSecrets => self.revoke_secrets(batch)?,
+            LedgerCommand::Tick { .. } => answer = LedgerAnswer::Time(time),
+        }
         self.head.time = time;
         let entry = entry.finish();
         if let LedgerAnswer::Issued(entry_number) = answer {
@@ -327,6 +303,15 @@ enum Accepted {
     Record(Time),
     /// The command repeats an earlier one, which had this answer.
     Repeat(LedgerAnswer),
+}
+
+/// Why a command does not pass its checks.
+#[derive(Debug, thiserror::Error)]
+enum CheckError {
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    #[error(transparent)]
+    Ledger(#[from] LedgerError),
 }
 
 /// Number, log index and time of an entry.

@@ -30,7 +30,7 @@ use proto::mesh::{
     RegistrationEntriesRequest, RegistrationEntriesResponse, Server, ServersRequest, ServersResponse, Workload,
     register_request, workloads_server,
 };
-use resources::{Author, Id, Kind, Record, Resource, Spec, is_dns_name, kinds::workload_entry::WorkloadEntry};
+use resources::{Author, Id, Kind, Record, Resource, Spec, kinds::workload_entry::WorkloadEntry};
 use tls::PeerInfo;
 use tokio::{
     sync::watch,
@@ -39,7 +39,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{info, warn};
-use types::{LeaseId, RateLimiter, Revision, SpiffeId};
+use types::{LeaseId, RateLimiter, Revision, SpiffeId, is_dns_name};
 
 use crate::{
     Limits,

@@ -1,7 +1,7 @@
 //! The requests of `meshstore identity`: lists what the ledger has, proves it, and issues certificates that an administrator
 //! vouches for.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use proto::ca::{
     DeleteJoinTokenRequest, DeleteJoinTokenResponse, Evidence, IssueCertificateRequest, IssueCertificateResponse,
@@ -11,7 +11,7 @@ use proto::ca::{
 use tonic::Status;
 use types::{Namespace, ServiceAccount, SpiffeId};
 
-use super::{invalid, revocation, status};
+use super::{invalid, requested_ttl, revocation, status};
 use crate::{
     issuer::{IssueError, Issuer, Proof},
     ledger::{Caller, EntryNumber, Issued, IssuedQuery, TokenId, UnusedToken, is_server},
@@ -111,11 +111,7 @@ pub(super) async fn issue_certificate(
     let IssueCertificateRequest { namespace, service_account, csr, ttl_seconds } = request;
     let namespace = Namespace::parse(&namespace).map_err(invalid)?;
     let service_account = ServiceAccount::parse(&service_account).map_err(invalid)?;
-    let ttl = match u64::try_from(ttl_seconds) {
-        Ok(0) => None,
-        Ok(asked) => Some(Duration::from_secs(asked)),
-        Err(_) => return Err(Status::invalid_argument("ttl_seconds is negative")),
-    };
+    let ttl = requested_ttl(ttl_seconds)?;
     let certificate = issuer.issue_for(by, namespace, service_account, csr, ttl).await.map_err(status)?;
     Ok(IssueCertificateResponse {
         cert_chain: certificate.chain_pem(),

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use engine::Batch;
 
 use super::{
-    Ledger, LedgerError, LedgerView, Position, Refusal, SPACE,
+    CheckError, Ledger, LedgerError, LedgerView, Position, Refusal, SPACE,
     command::{AuthorityStep, Genesis, PublishAuthority, StepAuthority},
     is_server,
     listing::{Issued, IssuedQuery},
@@ -147,11 +147,8 @@ impl Ledger {
             .ok_or(Refusal::WrongIssuer))
     }
 
-    pub(super) fn check_publication(&self, new: &PublishAuthority) -> Result<Result<Time, Refusal>, LedgerError> {
-        let time = match self.genesis_and_time(new.time) {
-            Ok((_, time)) => time,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
+    pub(super) fn check_publication(&self, new: &PublishAuthority) -> Result<Time, CheckError> {
+        let time = self.time_after(new.time)?;
         let sized = |bytes: &Bytes, most| (1..=most).contains(&bytes.len());
         let is_formed = sized(&new.root, AUTHORITY_BYTES_MAX)
             && sized(&new.issuing, AUTHORITY_BYTES_MAX)
@@ -159,16 +156,16 @@ impl Ledger {
             && new.sealed_active_key.len() <= SEALED_BYTES_MAX
             && new.reason.len() <= REASON_BYTES_MAX;
         if !is_formed || new.issuer_not_after <= time {
-            return Ok(Err(Refusal::Malformed("authority")));
+            return Err(Refusal::Malformed("authority").into());
         }
         let authorities = self.authorities()?;
         if authorities.iter().any(|one| one.phase == AuthorityPhase::Published || one.issuer_key == new.issuer_key) {
-            return Ok(Err(Refusal::RotationUnderWay));
+            return Err(Refusal::RotationUnderWay.into());
         }
         if authorities.len() >= AUTHORITIES_MAX {
-            return Ok(Err(Refusal::TooManyAuthorities));
+            return Err(Refusal::TooManyAuthorities.into());
         }
-        Ok(Ok(time))
+        Ok(time)
     }
 
     pub(super) fn publish_authority(
@@ -196,22 +193,19 @@ impl Ledger {
         Ok(())
     }
 
-    pub(super) fn check_step(&self, step: &StepAuthority) -> Result<Result<Time, Refusal>, LedgerError> {
-        let time = match self.genesis_and_time(step.time) {
-            Ok((_, time)) => time,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
+    pub(super) fn check_step(&self, step: &StepAuthority) -> Result<Time, CheckError> {
+        let time = self.time_after(step.time)?;
         if step.reason.len() > REASON_BYTES_MAX {
-            return Ok(Err(Refusal::Malformed("reason")));
+            return Err(Refusal::Malformed("reason").into());
         }
         let authorities = self.authorities()?;
         let phase = authorities.iter().find(|one| one.issuer_key == step.issuer_key).map(|one| one.phase);
-        Ok(match (step.step, phase) {
+        match (step.step, phase) {
             (AuthorityStep::Activate, Some(AuthorityPhase::Published))
             | (AuthorityStep::Remove, Some(AuthorityPhase::Published | AuthorityPhase::Draining)) => Ok(time),
-            (AuthorityStep::Remove, Some(AuthorityPhase::Active)) => Err(Refusal::AuthorityActive),
-            (AuthorityStep::Activate, Some(_)) | (_, None) => Err(Refusal::StepTaken),
-        })
+            (AuthorityStep::Remove, Some(AuthorityPhase::Active)) => Err(Refusal::AuthorityActive.into()),
+            (AuthorityStep::Activate, Some(_)) | (_, None) => Err(Refusal::StepTaken.into()),
+        }
     }
 
     pub(super) fn step_authority(

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use engine::Batch;
 
-use super::{Accepted, Admit, Invite, Ledger, LedgerAnswer, LedgerError, Refusal, record::key};
+use super::{Accepted, Admit, CheckError, Invite, Ledger, LedgerAnswer, LedgerError, Refusal, record::key};
 use crate::{
     codec::{DecodeError, Reader, Writer},
     time::Time,
@@ -56,35 +56,29 @@ impl Invitation {
 }
 
 impl Ledger {
-    pub(super) fn check_invite(&self, invite: &Invite) -> Result<Result<Time, Refusal>, LedgerError> {
-        let time = match self.genesis_and_time(invite.time) {
-            Ok((_, time)) => time,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
+    pub(super) fn check_invite(&self, invite: &Invite) -> Result<Time, CheckError> {
+        let time = self.time_after(invite.time)?;
         if !(1..=NAME_BYTES_MAX).contains(&invite.name.len()) {
-            return Ok(Err(Refusal::Malformed("member name")));
+            return Err(Refusal::Malformed("member name").into());
         }
         if invite.expires <= time {
-            return Ok(Err(Refusal::Malformed("invitation expiry")));
+            return Err(Refusal::Malformed("invitation expiry").into());
         }
         let exists = self.rows.get(&key::invitation(&invite.token_hash))?.is_some();
-        Ok(if exists { Err(Refusal::TokenExists) } else { Ok(time) })
+        if exists { Err(Refusal::TokenExists.into()) } else { Ok(time) }
     }
 
-    pub(super) fn check_admit(&self, admit: &Admit) -> Result<Result<Accepted, Refusal>, LedgerError> {
-        let time = match self.genesis_and_time(admit.time) {
-            Ok((_, time)) => time,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
-        Ok(match self.invitation(&admit.token_hash)? {
-            None => Err(Refusal::TokenUnknown),
+    pub(super) fn check_admit(&self, admit: &Admit) -> Result<Accepted, CheckError> {
+        let time = self.time_after(admit.time)?;
+        match self.invitation(&admit.token_hash)? {
+            None => Err(Refusal::TokenUnknown.into()),
             Some(Invitation { admitted: Some((nonce, member)), .. }) if nonce == admit.nonce => {
                 Ok(Accepted::Repeat(LedgerAnswer::Admitted(member)))
             }
-            Some(Invitation { admitted: Some(_), .. }) => Err(Refusal::TokenUsed),
-            Some(invitation) if invitation.expires <= time => Err(Refusal::TokenExpired),
+            Some(Invitation { admitted: Some(_), .. }) => Err(Refusal::TokenUsed.into()),
+            Some(invitation) if invitation.expires <= time => Err(Refusal::TokenExpired.into()),
             Some(_) => Ok(Accepted::Record(time)),
-        })
+        }
     }
 
     pub(super) fn put_invitation(&mut self, batch: &mut Batch, invite: Invite) {

@@ -8,8 +8,8 @@ use sha2::{Digest, Sha256};
 use types::SpiffeId;
 
 use super::{
-    Accepted, Caller, EntryNumber, Issue, IssuedRecord, Labels, Ledger, LedgerAnswer, LedgerError, Position, Profile,
-    Refusal, TokenId,
+    Accepted, Caller, CheckError, EntryNumber, Issue, IssuedRecord, Labels, Ledger, LedgerAnswer, LedgerError,
+    Position, Profile, Refusal, TokenId,
     authorities::Signer,
     is_system,
     record::{RequestId, Token, key},
@@ -31,29 +31,22 @@ const NAMES_MAX: usize = 64;
 const SPKI_BYTES_MAX: usize = 1100;
 
 impl Ledger {
-    pub(super) fn check_issue(&self, issue: &Issue) -> Result<Result<Accepted, Refusal>, LedgerError> {
+    pub(super) fn check_issue(&self, issue: &Issue) -> Result<Accepted, CheckError> {
         let signer = self.signer(issue)?;
-        let time = match self.genesis_and_time(issue.time).and_then(|(_, time)| {
-            check_form(issue, signer?, time)?;
-            self.check_trust_domain(&issue.spiffe_id)?;
-            Ok(time)
-        }) {
-            Ok(time) => time,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
+        let time = self.time_after(issue.time)?;
+        check_form(issue, signer?, time)?;
+        self.check_trust_domain(&issue.spiffe_id)?;
         if let Some(entry_number) = self.earlier_answer(issue, time)? {
-            return Ok(Ok(Accepted::Repeat(LedgerAnswer::Issued(entry_number))));
+            return Ok(Accepted::Repeat(LedgerAnswer::Issued(entry_number)));
         }
-        if let Err(refusal) = self.check_caller(issue, time)? {
-            return Ok(Err(refusal));
-        }
+        self.check_caller(issue, time)?;
         if self.is_key_revoked(&Sha256::digest(&issue.spki).into())? {
-            return Ok(Err(Refusal::KeyRevoked));
+            return Err(Refusal::KeyRevoked.into());
         }
         if self.rows.get(&key::serial(&issue.serial))?.is_some() {
-            return Ok(Err(Refusal::SerialTaken));
+            return Err(Refusal::SerialTaken.into());
         }
-        Ok(Ok(Accepted::Record(time)))
+        Ok(Accepted::Record(time))
     }
 
     /// The entry of an earlier certificate for the same request, if more than half of its lifetime is left. So a client that
@@ -68,10 +61,10 @@ impl Ledger {
         Ok(is_usable.then_some(entry_number))
     }
 
-    fn check_caller(&self, issue: &Issue, time: Time) -> Result<Result<(), Refusal>, LedgerError> {
+    fn check_caller(&self, issue: &Issue, time: Time) -> Result<(), CheckError> {
         let not_allowed = || Refusal::IdentityNotAllowed(issue.spiffe_id.clone());
         let allowed = match &issue.caller {
-            Caller::Admin => return Ok(Ok(())),
+            Caller::Admin => return Ok(()),
             Caller::Certificate(_, serial) if self.is_revoked(serial)? => Err(Refusal::CertificateRevoked),
             // Without its serial number, nobody can say whether the certificate is revoked.
             Caller::Svid(_) if self.has_revoked()? => Err(Refusal::CertificateRevoked),
@@ -90,7 +83,8 @@ impl Ledger {
             },
         };
         let named = !issue.dns.is_empty() || !issue.ips.is_empty();
-        Ok(allowed.and(if named { Err(Refusal::NamesNotAllowed) } else { Ok(()) }))
+        allowed?;
+        if named { Err(Refusal::NamesNotAllowed.into()) } else { Ok(()) }
     }
 
     /// Writes the issued certificate and marks the token as used. Returns the hash of the bytes to be signed.
@@ -165,7 +159,7 @@ fn check_form(issue: &Issue, signer: Signer, time: Time) -> Result<(), Refusal> 
     malformed("ttl", (TTL_MIN..=TTL_MAX).contains(&ttl(issue)))?;
     malformed("public key", issue.spki.len() <= SPKI_BYTES_MAX && profile::key_id(&issue.spki).is_some())?;
     malformed("names", issue.dns.len() + issue.ips.len() <= NAMES_MAX)?;
-    malformed("DNS name", issue.dns.iter().all(|name| is_dns_name(name)))?;
+    malformed("DNS name", issue.dns.iter().all(|name| types::is_dns_name(name)))?;
     let distinct = issue.dns.iter().collect::<BTreeSet<_>>().len() == issue.dns.len();
     malformed("DNS names", distinct)?;
     if signer.not_after < time.plus(TTL_MIN) {
@@ -181,18 +175,6 @@ fn ttl(issue: &Issue) -> Duration {
 /// Whether an administrator can get a certificate for this identity: a program's, or another administrator's.
 fn may_vouch(by: &SpiffeId, id: &SpiffeId) -> bool {
     by.is_administrator() && by.trust_domain() == id.trust_domain() && (!is_system(id) || id.is_administrator())
-}
-
-/// Lower-case labels of letters, digits and hyphens, without wildcards.
-fn is_dns_name(name: &str) -> bool {
-    let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    let label = |label: &str| {
-        (1..=63).contains(&label.len())
-            && label.bytes().all(allowed)
-            && !label.starts_with('-')
-            && !label.ends_with('-')
-    };
-    name.len() <= 253 && name.split('.').all(label)
 }
 
 /// Identifies a request by caller, identity, names and public key, to recognize repetitions.

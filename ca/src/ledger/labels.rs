@@ -12,7 +12,9 @@ use bytes::Bytes;
 use engine::{Batch, Engine};
 use types::SpiffeId;
 
-use super::{ClaimApp, Labels, Ledger, LedgerError, LedgerView, Refusal, SPACE, TokenId, is_system, record::key};
+use super::{
+    CheckError, ClaimApp, Labels, Ledger, LedgerError, LedgerView, Refusal, SPACE, TokenId, is_system, record::key,
+};
 use crate::{
     ledger::record::{EntryNumber, IssuedRecord},
     profile::Serial,
@@ -107,24 +109,22 @@ fn is_app(value: &str) -> bool {
 }
 
 impl Ledger {
-    pub(super) fn check_claim(&self, claim: &ClaimApp) -> Result<Result<Time, Refusal>, LedgerError> {
-        let time = match self.genesis_and_time(claim.time).and_then(|(_, time)| {
-            self.check_trust_domain(&claim.spiffe_id)?;
-            if is_app(&claim.app) { Ok(time) } else { Err(Refusal::Malformed("label")) }
-        }) {
-            Ok(time) => time,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
-        let Some((namespace, account)) = claim.spiffe_id.account() else {
-            return Ok(Err(Refusal::Malformed("identity")));
-        };
+    pub(super) fn check_claim(&self, claim: &ClaimApp) -> Result<Time, CheckError> {
+        let time = self.time_after(claim.time)?;
+        self.check_trust_domain(&claim.spiffe_id)?;
+        if !is_app(&claim.app) {
+            return Err(Refusal::Malformed("label").into());
+        }
+        let (namespace, account) = claim.spiffe_id.account().ok_or(Refusal::Malformed("identity"))?;
         let prefix = key::app(namespace.as_str(), &claim.app, "");
         let holders = self.rows.keys(&prefix, &key::after_prefix(&prefix), 2)?;
         let is_other = |holder: &Bytes| holder[prefix.len()..] != *account.as_str().as_bytes();
-        Ok(match holders.iter().find(|holder| is_other(holder)) {
-            Some(holder) => Err(Refusal::AppTaken(String::from_utf8_lossy(&holder[prefix.len()..]).into_owned())),
+        match holders.iter().find(|holder| is_other(holder)) {
+            Some(holder) => {
+                Err(Refusal::AppTaken(String::from_utf8_lossy(&holder[prefix.len()..]).into_owned()).into())
+            }
             None => Ok(time),
-        })
+        }
     }
 
     /// Records that the value of the label `app` in `labels` belongs to this account; without the label, its own name.

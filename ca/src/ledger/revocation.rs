@@ -15,7 +15,7 @@ use engine::{Batch, Engine};
 use types::SpiffeId;
 
 use super::{
-    Ledger, LedgerAnswer, LedgerError, LedgerView, Refusal, SPACE, TokenId, is_server,
+    CheckError, Ledger, LedgerAnswer, LedgerError, LedgerView, Refusal, SPACE, TokenId, is_server,
     record::{EntryNumber, IssuedRecord, Token, key},
     rows::Rows,
 };
@@ -208,25 +208,22 @@ impl LedgerView {
 }
 
 impl Ledger {
-    pub(super) fn check_revocation(&self, revoke: &Revoke) -> Result<Result<Time, Refusal>, LedgerError> {
-        let time = match self.genesis_and_time(revoke.time) {
-            Ok((_, time)) => time,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
+    pub(super) fn check_revocation(&self, revoke: &Revoke) -> Result<Time, CheckError> {
+        let time = self.time_after(revoke.time)?;
         let is_formed = revoke.reason.len().max(revoke.administrator.len()) <= TEXT_BYTES_MAX
             && revoke.found.len() <= FOUND_MAX
             && revoke.found.is_sorted_by(|left, right| left < right);
         if !is_formed {
-            return Ok(Err(Refusal::Malformed("revocation")));
+            return Err(Refusal::Malformed("revocation").into());
         }
         let exists = match &revoke.target {
             // The members could not get another one, and no proxy would accept them.
-            RevocationTarget::Identity(id) if is_server(id) => return Ok(Err(Refusal::ServersRevoked)),
+            RevocationTarget::Identity(id) if is_server(id) => return Err(Refusal::ServersRevoked.into()),
             RevocationTarget::Key(_) => true,
             target if !self.open_tokens(target)?.is_empty() => true,
             _ => !self.matching(revoke, time)?.is_empty(),
         };
-        Ok(if exists { Ok(time) } else { Err(Refusal::NothingToRevoke) })
+        if exists { Ok(time) } else { Err(Refusal::NothingToRevoke.into()) }
     }
 
     /// The valid certificates that the command revokes.

@@ -8,7 +8,7 @@ use engine::Batch;
 use types::SpiffeId;
 
 use super::{
-    Labels, Ledger, LedgerError, LedgerView, Refusal, SPACE,
+    CheckError, Labels, Ledger, LedgerError, LedgerView, Refusal, SPACE,
     command::DeleteToken,
     record::{Token, key},
 };
@@ -110,13 +110,10 @@ impl LedgerView {
 }
 
 impl Ledger {
-    pub(super) fn check_deletion(&self, deletion: &DeleteToken) -> Result<Result<Time, Refusal>, LedgerError> {
-        let token = self.token(&deletion.token_hash)?;
-        Ok(self.genesis_and_time(deletion.time).and_then(|(_, time)| match token {
-            None => Err(Refusal::TokenUnknown),
-            Some(token) if token.used => Err(Refusal::TokenUsed),
-            Some(_) => Ok(time),
-        }))
+    pub(super) fn check_deletion(&self, deletion: &DeleteToken) -> Result<Time, CheckError> {
+        let time = self.time_after(deletion.time)?;
+        let token = self.token(&deletion.token_hash)?.ok_or(Refusal::TokenUnknown)?;
+        if token.used { Err(Refusal::TokenUsed.into()) } else { Ok(time) }
     }
 
     pub(super) fn delete_token(&mut self, batch: &mut Batch, hash: &[u8; 32]) -> Result<(), LedgerError> {

@@ -19,6 +19,8 @@ const TRUST_DOMAIN_BYTES_MAX: usize = 255;
 /// Longest namespace or service account, bytes: a DNS label and a DNS subdomain, as in Kubernetes.
 const NAMESPACE_BYTES_MAX: usize = 63;
 const SERVICE_ACCOUNT_BYTES_MAX: usize = 253;
+/// Longest label of a DNS name. Source: RFC 1035.
+const DNS_LABEL_BYTES_MAX: usize = 63;
 
 /// Why a text is not a valid name or identity.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -251,6 +253,11 @@ fn is_trust_domain(text: &str) -> bool {
 
 fn is_namespace(text: &str) -> bool {
     text.len() <= NAMESPACE_BYTES_MAX && is_dns_label(text)
+}
+
+/// Whether `text` is a DNS name in lower case, without wildcards.
+pub fn is_dns_name(text: &str) -> bool {
+    is_dns_subdomain(text) && text.split('.').all(|label| label.len() <= DNS_LABEL_BYTES_MAX)
 }
 
 fn is_dns_subdomain(text: &str) -> bool {

@@ -24,7 +24,7 @@ pub use document::{
 pub use host::{MESH, Protocol, ROOT_NAMESPACE, Resolution, Subnet, covers, more_specific, narrower, selects, visible};
 pub use kinds::{
     Check, CipherError, Id, Issue, KEY_PREFIX, Kind, KindFilter, Metadata, Resource, Spec, Stored, Typed,
-    UnreadableResource, is_dns_name, is_label,
+    UnreadableResource, is_label,
 };
 pub use parse::{Documents, Origin, Parsed, SourceText, parse};
 pub use record::{Author, Key, Owner, Record, Status, Version};

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt::Display, net::IpAddr};
 
-use types::Namespace;
+use types::{Namespace, is_dns_name};
 
 use super::resource::{Id, Resource};
 use crate::{
@@ -253,7 +253,7 @@ impl Check {
     }
 
     pub(crate) fn port_name(&mut self, field: impl Display, name: &str) {
-        if !is_dns_name(name) || name.contains('.') {
+        if !is_label(name) {
             self.issue(field, format!("{name:?} is not a valid port name: use a-z, 0-9 and '-'"), "");
         }
     }
@@ -289,17 +289,6 @@ impl Check {
 fn valid_name(name: &str) -> String {
     let lower = name.to_ascii_lowercase();
     if is_dns_name(&lower) { format!("use {lower:?}") } else { String::new() }
-}
-
-/// Whether `text` is a DNS name in lower case.
-pub fn is_dns_name(text: &str) -> bool {
-    let label = |label: &str| {
-        (1..=63).contains(&label.len())
-            && label.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-')
-            && !label.starts_with('-')
-            && !label.ends_with('-')
-    };
-    text.len() <= NAME_BYTES_MAX && text.split('.').all(label)
 }
 
 /// A mistake in a resource, without the line of its source.

@@ -5,11 +5,11 @@
 use std::net::SocketAddr;
 
 use tls::TrustBundle;
-use types::TrustDomain;
+use types::{TrustDomain, is_dns_name};
 
 use super::{
     ConfigKind, Names,
-    check::{Check, is_dns_name, is_label},
+    check::{Check, is_label},
     config_map::DEFAULT_TRUST_DOMAIN,
 };
 use crate::document::field::message;

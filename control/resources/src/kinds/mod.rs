@@ -55,7 +55,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::document::{Ignored, Unsupported};
 
-pub use check::{Check, Issue, is_dns_name, is_label};
+pub use check::{Check, Issue, is_label};
 pub use names::KindFilter;
 pub(crate) use names::Names;
 pub(crate) use other_kinds::other_kind;

@@ -6,11 +6,9 @@ use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
     de::{self, Visitor},
 };
+use types::is_dns_name;
 
-use super::{
-    ConfigKind, Names,
-    check::{Check, is_dns_name},
-};
+use super::{ConfigKind, Names, check::Check};
 use crate::{
     document::{
         Ignored, Unsupported,

@@ -3,11 +3,11 @@
 //! - Its content comes from the peer. It has no address and no trust domain, and its only host is below `PEER.mesh`. So a peer
 //!   cannot attract requests for anything else.
 
-use types::ServiceAccount;
+use types::{ServiceAccount, is_dns_name};
 
 use super::{
     ConfigKind, Kind, Names,
-    check::{Check, is_dns_name, is_label},
+    check::{Check, is_label},
     resource::Id,
 };
 use crate::document::field::message;

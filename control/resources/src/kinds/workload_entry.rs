@@ -2,9 +2,11 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
+use types::is_dns_name;
+
 use super::{
     ConfigKind, Names,
-    check::{Check, is_dns_name},
+    check::Check,
     destination_rule::{LOCALITY_LABELS, Locality},
 };
 use crate::document::field::message;

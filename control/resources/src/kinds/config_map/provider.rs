@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, fmt::Display, time::Duration};
 
 use proto::envoy::r#type::v3::StatusCode;
+use types::is_dns_name;
 
 use super::{
     FileLog, MESH,
@@ -11,7 +12,7 @@ use super::{
 };
 use crate::{
     document::{GoDuration, field::message},
-    kinds::check::{Check, is_dns_name},
+    kinds::check::Check,
 };
 
 /// The time that a service has for its answer, if the settings name none. Istio's default.

@@ -2,14 +2,13 @@
 
 use std::{net::IpAddr, time::Duration};
 
+use types::is_dns_name;
+
 use super::{
     ClientTls, ClientTlsMode, ConnectionPool, DestinationRule, LoadBalancer, OutlierDetection, TcpKeepalive,
     TrafficPolicy,
 };
-use crate::{
-    document::GoDuration,
-    kinds::check::{Check, is_dns_name},
-};
+use crate::{document::GoDuration, kinds::check::Check};
 
 /// The largest values that Linux accepts for TCP keepalive.
 const KEEPALIVE_PROBES_MAX: u32 = 127;

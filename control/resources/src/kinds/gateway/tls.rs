@@ -1,13 +1,11 @@
 //! The TLS settings of a gateway's server.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use types::is_dns_name;
 
 use crate::{
     document::field::{choice, message},
-    kinds::{
-        check::{Check, is_dns_name},
-        config_map::CIPHER_SUITES,
-    },
+    kinds::{check::Check, config_map::CIPHER_SUITES},
 };
 
 /// A server shows one certificate for each type of key: RSA and ECDSA.

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use types::is_dns_name;
+
 use super::{
     ObjectRef, check_precise_hostname, check_required, items,
     matches::{Match, Path, check_method, check_path},
@@ -10,10 +12,7 @@ use super::{
 };
 use crate::{
     document::field::{choice, message},
-    kinds::{
-        Kind,
-        check::{Check, is_dns_name},
-    },
+    kinds::{Kind, check::Check},
 };
 
 /// The specification's limit for the value of a header.

@@ -19,10 +19,9 @@ mod termination;
 
 use std::fmt::Display;
 
-use super::{
-    Names,
-    check::{Check, is_dns_name},
-};
+use types::is_dns_name;
+
+use super::{Names, check::Check};
 
 pub use backend_tls::{BackendTlsPolicy, BackendValidation, PolicyTarget};
 pub use class::GatewayClass;
