@@ -27,22 +27,7 @@ pub struct DurationsCounted {
 
 impl Durations {
     /// Bounds for disk operations: from 1 ms to 8.192 s, doubling. Source: etcd's `wal_fsync_duration_seconds`.
-    pub const DISK: &'static [Duration] = &[
-        Duration::from_millis(1),
-        Duration::from_millis(2),
-        Duration::from_millis(4),
-        Duration::from_millis(8),
-        Duration::from_millis(16),
-        Duration::from_millis(32),
-        Duration::from_millis(64),
-        Duration::from_millis(128),
-        Duration::from_millis(256),
-        Duration::from_millis(512),
-        Duration::from_millis(1024),
-        Duration::from_millis(2048),
-        Duration::from_millis(4096),
-        Duration::from_millis(8192),
-    ];
+    pub const DISK: &'static [Duration] = &doubling::<14>(Duration::from_millis(1));
     /// Bounds for requests: from 5 ms to 10 s. Source: Prometheus' default buckets.
     pub const REQUEST: &'static [Duration] = &[
         Duration::from_millis(5),
@@ -84,24 +69,7 @@ impl Durations {
 
     /// Bounds for round trips between members: from 0.1 ms to 3.2768 s, doubling. Source: etcd's
     /// `peer_round_trip_time_seconds`.
-    pub const NETWORK: &'static [Duration] = &[
-        Duration::from_micros(100),
-        Duration::from_micros(200),
-        Duration::from_micros(400),
-        Duration::from_micros(800),
-        Duration::from_micros(1_600),
-        Duration::from_micros(3_200),
-        Duration::from_micros(6_400),
-        Duration::from_micros(12_800),
-        Duration::from_micros(25_600),
-        Duration::from_micros(51_200),
-        Duration::from_micros(102_400),
-        Duration::from_micros(204_800),
-        Duration::from_micros(409_600),
-        Duration::from_micros(819_200),
-        Duration::from_micros(1_638_400),
-        Duration::from_micros(3_276_800),
-    ];
+    pub const NETWORK: &'static [Duration] = &doubling::<16>(Duration::from_micros(100));
 
     /// An empty histogram. `bounds`: ascending upper bounds, inclusive.
     pub fn new(bounds: &'static [Duration]) -> Self {
@@ -144,6 +112,17 @@ impl Default for Durations {
     fn default() -> Self {
         Self::new(Self::DISK)
     }
+}
+
+/// `N` bounds, each twice the one before.
+const fn doubling<const N: usize>(first: Duration) -> [Duration; N] {
+    let mut bounds = [first; N];
+    let mut at = 1;
+    while at < N {
+        bounds[at] = bounds[at - 1].saturating_mul(2);
+        at += 1;
+    }
+    bounds
 }
 
 #[cfg(test)]

@@ -219,39 +219,11 @@ fn unicode(kind: &ClassUnicodeKind) -> Result<(), RegexError> {
 }
 
 fn is_category(name: &str) -> bool {
-    matches!(
-        name,
-        "L" | "Ll"
-            | "Lm"
-            | "Lo"
-            | "Lt"
-            | "Lu"
-            | "M"
-            | "Mc"
-            | "Me"
-            | "Mn"
-            | "N"
-            | "Nd"
-            | "Nl"
-            | "No"
-            | "P"
-            | "Pc"
-            | "Pd"
-            | "Pe"
-            | "Pf"
-            | "Pi"
-            | "Po"
-            | "Ps"
-            | "S"
-            | "Sc"
-            | "Sk"
-            | "Sm"
-            | "So"
-            | "Z"
-            | "Zl"
-            | "Zp"
-            | "Zs"
-    )
+    const CATEGORIES: [&str; 31] = [
+        "L", "Ll", "Lm", "Lo", "Lt", "Lu", "M", "Mc", "Me", "Mn", "N", "Nd", "Nl", "No", "P", "Pc", "Pd", "Pe", "Pf",
+        "Pi", "Po", "Ps", "S", "Sc", "Sk", "Sm", "So", "Z", "Zl", "Zp", "Zs",
+    ];
+    CATEGORIES.contains(&name)
 }
 
 #[cfg(test)]
