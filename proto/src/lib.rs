@@ -5,6 +5,9 @@
 //!
 //! - `src/gen` is never edited by hand. A test compares it with the `.proto` files.
 //! - Handlers convert these types at once. The rest of the code uses `types`.
+//! - Only what both ends must read alike has methods here: which requests a tap selects, and the classes of responses.
+
+mod traffic;
 
 /// Envoy's API v3, as published: `envoy::config::route::v3::RouteConfiguration` and the like.
 pub use envoy_types::pb::envoy;

@@ -7,10 +7,7 @@ use std::collections::HashMap;
 use proto::mesh::{Party, ReportedEdge, Responses, Traffic};
 use xds::{Direction, Flags, PeerLabels};
 
-use super::{
-    PeerLabelsId, Telemetry,
-    metrics::{RequestKey, RequestProtocol},
-};
+use super::{PeerLabelsId, Telemetry, metrics::RequestProtocol};
 
 /// The two ends of an edge, by the numbers of their labels.
 type Ends = (Direction, PeerLabelsId, PeerLabelsId);
@@ -56,7 +53,7 @@ impl Telemetry {
             for (key, counts) in shard.requests() {
                 let Totals { traffic, responses } =
                     totals.entry((key.direction, key.source, key.destination)).or_default();
-                *class(traffic, key) += counts.duration.count();
+                *traffic.class_mut(key.status.into(), key.grpc_status) += counts.duration.count();
                 let response = (key.protocol, key.status, key.grpc_status, key.flags);
                 *responses.entry(response).or_default() += counts.duration.count();
                 counts.duration.add_to(&mut traffic.durations);
@@ -99,17 +96,6 @@ fn responses(((protocol, status, grpc_status, flags), count): (ResponseKey, u64)
         grpc_status: grpc_status.unwrap_or_default(),
         flags: flags.text(),
         count,
-    }
-}
-
-/// The count for a response with this key.
-fn class<'a>(traffic: &'a mut Traffic, key: &RequestKey) -> &'a mut u64 {
-    match (key.status, key.grpc_status) {
-        (0, _) => &mut traffic.unanswered,
-        (500.., _) => &mut traffic.server_errors,
-        (400.., _) => &mut traffic.client_errors,
-        (_, Some(1..)) => &mut traffic.server_errors,
-        _ => &mut traffic.succeeded,
     }
 }
 
@@ -168,7 +154,7 @@ mod tests {
     use super::*;
     use crate::{
         settings::Config,
-        telemetry::{Measured, OwnWorkload, TagsId, TcpKey},
+        telemetry::{Measured, OwnWorkload, RequestKey, TagsId, TcpKey},
     };
 
     fn orders() -> PeerLabels {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use proto::mesh::{LoggedRequest, Party, TapFilter, TapOrder};
+use proto::mesh::{LoggedRequest, TapFilter, TapOrder};
 
 /// The last order of the member. Without one, a request costs one look at a flag.
 #[derive(Default)]
@@ -39,7 +39,7 @@ impl Taps {
     /// Whether a request is sent: `None` if no filter matches, `Some(false)` if there were too many in this second.
     pub(super) fn takes(&self, request: &LoggedRequest) -> Option<bool> {
         let mut order = self.order.lock();
-        if !order.filters.iter().any(|filter| matches(filter, request)) {
+        if !order.filters.iter().any(|filter| filter.matches(request)) {
             return None;
         }
         let now = Instant::now();
@@ -51,27 +51,10 @@ impl Taps {
     }
 }
 
-fn matches(filter: &TapFilter, request: &LoggedRequest) -> bool {
-    let is = |wanted: &str, value: &str| wanted.is_empty() || wanted == value;
-    let workload = |party: &Option<Party>| {
-        party.as_ref().is_some_and(|party| [&party.workload, &party.app].contains(&&filter.workload))
-    };
-    is(&filter.service, request.destination.as_ref().map_or("", |party| &party.service))
-        && (filter.workload.is_empty() || workload(&request.source) || workload(&request.destination))
-        && is(&filter.method, &request.method)
-        && request.path.starts_with(&filter.path_prefix)
-        && (!filter.failed || has_failed(request))
-}
-
-fn has_failed(request: &LoggedRequest) -> bool {
-    let is_tcp = request.method.is_empty();
-    let without_success =
-        if is_tcp { request.response_flags != "-" } else { !(1..400).contains(&request.response_code) };
-    without_success || request.grpc_status.is_some_and(|status| status != 0)
-}
-
 #[cfg(test)]
 mod tests {
+    use proto::mesh::Party;
+
     use super::*;
 
     fn request(path: &str, response_code: u32) -> LoggedRequest {

@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 use types::{Durations, SpiffeId};
 
 use super::{envoy_entry, log::checked};
-use crate::{Shared, report::own_party};
+use crate::{Shared, report::own_party, series::number};
 
 /// The log that every Envoy of the mesh has.
 const MESH_LOG: &str = "meshstore";
@@ -106,13 +106,7 @@ fn traffic(request: &LoggedRequest) -> Traffic {
         (traffic.connections, traffic.closed_connections) = (1, 1);
         return traffic;
     }
-    *match (request.response_code, request.grpc_status) {
-        (0, _) => &mut traffic.unanswered,
-        (500.., _) => &mut traffic.server_errors,
-        (400.., _) => &mut traffic.client_errors,
-        (_, Some(1..)) => &mut traffic.server_errors,
-        _ => &mut traffic.succeeded,
-    } = 1;
+    *traffic.class_mut(request.response_code, request.grpc_status) = 1;
     let duration = Duration::from_micros(request.duration_micros);
     traffic.durations = one_in(Durations::MESH.iter().take_while(|bound| **bound < duration).count());
     traffic.duration_micros = request.duration_micros;
@@ -123,12 +117,7 @@ fn traffic(request: &LoggedRequest) -> Traffic {
 
 /// The bucket of a size. The numbers of the bounds in bytes are those of the durations in milliseconds.
 fn size_bucket(bytes: u64) -> usize {
-    Durations::MESH.iter().take_while(|bound| bound.as_secs_f64() * 1000.0 < precise(bytes)).count()
-}
-
-#[expect(clippy::cast_precision_loss, reason = "only compared with small numbers")]
-fn precise(bytes: u64) -> f64 {
-    bytes as f64
+    Durations::MESH.iter().take_while(|bound| bound.as_secs_f64() * 1000.0 < number(bytes)).count()
 }
 
 /// A histogram with one count.

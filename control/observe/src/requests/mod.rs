@@ -11,7 +11,6 @@
 mod cluster;
 mod envoy;
 mod envoy_entry;
-mod filter;
 mod log;
 mod pairs;
 mod reasons;

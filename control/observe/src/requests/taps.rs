@@ -11,8 +11,6 @@ use tokio::sync::{mpsc, watch};
 use tonic::Status;
 use types::RateLimiter;
 
-use super::filter::matches;
-
 /// Requests in a second, if a reader names no limit.
 const RATE_DEFAULT: u32 = 100;
 
@@ -90,7 +88,7 @@ impl Taps {
 
 impl Reader {
     fn receive(&mut self, requests: &[LoggedRequest], now: Instant) {
-        let matching: Vec<_> = requests.iter().filter(|request| matches(&self.filter, request)).collect();
+        let matching: Vec<_> = requests.iter().filter(|request| self.filter.matches(request)).collect();
         let all = matching.len() as u64;
         let allowed: Vec<_> =
             matching.into_iter().filter(|_| self.limiter.take(&(), 1, now).is_ok()).cloned().collect();

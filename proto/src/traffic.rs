@@ -1,19 +1,34 @@
-//! Decides which requests a reader gets.
+//! How requests are selected and classified. Proxies and members must agree on it.
 
-use proto::mesh::{LoggedRequest, Party, TapFilter};
+use crate::mesh::{LoggedRequest, Party, TapFilter, Traffic};
 
-/// Whether all given fields of the filter match.
-pub(super) fn matches(filter: &TapFilter, request: &LoggedRequest) -> bool {
-    let TapFilter { service, workload, method, path_prefix, failed } = filter;
-    let is_of = |party: &Option<Party>| {
-        party.as_ref().is_some_and(|party| party.workload == *workload || party.app == *workload)
-    };
-    let called = request.destination.as_ref().map(|party| party.service.as_str());
-    (service.is_empty() || called == Some(service))
-        && (workload.is_empty() || is_of(&request.source) || is_of(&request.destination))
-        && (method.is_empty() || request.method.eq_ignore_ascii_case(method))
-        && request.path.starts_with(path_prefix.as_str())
-        && (!failed || has_failed(request))
+impl Traffic {
+    /// The count for a response with this status. 0 stands for no response.
+    pub fn class_mut(&mut self, status: u32, grpc_status: Option<u32>) -> &mut u64 {
+        match (status, grpc_status) {
+            (0, _) => &mut self.unanswered,
+            (500.., _) => &mut self.server_errors,
+            (400.., _) => &mut self.client_errors,
+            (_, Some(1..)) => &mut self.server_errors,
+            _ => &mut self.succeeded,
+        }
+    }
+}
+
+impl TapFilter {
+    /// Whether all given fields of the filter match.
+    pub fn matches(&self, request: &LoggedRequest) -> bool {
+        let Self { service, workload, method, path_prefix, failed } = self;
+        let is_of = |party: &Option<Party>| {
+            party.as_ref().is_some_and(|party| party.workload == *workload || party.app == *workload)
+        };
+        let called = request.destination.as_ref().map(|party| party.service.as_str());
+        (service.is_empty() || called == Some(service))
+            && (workload.is_empty() || is_of(&request.source) || is_of(&request.destination))
+            && (method.is_empty() || request.method.eq_ignore_ascii_case(method))
+            && request.path.starts_with(path_prefix.as_str())
+            && (!failed || has_failed(request))
+    }
 }
 
 /// Without a response, with a status from 400, or with a gRPC status other than OK. A TCP connection has no status: its flags
@@ -54,7 +69,7 @@ mod tests {
             (TapFilter { failed: true, ..all }, false),
         ];
         for (filter, expected) in cases {
-            assert_eq!(matches(&filter, &request), expected, "{filter:?}");
+            assert_eq!(filter.matches(&request), expected, "{filter:?}");
         }
     }
 
