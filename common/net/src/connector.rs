@@ -29,11 +29,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use tonic::{Code, Status};
 use tower::Service;
 
-use crate::{
-    address::AddressFilter,
-    revocable::Revocable,
-    stream::{Stream, forward_write},
-};
+use crate::{address::AddressFilter, forward_write, revocable::Revocable, stream::Stream};
 
 /// Timeout of the TCP connection, with the DNS lookup, and again of the TLS handshake.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);

@@ -75,6 +75,7 @@ impl Connected for Connection {
 }
 
 /// Implements writing for `$wrapper` through its field `$field`.
+#[macro_export]
 macro_rules! forward_write {
     ($wrapper:ty, $field:tt) => {
         impl tokio::io::AsyncWrite for $wrapper {
@@ -114,7 +115,6 @@ macro_rules! forward_write {
         }
     };
 }
-pub(crate) use forward_write;
 
 /// A TCP connection on the left, or TLS over TCP on the right.
 pub(crate) type Stream<T> = Either<TcpStream, Box<T>>;

@@ -15,8 +15,9 @@ mod session;
 
 use std::{collections::BTreeSet, net::SocketAddr, pin::pin, sync::Arc, time::Instant};
 
+use futures_util::future::OptionFuture;
 use proto::google::protobuf::Any;
-use tokio::sync::watch;
+use tokio::{sync::watch, time::sleep_until};
 use tokio_util::sync::CancellationToken;
 use types::names::ROOTS_SECRET;
 use xds::{Invalid, MeshRoots, unpack};
@@ -128,7 +129,7 @@ impl Client {
                 () = stop.cancelled() => return None,
                 done = &mut work => return Some(done),
                 () = endpoints_changed.notified() => {}
-                () = sleep_until(self.apply_again) => {}
+                Some(()) = OptionFuture::from(self.apply_again.map(|at| sleep_until(at.into()))) => {}
             }
             self.apply();
         }
@@ -199,12 +200,4 @@ impl Client {
 pub(crate) fn accept_roots(trust: &Trust, any: &Any) -> Result<(), Invalid> {
     let MeshRoots { roots, revocations } = MeshRoots::compile(unpack(any)?)?;
     trust.replace(&roots, &revocations).map_err(|error| Invalid::bad(ROOTS_SECRET, error))
-}
-
-/// Sleeps until `time`, or for ever without one.
-async fn sleep_until(time: Option<Instant>) {
-    match time {
-        Some(time) => tokio::time::sleep_until(time.into()).await,
-        None => std::future::pending().await,
-    }
 }

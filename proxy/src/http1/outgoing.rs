@@ -192,30 +192,14 @@ impl Outgoing {
     pub(crate) fn poll_write(&mut self, io: &mut Io, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.is_empty() {
             let parts = [IoSlice::new(&self.head), IoSlice::new(&self.data), IoSlice::new(self.tail)];
-            let mut written = ready!(Pin::new(&mut *io).poll_write_vectored(cx, &parts))?;
+            let written = ready!(Pin::new(&mut *io).poll_write_vectored(cx, &parts))?;
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             self.begun = true;
-            for part in [&mut self.head as &mut dyn Advance, &mut self.data, &mut self.tail] {
-                written -= part.skip(written);
-            }
+            (&mut self.head).chain(&mut self.data).chain(&mut self.tail).advance(written);
         }
         Pin::new(io).poll_flush(cx)
-    }
-}
-
-/// Skips bytes that were written.
-trait Advance {
-    /// Skips at most `bytes` and returns how many.
-    fn skip(&mut self, bytes: usize) -> usize;
-}
-
-impl<B: Buf> Advance for B {
-    fn skip(&mut self, bytes: usize) -> usize {
-        let skipped = bytes.min(self.remaining());
-        self.advance(skipped);
-        skipped
     }
 }
 

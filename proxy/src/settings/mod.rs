@@ -236,11 +236,8 @@ impl Default for Config {
 }
 
 impl Config {
-    /// With this label, the server creates a missing Service for an `app` that has the name of its service account.
-    pub const CREATE_SERVICE: &str = types::names::CREATE_SERVICE_LABEL;
-
     pub(crate) fn asks_for_service(&self) -> bool {
-        self.labels.contains_key(Self::CREATE_SERVICE)
+        self.labels.contains_key(types::names::CREATE_SERVICE_LABEL)
             && self.labels.get("app").is_some_and(|app| app == self.service_account.as_str())
     }
 
