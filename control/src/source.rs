@@ -13,10 +13,10 @@ use std::{sync::Arc, time::Duration};
 
 use client::{Client, ClientError, Event, Get, KeyValue, Watch, WatchBatch, WatchOptions};
 use config::{Compiled, Snapshot};
-use futures_util::{FutureExt, StreamExt};
+use futures_util::{FutureExt, StreamExt, future::OptionFuture};
 use resources::{Key, SchemaGap};
 use tasks::Backoff;
-use tokio::{sync::watch, time::Instant};
+use tokio::{sync::watch, time::Instant, time::sleep_until};
 use tracing::{error, info, warn};
 use types::{KeyRange, TrustDomain};
 
@@ -89,7 +89,7 @@ impl Source {
         loop {
             let batch = tokio::select! {
                 batch = watch.next() => batch,
-                () = sleep_until(settle_at) => {
+                Some(()) = OptionFuture::from(settle_at.map(sleep_until)) => {
                     settle_at = None;
                     self.settle().await;
                     continue;
@@ -126,14 +126,6 @@ impl Source {
                 warn!(%error, "cannot compile the configuration, proxies keep the last revision");
             }
         }
-    }
-}
-
-/// Sleeps until `time`, or for ever without one.
-async fn sleep_until(time: Option<Instant>) {
-    match time {
-        Some(time) => tokio::time::sleep_until(time).await,
-        None => std::future::pending().await,
     }
 }
 

@@ -113,7 +113,7 @@ impl<F: Flavor> Connection<F> {
                     changed.map_err(|_| stopping())?;
                     self.recompile();
                 }
-                () = changed(&mut self.trust), if has_proxy => self.replace_trust(),
+                Ok(()) = self.trust.changed(), if has_proxy => self.replace_trust(),
             }
         }
     }
@@ -250,13 +250,6 @@ impl<F: Flavor> Connection<F> {
             let config = session.config().with_shared_secrets(secrets);
             session.set_config(Arc::new(config));
         }
-    }
-}
-
-/// Waits for a change; for ever once there can be none.
-async fn changed(trust: &mut watch::Receiver<Trust>) {
-    if trust.changed().await.is_err() {
-        std::future::pending::<()>().await;
     }
 }
 
