@@ -253,11 +253,8 @@ impl QueryMatch {
     }
 
     pub(crate) fn matches(&self, query: Option<&str>) -> bool {
-        let pairs = query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
-        let mut pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-        // As in Envoy, the first parameter with the name decides.
-        let found = pairs.find(|(name, _)| *name == &*self.name);
-        found.is_some_and(|(_, value)| self.text.as_ref().is_none_or(|text| text.matches(value.as_bytes())))
+        let found = crate::query::parameter(query.unwrap_or_default(), &self.name);
+        found.is_some_and(|value| self.text.as_ref().is_none_or(|text| text.matches(value.as_bytes())))
     }
 }
 

@@ -16,7 +16,7 @@ use proto::{
 use super::{
     ConnectionInfo,
     ext_authz::ConnectionAuthorizer,
-    rbac::{MarkMatch, Marks, Rules, ShadowRules, Subject},
+    rbac::{Authorization, MarkMatch, Marks, Subject},
     wire::{Invalid, Within, reject_unread_fields, unpack},
 };
 
@@ -70,23 +70,14 @@ pub(super) fn compile(config: &Any) -> Result<Arc<dyn NetworkFilter>, Invalid> {
     compile(config)
 }
 
-/// Refuses connections that policies do not admit.
-#[derive(Debug)]
-struct Authorization {
-    enforced: Option<Rules>,
-    without_effect: Option<ShadowRules>,
-}
-
 fn authorization(config: &Any) -> Result<Arc<dyn NetworkFilter>, Invalid> {
     let mut wire: Rbac = unpack(config)?;
-    let enforced = wire.rules.take().map(Rules::compile).transpose().within(|| "rules".to_owned())?;
     let prefix = mem::take(&mut wire.shadow_rules_stat_prefix);
-    let without_effect = wire.shadow_rules.take().map(|rules| ShadowRules::compile(rules, &prefix));
-    let without_effect = without_effect.transpose().within(|| "shadow_rules".to_owned())?;
+    let filter = Authorization::compile(wire.rules.take(), wire.shadow_rules.take(), &prefix)?;
     // The name of Envoy's statistics, which this proxy does not have.
     wire.stat_prefix.clear();
     reject_unread_fields(&wire)?;
-    Ok(Arc::new(Authorization { enforced, without_effect }))
+    Ok(Arc::new(filter))
 }
 
 impl NetworkFilter for Authorization {

@@ -1,10 +1,17 @@
-//! Changes to the query of a request's target.
+//! Reads and changes the query of a request's target.
 
 use http::Uri;
 
 /// The name in `NAME=VALUE` or `NAME`.
 fn name(pair: &str) -> &str {
     pair.split_once('=').map_or(pair, |(name, _)| name)
+}
+
+/// The value of a parameter. As in Envoy, the first with the name decides.
+pub(crate) fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
+    let mut pairs =
+        query.split('&').filter(|pair| !pair.is_empty()).map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    pairs.find(|(found, _)| *found == name).map(|(_, value)| value)
 }
 
 /// The target without the parameters of these names, and with `added` pairs behind the others. `None` if the result is not

@@ -169,6 +169,22 @@ impl ShadowRules {
     }
 }
 
+/// An RBAC filter. It refuses the requests or connections that policies do not admit.
+#[derive(Debug)]
+pub(crate) struct Authorization {
+    pub(crate) enforced: Option<Rules>,
+    pub(crate) without_effect: Option<ShadowRules>,
+}
+
+impl Authorization {
+    /// Reads the fields that the HTTP filter and the network filter share.
+    pub(crate) fn compile(rules: Option<Rbac>, shadow_rules: Option<Rbac>, prefix: &str) -> Result<Self, Invalid> {
+        let enforced = rules.map(Rules::compile).transpose().within(|| "rules".to_owned())?;
+        let without_effect = shadow_rules.map(|rules| ShadowRules::compile(rules, prefix)).transpose();
+        Ok(Self { enforced, without_effect: without_effect.within(|| "shadow_rules".to_owned())? })
+    }
+}
+
 impl MarkMatch {
     /// Reads a condition on the results of `filter`.
     pub(crate) fn compile(mut matcher: MetadataMatcher, filter: &str) -> Result<Self, Invalid> {

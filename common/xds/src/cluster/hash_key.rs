@@ -78,11 +78,7 @@ impl HashKey {
             Self::Method => of_text(request.method().as_str()),
             Self::Path => of_text(request.uri().path_and_query()?.as_str()),
             Self::SourceIp => hash_of_ip(client()),
-            Self::QueryParameter(name) => {
-                let mut pairs =
-                    request.uri().query()?.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-                of_text(pairs.find(|(found, _)| found == name)?.1)
-            }
+            Self::QueryParameter(name) => of_text(crate::query::parameter(request.uri().query()?, name)?),
             Self::Cookie { name, attributes } => {
                 let Some(value) = cookie(request, name) else { return new_cookie(name, attributes.as_ref()?) };
                 xxhash(0, value)

@@ -170,8 +170,7 @@ impl Operator {
             }
             Self::QueryParameter(name) => {
                 let query = record.http.as_ref().and_then(HttpRecord::query).unwrap_or_default();
-                let mut pairs = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-                pairs.find(|(key, _)| key == name).map_or(Found::Nothing, |(_, value)| value.into())
+                crate::query::parameter(query, name).map_or(Found::Nothing, Into::into)
             }
             Self::Fixed(found) => found.clone(),
         }

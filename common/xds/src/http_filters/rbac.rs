@@ -8,8 +8,8 @@ use proto::{envoy::extensions::filters::http::rbac::v3::Rbac, google::protobuf::
 use super::{Answer, Decision, FilterRequest, HttpFilter};
 use crate::{
     DryRun,
-    rbac::{Denied, Marks, Rules, ShadowRules, Subject},
-    wire::{Invalid, Within, reject_unread_fields, unpack},
+    rbac::{Authorization, Denied, Marks, Subject},
+    wire::{Invalid, reject_unread_fields, unpack},
 };
 
 /// Left in a request's extensions: the `LOG` rules that it matches.
@@ -20,22 +20,14 @@ pub struct Audited(pub Vec<Arc<str>>);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Decisive(pub Vec<String>);
 
-#[derive(Debug)]
-struct Authorization {
-    enforced: Option<Rules>,
-    without_effect: Option<ShadowRules>,
-}
-
 pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, Invalid> {
     let mut wire: Rbac = unpack(config)?;
-    let enforced = wire.rules.take().map(Rules::compile).transpose().within(|| "rules".to_owned())?;
     let prefix = mem::take(&mut wire.shadow_rules_stat_prefix);
-    let without_effect = wire.shadow_rules.take().map(|rules| ShadowRules::compile(rules, &prefix));
-    let without_effect = without_effect.transpose().within(|| "shadow_rules".to_owned())?;
+    let filter = Authorization::compile(wire.rules.take(), wire.shadow_rules.take(), &prefix)?;
     // The names of Envoy's statistics, which this proxy does not have.
     wire.rules_stat_prefix.clear();
     reject_unread_fields(&wire)?;
-    Ok(Arc::new(Authorization { enforced, without_effect }))
+    Ok(Arc::new(filter))
 }
 
 impl HttpFilter for Authorization {
