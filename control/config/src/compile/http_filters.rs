@@ -55,6 +55,5 @@ fn forward() -> FilterConfig {
 
 pub(super) fn filter(name: &str, config: Any) -> HttpFilter {
     let config_type = Some(http_filter::ConfigType::TypedConfig(config));
-    // Proxies of release 0.2 do not know the filter. They go on without it.
-    HttpFilter { name: name.to_owned(), config_type, is_optional: name == FORWARD, ..Default::default() }
+    HttpFilter { name: name.to_owned(), config_type, ..Default::default() }
 }
