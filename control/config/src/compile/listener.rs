@@ -6,7 +6,7 @@ use proto::{
     envoy::{
         config::{
             core::v3::{Http2ProtocolOptions, TrafficDirection, TransportSocket},
-            endpoint::v3::{ClusterLoadAssignment, Endpoint, LbEndpoint, LocalityLbEndpoints, lb_endpoint},
+            endpoint::v3::{ClusterLoadAssignment, LocalityLbEndpoints},
             listener::v3::{Filter, FilterChain, FilterChainMatch, Listener, ListenerFilter, filter, listener_filter},
             route::v3::{Route, RouteConfiguration, VirtualHost},
         },
@@ -26,6 +26,7 @@ use resources::{
 };
 
 use super::{
+    endpoint::plain,
     http_filters::http_filters,
     names, proxy_headers,
     wire::{any, boolean, from_ads, ip_socket, number, socket},
@@ -226,15 +227,9 @@ pub(super) fn loopback_assignment(cluster: &str, app: std::net::SocketAddr) -> C
 }
 
 pub(super) fn single_endpoint(host: &str, port: u16) -> Vec<LocalityLbEndpoints> {
-    let endpoint = Endpoint { address: Some(socket(host, port)), ..Default::default() };
-    let endpoint = LbEndpoint {
-        host_identifier: Some(lb_endpoint::HostIdentifier::Endpoint(endpoint)),
-        load_balancing_weight: number(1),
-        ..Default::default()
-    };
     vec![LocalityLbEndpoints {
         locality: Some(proto::envoy::config::core::v3::Locality::default()),
-        lb_endpoints: vec![endpoint],
+        lb_endpoints: vec![plain(socket(host, port), 1)],
         load_balancing_weight: number(1),
         ..Default::default()
     }]

@@ -17,7 +17,7 @@ use resources::{MESH, Protocol, Resolution, Subnet, covers, kinds::sidecar::Outb
 use super::{
     listener,
     names::outbound_cluster,
-    routes::{Context, connection_routes, default_route, http_routes},
+    routes::{Context, answer, connection_routes, default_route, http_routes},
     selection::Selection,
     wire,
 };
@@ -26,7 +26,7 @@ use crate::{
     proxy::Proxy,
 };
 pub(super) use listeners::listeners;
-use routes::{answer, block, host_regex, only_for, tunnel, tunnels, with_any_port};
+use routes::{block, host_regex, only_for, tunnel, tunnels, with_any_port};
 use types::names::{ALLOW_ANY_ROUTE, HTTP_PROXY_ROUTES, PASSTHROUGH_CLUSTER};
 
 /// The port of HTTP requests whose host has none.

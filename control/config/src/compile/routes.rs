@@ -452,3 +452,15 @@ pub(super) fn claim_matchers(matched: &HttpMatch) -> Vec<MetadataMatcher> {
     let with = matched.headers.iter().filter_map(|one| condition(one, false));
     with.chain(matched.without_headers.iter().filter_map(|one| condition(one, true))).collect()
 }
+
+/// Answers every request with a status.
+pub(super) fn answer(name: &str, status: u32) -> Route {
+    let everything = RouteMatch { path_specifier: Some(PathSpecifier::Prefix("/".to_owned())), ..Default::default() };
+    let response = DirectResponseAction { status, ..Default::default() };
+    Route {
+        name: name.to_owned(),
+        r#match: Some(everything),
+        action: Some(route::Action::DirectResponse(response)),
+        ..Default::default()
+    }
+}

@@ -11,7 +11,7 @@ use proto::envoy::{
     config::{
         core::v3::TransportSocket,
         listener::v3::{Filter, FilterChain},
-        route::v3::{DirectResponseAction, Route, RouteConfiguration, RouteMatch, route, route_match::PathSpecifier},
+        route::v3::{Route, RouteConfiguration},
     },
     extensions::transport_sockets::tls::v3::Secret as WireSecret,
 };
@@ -30,7 +30,7 @@ use super::{
 use crate::{
     compile::{
         Authorization, listener,
-        routes::{WeightedClusters, tls_clusters},
+        routes::{WeightedClusters, answer, tls_clusters},
     },
     mesh::virtual_services::bound_to,
 };
@@ -184,13 +184,7 @@ fn refuse_guarded(hosts: &mut Hosts, group: &Group<'_>, servers: &PortServers<'_
 }
 
 pub(super) fn misdirected() -> Route {
-    let answer = DirectResponseAction { status: MISDIRECTED_REQUEST, ..Default::default() };
-    let every_path = PathSpecifier::Prefix("/".to_owned());
-    Route {
-        r#match: Some(RouteMatch { path_specifier: Some(every_path), ..Default::default() }),
-        action: Some(route::Action::DirectResponse(answer)),
-        ..Default::default()
-    }
+    answer("", MISDIRECTED_REQUEST)
 }
 
 /// The secrets that a server names. `None` if one of them is missing in the proxy's namespace.

@@ -2,7 +2,7 @@
 
 use proto::envoy::{
     config::route::v3::{
-        DirectResponseAction, HeaderMatcher, Route, RouteAction, RouteMatch, WeightedCluster,
+        HeaderMatcher, Route, RouteAction, RouteMatch, WeightedCluster,
         header_matcher::HeaderMatchSpecifier,
         route,
         route_action::{ClusterSpecifier, UpgradeConfig, upgrade_config::ConnectConfig},
@@ -14,7 +14,7 @@ use proto::envoy::{
 use types::names::BLOCK_ALL_ROUTE;
 
 use crate::compile::{
-    routes::{Called, ConnectionRoute, WeightedClusters},
+    routes::{Called, ConnectionRoute, WeightedClusters, answer},
     wire,
 };
 
@@ -102,16 +102,4 @@ pub(super) fn is_for_tunnels(route: &Route) -> bool {
 fn connect() -> RouteMatch {
     let path_specifier = Some(PathSpecifier::ConnectMatcher(ConnectMatcher::default()));
     RouteMatch { path_specifier, ..Default::default() }
-}
-
-/// Answers every request with a status.
-pub(super) fn answer(name: &str, status: u32) -> Route {
-    let everything = RouteMatch { path_specifier: Some(PathSpecifier::Prefix("/".to_owned())), ..Default::default() };
-    let response = DirectResponseAction { status, ..Default::default() };
-    Route {
-        name: name.to_owned(),
-        r#match: Some(everything),
-        action: Some(route::Action::DirectResponse(response)),
-        ..Default::default()
-    }
 }
