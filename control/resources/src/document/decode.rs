@@ -7,15 +7,13 @@ use std::{borrow::Cow, cell::RefCell, fmt};
 
 use serde::{
     de::{
-        self, DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, IntoDeserializer, MapAccess, SeqAccess,
-        VariantAccess, Visitor,
-        value::{StrDeserializer, StringDeserializer},
+        self, DeserializeOwned, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor, value::StrDeserializer,
     },
     forward_to_deserialize_any,
 };
 
 use super::{
-    Node, closest,
+    Node, closest, did_you_mean,
     node::{Entry, Value},
     unsupported::Unsupported,
 };
@@ -139,7 +137,8 @@ impl fmt::Display for Path<'_> {
 }
 
 /// Why a value could not be read. serde creates it without a place; the innermost decoder adds the place.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
 struct Failure {
     message: String,
     suggestion: String,
@@ -152,14 +151,6 @@ impl Failure {
         Finding { line, field, message: self.message, suggestion: self.suggestion, is_warning: false }
     }
 }
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for Failure {}
 
 impl de::Error for Failure {
     fn custom<T: fmt::Display>(message: T) -> Self {
@@ -261,9 +252,7 @@ impl Decoder<'_> {
         let (message, suggestion) = if let Some(row) = unsupported {
             (row.message(&format!("field {key:?}")), if is_warning { String::new() } else { "remove it".to_owned() })
         } else {
-            let meant = closest(&key, fields.iter().copied());
-            let suggestion = meant.map(|meant| format!("did you mean {meant:?}?")).unwrap_or_default();
-            (format!("unknown field {key:?}"), suggestion)
+            (format!("unknown field {key:?}"), did_you_mean(&key, fields.iter().copied()))
         };
         self.report(&key, Finding { line: entry.line, message, suggestion, is_warning, ..Finding::default() });
         None
@@ -381,7 +370,7 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
         let is_meant =
             |variant: &&&str| **variant == text || (name == "GatewayProtocol" && variant.eq_ignore_ascii_case(text));
         if let Some(variant) = variants.iter().find(is_meant) {
-            return visitor.visit_enum(Variant(variant)).map_err(|failure| self.locate(failure));
+            return visitor.visit_enum(StrDeserializer::new(variant)).map_err(|failure| self.locate(failure));
         }
         let unsupported = self.state.schema.unsupported(name, text);
         if let (Some(row), Some(first)) = (unsupported.filter(|row| row.is_ignored), variants.first()) {
@@ -393,7 +382,7 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
                 is_warning: true,
                 ..Finding::default()
             });
-            return visitor.visit_enum(Variant(first));
+            return visitor.visit_enum(StrDeserializer::new(first));
         }
         let choice = if let [only] = named[..] { format!("use {only}") } else { format!("use {one_of}") };
         let (message, suggestion) = if let Some(row) = unsupported {
@@ -481,41 +470,5 @@ impl<'de> Deserializer<'de> for Key<'_> {
     forward_to_deserialize_any! {
         bool i8 i16 i32 i64 i128 u8 u16 u64 u128 f32 f64 char str string bytes byte_buf option unit unit_struct
         newtype_struct seq tuple tuple_struct map struct enum identifier ignored_any
-    }
-}
-
-struct Variant<'a>(&'a str);
-
-impl<'de> EnumAccess<'de> for Variant<'_> {
-    type Error = Failure;
-    type Variant = UnitOnly;
-
-    fn variant_seed<V: DeserializeSeed<'de>>(self, seed: V) -> Result<(V::Value, UnitOnly), Failure> {
-        let name: StrDeserializer<'_, Failure> = self.0.into_deserializer();
-        Ok((seed.deserialize(name)?, UnitOnly))
-    }
-}
-
-/// The content of an enum's variant: published enums have none.
-struct UnitOnly;
-
-impl<'de> VariantAccess<'de> for UnitOnly {
-    type Error = Failure;
-
-    fn unit_variant(self) -> Result<(), Failure> {
-        Ok(())
-    }
-
-    fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value, Failure> {
-        let nothing: StringDeserializer<Failure> = String::new().into_deserializer();
-        seed.deserialize(nothing)
-    }
-
-    fn tuple_variant<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, Failure> {
-        visitor.visit_unit()
-    }
-
-    fn struct_variant<V: Visitor<'de>>(self, _: &'static [&'static str], visitor: V) -> Result<V::Value, Failure> {
-        visitor.visit_unit()
     }
 }

@@ -163,16 +163,19 @@ impl MeshConfig {
         self.protocol_detection_timeout.map(|span| span.0).filter(|span| !span.is_zero())
     }
 
+    /// What is in front of the gateways.
+    pub(super) fn topology(&self) -> Option<&Topology> {
+        self.default_config.as_ref()?.gateway_topology.as_ref()
+    }
+
     /// Whether connections to gateways begin with a header of the PROXY protocol.
     pub fn expects_proxy_protocol(&self) -> bool {
-        let topology = self.default_config.as_ref().and_then(|config| config.gateway_topology.as_ref());
-        topology.is_some_and(|topology| topology.proxy_protocol.is_some())
+        self.topology().is_some_and(|topology| topology.proxy_protocol.is_some())
     }
 
     /// The number of proxies in front of a gateway that tell the client's address.
     pub fn trusted_proxies(&self) -> u32 {
-        let topology = self.default_config.as_ref().and_then(|config| config.gateway_topology.as_ref());
-        topology.map_or(0, |topology| topology.num_trusted_proxies)
+        self.topology().map_or(0, |topology| topology.num_trusted_proxies)
     }
 
     /// The share of requests that get a trace, in percent. 0 stands for no value, as in Istio.

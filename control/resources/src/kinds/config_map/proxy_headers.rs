@@ -91,8 +91,7 @@ impl MeshConfig {
 
     /// What gateways do with `x-forwarded-client-cert`.
     pub fn gateway_client_cert(&self) -> ForwardClientCert {
-        let topology = self.default_config.as_ref().and_then(|config| config.gateway_topology.as_ref());
-        topology.map(|topology| topology.forward_client_cert_details).unwrap_or_default()
+        self.topology().map(|topology| topology.forward_client_cert_details).unwrap_or_default()
     }
 }
 
