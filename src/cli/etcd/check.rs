@@ -3,13 +3,9 @@
 mod datascale;
 mod load;
 mod perf;
-mod progress;
 
-use super::{Context, EtcdCommand, maintenance};
-use crate::cli::{
-    connection::Flags,
-    failure::{Exit, Failure},
-};
+use super::{Context, maintenance};
+use crate::cli::failure::{Exit, Failure};
 use client::{Client, Delete, Get};
 use std::io::{self, Write};
 use types::Revision;
@@ -25,8 +21,6 @@ pub(crate) enum Check {
         /// Prefix of the keys; no such keys may exist
         #[arg(long, default_value = "/etcdctl-check-perf/")]
         prefix: String,
-        #[command(flatten)]
-        flags: Flags,
     },
     /// Writes many keys, and prints how much memory the first endpoint needs for them
     #[command(after_help = "Example:\n  meshstore check datascale --load s --auto-compact")]
@@ -36,8 +30,6 @@ pub(crate) enum Check {
         /// Prefix of the keys; no such keys may exist
         #[arg(long, default_value = "/etcdctl-check-datascale/")]
         prefix: String,
-        #[command(flatten)]
-        flags: Flags,
     },
 }
 
@@ -82,16 +74,11 @@ impl Load {
     }
 }
 
-impl EtcdCommand for Check {
-    fn flags(&self) -> &Flags {
-        let (Self::Perf { flags, .. } | Self::Datascale { flags, .. }) = self;
-        flags
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl Check {
+    pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         match self {
-            Self::Perf { common, prefix, .. } => perf::run(&context, &common, &prefix).await,
-            Self::Datascale { common, prefix, .. } => datascale::run(&context, &common, &prefix).await,
+            Self::Perf { common, prefix } => perf::run(&context, &common, &prefix).await,
+            Self::Datascale { common, prefix } => datascale::run(&context, &common, &prefix).await,
         }
     }
 }

@@ -1,8 +1,11 @@
 //! `get`, `put`, `del` and `compaction`.
 
-use super::{Context, EtcdCommand, key_range, lease_id};
+use super::{
+    Context,
+    key_range::{self, Keys},
+    lease_id,
+};
 use crate::cli::{
-    connection::Flags,
     failure::Failure,
     output::{Format, Response, Shown},
 };
@@ -24,26 +27,13 @@ pub(crate) struct GetArgs {
     /// Print only values, in format simple
     #[arg(long)]
     print_value_only: bool,
-    #[command(flatten)]
-    flags: Flags,
 }
 
 /// Arguments of a get, also in a transaction.
 #[derive(Debug, clap::Args)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a flag of etcdctl's")]
 pub(crate) struct GetRequest {
-    /// The key, or the first key of a range
-    #[arg(value_parser = key_range::bytes())]
-    key: Bytes,
-    /// End of the range, exclusive
-    #[arg(value_parser = key_range::bytes())]
-    range_end: Option<Bytes>,
-    /// All keys with prefix KEY
-    #[arg(long)]
-    prefix: bool,
-    /// KEY and all greater keys
-    #[arg(long)]
-    from_key: bool,
+    #[command(flatten)]
+    keys: Keys,
     /// Most keys to get; 0 for all
     #[arg(long, value_name = "COUNT", default_value_t = 0, allow_negative_numbers = true)]
     limit: i64,
@@ -127,7 +117,7 @@ impl GetRequest {
             (None, None) => None,
             (by, order) => Some((by.unwrap_or(SortBy::Key), order.unwrap_or(SortOrder::Ascending))),
         };
-        let range = key_range::parse(&self.key, self.range_end.as_ref(), self.prefix, self.from_key)?;
+        let range = self.keys.range()?;
         Ok(Get {
             limit: (self.limit > 0).then(|| u32::try_from(self.limit).unwrap_or(u32::MAX)),
             // As in etcd, a negative revision is the latest one.
@@ -161,14 +151,8 @@ impl GetArgs {
             (false, false, _) => Ok(Shown::KeyAndValue),
         }
     }
-}
 
-impl EtcdCommand for GetArgs {
-    fn flags(&self) -> &Flags {
-        &self.flags
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+    pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         let (request, shown) = (self.request.read()?, self.shown(context.format())?);
         let response = context.client()?.get(request).await?;
         context.print(&Response::Get(&response, shown))
@@ -185,8 +169,6 @@ impl EtcdCommand for GetArgs {
 pub(crate) struct PutArgs {
     #[command(flatten)]
     request: PutRequest,
-    #[command(flatten)]
-    flags: Flags,
 }
 
 /// Arguments of a put, also in a transaction.
@@ -238,12 +220,8 @@ impl PutRequest {
     }
 }
 
-impl EtcdCommand for PutArgs {
-    fn flags(&self) -> &Flags {
-        &self.flags
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl PutArgs {
+    pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         let put = self.request.read(|| {
             let mut value = Vec::new();
             std::io::stdin().lock().read_to_end(&mut value)?;
@@ -268,26 +246,13 @@ impl EtcdCommand for PutArgs {
 pub(crate) struct DelArgs {
     #[command(flatten)]
     request: DelRequest,
-    #[command(flatten)]
-    flags: Flags,
 }
 
 /// Arguments of a delete, also in a transaction.
 #[derive(Debug, clap::Args)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a flag of etcdctl's")]
 pub(crate) struct DelRequest {
-    /// The key, or the first key of a range
-    #[arg(value_parser = key_range::bytes())]
-    key: Bytes,
-    /// End of the range, exclusive
-    #[arg(value_parser = key_range::bytes())]
-    range_end: Option<Bytes>,
-    /// All keys with prefix KEY
-    #[arg(long)]
-    prefix: bool,
-    /// KEY and all greater keys
-    #[arg(long)]
-    from_key: bool,
+    #[command(flatten)]
+    keys: Keys,
     /// Require a range end
     #[arg(long)]
     range: bool,
@@ -298,20 +263,16 @@ pub(crate) struct DelRequest {
 
 impl DelRequest {
     pub(crate) fn read(&self) -> Result<Delete, Failure> {
-        if self.range && self.range_end.is_none() {
+        if self.range && self.keys.range_end.is_none() {
             return Err(Failure::bad_args("`--range` needs a range end after the key"));
         }
-        let range = key_range::parse(&self.key, self.range_end.as_ref(), self.prefix, self.from_key)?;
+        let range = self.keys.range()?;
         Ok(Delete { range, prev_kv: self.prev_kv })
     }
 }
 
-impl EtcdCommand for DelArgs {
-    fn flags(&self) -> &Flags {
-        &self.flags
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl DelArgs {
+    pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         let response = context.client()?.delete(self.request.read()?).await?;
         context.print(&Response::Delete(&response))
     }
@@ -328,16 +289,10 @@ pub(crate) struct CompactionArgs {
     /// Wait until the old revisions are removed from disk
     #[arg(long)]
     physical: bool,
-    #[command(flatten)]
-    flags: Flags,
 }
 
-impl EtcdCommand for CompactionArgs {
-    fn flags(&self) -> &Flags {
-        &self.flags
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl CompactionArgs {
+    pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         let malformed = || Failure::bad_args(format!("{} is not a revision", self.revision));
         let revision = Revision::new(self.revision).ok_or_else(malformed)?;
         let response = context.client()?.compact(revision, self.physical).await?;

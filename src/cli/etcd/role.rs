@@ -1,8 +1,7 @@
 //! `role add`, `get`, `list`, `delete`, `grant-permission` and `revoke-permission`.
 
-use super::{Context, EtcdCommand, key_range};
-use crate::cli::{connection::Flags, failure::Failure, output::Response};
-use bytes::Bytes;
+use super::{Context, key_range::Keys};
+use crate::cli::{failure::Failure, output::Response};
 use client::{Permission, PermissionKind};
 use types::KeyRange;
 
@@ -14,30 +13,21 @@ pub(crate) enum Role {
     Add {
         /// Name of the role
         name: String,
-        #[command(flatten)]
-        flags: Flags,
     },
     /// Prints the permissions of a role
     #[command(after_help = "Example:\n  meshstore role get readers")]
     Get {
         /// Name of the role
         name: String,
-        #[command(flatten)]
-        flags: Flags,
     },
     /// Lists all roles
     #[command(after_help = "Example:\n  meshstore role list")]
-    List {
-        #[command(flatten)]
-        flags: Flags,
-    },
+    List,
     /// Deletes a role, and revokes it from all users
     #[command(after_help = "Example:\n  meshstore role delete readers")]
     Delete {
         /// Name of the role
         name: String,
-        #[command(flatten)]
-        flags: Flags,
     },
     /// Grants a role permission to read or write keys
     #[command(after_help = "Examples:
@@ -51,8 +41,6 @@ pub(crate) enum Role {
         kind: Kind,
         #[command(flatten)]
         keys: Keys,
-        #[command(flatten)]
-        flags: Flags,
     },
     /// Revokes a permission; the keys must be exactly those that were granted
     #[command(after_help = "Example:\n  meshstore role revoke-permission readers --prefix /config/")]
@@ -61,8 +49,6 @@ pub(crate) enum Role {
         role: String,
         #[command(flatten)]
         keys: Keys,
-        #[command(flatten)]
-        flags: Flags,
     },
 }
 
@@ -73,53 +59,19 @@ pub(crate) enum Kind {
     Readwrite,
 }
 
-/// The keys of a permission.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Keys {
-    /// The key, or the first key of a range
-    #[arg(value_parser = key_range::bytes())]
-    key: Bytes,
-    /// End of the range, exclusive
-    #[arg(value_parser = key_range::bytes())]
-    range_end: Option<Bytes>,
-    /// All keys with prefix KEY
-    #[arg(long)]
-    prefix: bool,
-    /// KEY and all greater keys
-    #[arg(long)]
-    from_key: bool,
-}
-
-impl Keys {
-    fn range(&self) -> Result<KeyRange, Failure> {
-        key_range::parse(&self.key, self.range_end.as_ref(), self.prefix, self.from_key)
-    }
-}
-
-impl EtcdCommand for Role {
-    fn flags(&self) -> &Flags {
-        match self {
-            Self::Add { flags, .. }
-            | Self::Get { flags, .. }
-            | Self::List { flags }
-            | Self::Delete { flags, .. }
-            | Self::GrantPermission { flags, .. }
-            | Self::RevokePermission { flags, .. } => flags,
-        }
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl Role {
+    pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         let client = context.client()?;
         let (by, line) = match self {
-            Self::Get { name, .. } => return context.print(&Response::Role(&client.role_get(&name).await?, &name)),
-            Self::List { .. } => return context.print(&Response::Roles(&client.role_list().await?)),
-            Self::Add { name, .. } => (client.role_add(&name).await?, format!("Role {name} created")),
-            Self::Delete { name, .. } => (client.role_delete(&name).await?, format!("Role {name} deleted")),
-            Self::GrantPermission { role, kind, keys, .. } => {
+            Self::Get { name } => return context.print(&Response::Role(&client.role_get(&name).await?, &name)),
+            Self::List => return context.print(&Response::Roles(&client.role_list().await?)),
+            Self::Add { name } => (client.role_add(&name).await?, format!("Role {name} created")),
+            Self::Delete { name } => (client.role_delete(&name).await?, format!("Role {name} deleted")),
+            Self::GrantPermission { role, kind, keys } => {
                 let permission = Permission { kind: kind.into(), range: keys.range()? };
                 (client.role_grant_permission(&role, permission).await?, format!("Role {role} updated"))
             }
-            Self::RevokePermission { role, keys, .. } => {
+            Self::RevokePermission { role, keys } => {
                 let range = keys.range()?;
                 let by = client.role_revoke_permission(&role, &range).await?;
                 (by, format!("Permission of {} is revoked from role {role}", describe(&range)))

@@ -5,11 +5,11 @@
 use std::net::SocketAddr;
 
 use tls::TrustBundle;
-use types::TrustDomain;
+use types::{TrustDomain, is_dns_name};
 
 use super::{
     ConfigKind, Names,
-    check::{Check, is_dns_name, is_label},
+    check::{Check, is_label},
     config_map::DEFAULT_TRUST_DOMAIN,
 };
 use crate::document::field::message;
@@ -28,8 +28,7 @@ message! {
 }
 
 impl ConfigKind for ClusterPeer {
-    const NAMES: Names =
-        Names { kind: "ClusterPeer", group: "meshstore.io", versions: &["v1"], plural: "clusterpeers", short: &[] };
+    const NAMES: Names = Names::meshstore("ClusterPeer", "clusterpeers", &[]);
 
     fn validate(&self, check: &mut Check) {
         if check.id().namespace != PEERS_NAMESPACE {

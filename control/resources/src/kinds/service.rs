@@ -6,11 +6,9 @@ use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
     de::{self, Visitor},
 };
+use types::is_dns_name;
 
-use super::{
-    ConfigKind, Names,
-    check::{Check, is_dns_name},
-};
+use super::{ConfigKind, Names, check::Check};
 use crate::{
     document::{
         Ignored, Unsupported,
@@ -59,7 +57,7 @@ choice! {
 }
 
 impl ConfigKind for Service {
-    const NAMES: Names = Names { kind: "Service", group: "", versions: &["v1"], plural: "services", short: &["svc"] };
+    const NAMES: Names = Names::core("Service", "services", &["svc"]);
 
     const UNSUPPORTED: &'static [Unsupported] = &[
         Unsupported::ignored("ServiceType", &["LoadBalancer", "NodePort"], FROM_OUTSIDE),
