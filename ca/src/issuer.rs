@@ -70,7 +70,7 @@ types::limits! {
         /// Lifetime of hosts' certificates. A host that runs no program for this long has to join again.
         pub host_ttl: Duration = Duration::from_hours(30 * 24),
         /// For how long an authority issues certificates, before another one replaces it.
-        pub authority_ttl: Duration = Duration::from_hours(365 * 24),
+        pub ca_ttl: Duration = Duration::from_hours(365 * 24),
         /// Default lifetime of join tokens.
         pub token_ttl: Duration = Duration::from_hours(1),
         /// The longest lifetime of a join token.
@@ -81,7 +81,7 @@ types::limits! {
         pub certificates_per_minute: u64 = 1000,
         /// Certificates with the full lifetime that one service account can renew from a server until the first of them
         /// expires. The ledger keeps each for an hour longer.
-        pub certificates_kept_max: u64 = 10_000,
+        pub account_certificates_max: u64 = 10_000,
         /// Values of the label `app` that one service account can claim within a day, besides those that its join tokens allow.
         pub apps_per_day: u64 = 100,
     }

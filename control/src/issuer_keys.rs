@@ -75,7 +75,7 @@ async fn refresh(
     limits: &Limits,
 ) -> Result<(), ClientError> {
     let fetcher = &Fetcher::new(limits);
-    let first_backoff = Backoff::new(RETRY, limits.issuer_keys_refresh);
+    let first_backoff = Backoff::new(RETRY, limits.jwks_refresh_interval);
     let mut known: BTreeMap<String, Due> = BTreeMap::new();
     while let Some(snapshot) = snapshot_with_issuers(compiled) {
         let urls = key_urls(&snapshot);
@@ -94,7 +94,7 @@ async fn refresh(
                 Ok(keys) => {
                     store(client, &fence, &snapshot, &url, keys).await?;
                     backoff.reset();
-                    limits.issuer_keys_refresh
+                    limits.jwks_refresh_interval
                 }
                 Err(error) => {
                     let has_keys = snapshot.issuer_keys.contains_key(&url);

@@ -74,7 +74,7 @@ types::limits! {
         /// Bytes that the registrations of one service account write to the store in an hour. Most take less than 1 KiB.
         pub account_registration_bytes_max: u64 = 16 << 20,
         /// Bytes of a request for configuration, with the names and versions of all resources that a proxy has.
-        pub discovery_bytes_max: usize = 4 << 20,
+        pub xds_request_bytes_max: usize = 4 << 20,
         /// Bytes of a proxy's description of itself: the metadata of its xDS node.
         pub node_bytes_max: usize = 64 << 10,
         /// Bytes of the names of missing resources that the proxies of one service account wait for.
@@ -90,13 +90,13 @@ types::limits! {
         /// Log lines about the proxies of one service account in an hour; more are left out.
         pub account_log_lines_max: u64 = 10_000,
         /// An issuer of users' tokens is asked for its keys again after this time.
-        pub issuer_keys_refresh: Duration = Duration::from_mins(20),
+        pub jwks_refresh_interval: Duration = Duration::from_mins(20),
         /// Time in which an issuer has to answer.
-        pub issuer_timeout: Duration = Duration::from_secs(5),
+        pub jwks_fetch_timeout: Duration = Duration::from_secs(5),
         /// Bytes of an issuer's answer.
-        pub issuer_keys_bytes_max: usize = 256 << 10,
+        pub jwks_bytes_max: usize = 256 << 10,
         /// Whether the URL of an issuer may lead to the server's own host, or to a cloud's metadata.
-        pub issuer_local_addresses: bool = false,
+        pub jwks_local_addresses: bool = false,
     }
 }
 
@@ -214,7 +214,7 @@ impl Control {
     /// Envoy's aggregated discovery service, delta and state-of-the-world. Callers need the certificate of their workload.
     pub fn ads(&self) -> AggregatedDiscoveryServiceServer<Ads> {
         let ads = AggregatedDiscoveryServiceServer::new(self.ads.clone());
-        ads.max_decoding_message_size(self.limits.discovery_bytes_max)
+        ads.max_decoding_message_size(self.limits.xds_request_bytes_max)
     }
 
     /// The mesh API. Callers need the administrator's certificate.

@@ -128,7 +128,7 @@ impl Agent {
                 self.servers.await_proxies(revision).await;
             }
         };
-        if timeout(self.config.limits.leave_timeout, left).await.is_err() {
+        if timeout(self.config.limits.deregister_timeout, left).await.is_err() {
             registration.abort();
             tracing::warn!("not all proxies confirmed that the workload left: some may still send requests");
         }

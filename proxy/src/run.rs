@@ -145,7 +145,7 @@ impl DataPlane {
         let swept = shared.clone();
         tasks.spawn_restarting("idle-connections", move || sweep(swept.clone()));
         let app = AppNetwork::new(config.capture.as_ref());
-        let builder = SnapshotBuilder::new(clusters.with_app(app), names, limits.warming);
+        let builder = SnapshotBuilder::new(clusters.with_app(app), names, limits.warming_timeout);
         let listeners = Listeners::new(shared.clone(), captured, config);
         let ready = Arc::<SharedFlag>::default();
         let client = Client::new(
@@ -193,7 +193,7 @@ fn bind_admin(config: &Config) -> Result<Option<(Admin, SocketAddr)>, ProxyError
 /// Waits for the open connections, and for the end of the program that the caller runs. Returns how many were cut.
 async fn drain(workers: Arc<Workers>, config: &Config) -> usize {
     let Some(workers) = Arc::into_inner(workers) else { return 0 };
-    let cut = workers.finish(config.limits.drain).await;
+    let cut = workers.finish(config.limits.drain_timeout).await;
     if let Some(program) = &config.program {
         program.should_end.cancel();
         program.ended.cancelled().await;

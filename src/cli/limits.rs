@@ -5,10 +5,41 @@ use types::Limits;
 use super::failure::Failure;
 use crate::member::ServerLimits;
 
+/// Former names of limits, which still work.
+const RENAMED: &[(&str, &str)] = &[
+    ("answer-max", "member-query-timeout"),
+    ("authority-ttl", "ca-ttl"),
+    ("authorization-bytes-max", "ext-authz-response-bytes-max"),
+    ("backend-pause-max", "backend-backoff-max"),
+    ("captured-detect-timeout", "captured-protocol-detection-timeout"),
+    ("certificates-kept-max", "account-certificates-max"),
+    ("detect-timeout", "protocol-detection-timeout"),
+    ("discovery-bytes-max", "xds-request-bytes-max"),
+    ("drain", "drain-timeout"),
+    ("gone-listed", "disconnected-proxy-retention"),
+    ("issuer-keys-bytes-max", "jwks-bytes-max"),
+    ("issuer-keys-refresh", "jwks-refresh-interval"),
+    ("issuer-local-addresses", "jwks-local-addresses"),
+    ("issuer-timeout", "jwks-fetch-timeout"),
+    ("leave-timeout", "deregister-timeout"),
+    ("linger", "lingering-close-timeout"),
+    ("questions-max", "dashboard-queries-max"),
+    ("replay-bytes-max", "retry-buffer-bytes-max"),
+    ("silence-max", "proxy-report-timeout"),
+    ("stranger-request-bytes-max", "unauthenticated-request-bytes-max"),
+    ("stranger-streams-max", "unauthenticated-streams-max"),
+    ("stranger-time-max", "unauthenticated-connection-age-max"),
+    ("strangers-max", "unauthenticated-connections-max"),
+    ("tls-timeout", "tls-handshake-timeout"),
+    ("unfinished-bytes-max", "pending-request-bytes-max"),
+    ("warming", "warming-timeout"),
+];
+
 /// Makes changes, each NAME=VALUE. `sets`: all limits of the command.
 pub(crate) fn change_limits(changes: &[String], sets: &mut [&mut dyn Limits]) -> Result<(), Failure> {
     changes.iter().try_for_each(|change| {
         let (name, value) = change.split_once('=').unwrap_or((change, ""));
+        let name = RENAMED.iter().find(|(former, _)| *former == name).map_or(name, |(_, now)| now);
         let refused = |reason: String| Failure::bad_args(format!("--limit {change}: {reason}"));
         match sets.iter_mut().find_map(|limits| limits.set(name, value)) {
             Some(set) => set.map_err(refused),
@@ -53,6 +84,20 @@ mod tests {
         );
         let wrong = change(&mut limits, "head-timeout=5").unwrap_err();
         assert!(wrong.contains("is not a duration such as"), "{wrong}");
+    }
+
+    #[test]
+    fn a_former_name_means_a_limit_that_exists() {
+        let mut server = ServerLimits::default();
+        let mut limits = proxy::Limits::default().list();
+        limits.extend(server.sets().iter().flat_map(|set| set.list()));
+        for (former, now) in RENAMED {
+            let exists = |name: &str| limits.iter().any(|limit| limit.name == name);
+            assert!(exists(now) && !exists(former), "{former}");
+        }
+        let mut limits = proxy::Limits::default();
+        change_limits(&["drain=7s".to_owned()], &mut [&mut limits]).unwrap();
+        assert_eq!(limits.drain_timeout.as_secs(), 7);
     }
 
     fn table(sets: &mut [&mut dyn Limits]) -> String {

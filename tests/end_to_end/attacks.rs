@@ -80,7 +80,7 @@ async fn unfinished_requests_of_clients_are_bounded() {
 /// Before, idle connections without a certificate kept the administrator out.
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_strangers_do_not_keep_the_administrator_out() {
-    let mesh = Mesh::start_with(&[], &["--limit", "strangers-max=50,connections-max=50"]).await;
+    let mesh = Mesh::start_with(&[], &["--limit", "unauthenticated-connections-max=50,connections-max=50"]).await;
     let mut idle = Vec::new();
     for _ in 0..100 {
         idle.push(Caller::tls(mesh.address(), &mesh.roots()).await);

@@ -38,7 +38,7 @@ pub(super) struct Rates {
 impl Rates {
     pub(super) fn new(limits: &Limits) -> Self {
         let kept = limits.svid_ttl + RECORD_GRACE;
-        let seconds = limits.certificates_kept_max.saturating_mul(kept.as_secs());
+        let seconds = limits.account_certificates_max.saturating_mul(kept.as_secs());
         Self {
             requests: Mutex::new(RateLimiter::new(limits.certificates_per_minute, MINUTE, CALLERS_MAX)),
             records: Mutex::new(RateLimiter::new(seconds, kept, CALLERS_MAX)),
@@ -66,7 +66,7 @@ impl Rates {
             return Ok(());
         }
         let taken = self.records.lock().take(id, (ttl + RECORD_GRACE).as_secs(), Instant::now());
-        taken.map_err(|wait| too_many(format!("{id} has too many certificates"), wait, "certificates-kept-max"))
+        taken.map_err(|wait| too_many(format!("{id} has too many certificates"), wait, "account-certificates-max"))
     }
 
     /// Admits a claim of a value of the label `app`. The ledger keeps it for ever.

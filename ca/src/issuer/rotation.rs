@@ -206,7 +206,7 @@ impl Issuer {
     fn is_due(&self, active: &TrustedAuthority) -> Option<String> {
         let now = Time::now();
         let (age, left) = (now.since(active.since), active.issuer_not_after.since(now));
-        if age >= self.limits.authority_ttl {
+        if age >= self.limits.ca_ttl {
             return Some("it is old".to_owned());
         }
         (left <= age).then(|| format!("its certificate ends at {}", active.issuer_not_after.rfc3339()))

@@ -96,7 +96,8 @@ async fn a_full_issuer_says_so() {
 
 #[tokio::test]
 async fn one_identity_leaves_the_authority_to_others() {
-    let limits = Limits { certificates_per_minute: 3, certificates_kept_max: 2, apps_per_day: 1, ..Limits::default() };
+    let limits =
+        Limits { certificates_per_minute: 3, account_certificates_max: 2, apps_per_day: 1, ..Limits::default() };
     let setup = TestAuthority::with(limits);
     let renew = async |name, ttl| setup.issuer.renew(id("default", name), None, csr(), ttl).await.map(drop);
     let limit = |outcome| match outcome {
@@ -107,7 +108,7 @@ async fn one_identity_leaves_the_authority_to_others() {
         renew("greedy", None).await.unwrap();
     }
     let before = setup.log.rows();
-    assert_eq!(limit(renew("greedy", None).await), "certificates-kept-max");
+    assert_eq!(limit(renew("greedy", None).await), "account-certificates-max");
     assert_eq!(limit(renew("greedy", None).await), "certificates-per-minute");
     assert_eq!(setup.log.rows(), before, "a refusal is not recorded");
     for _ in 0..3 {
@@ -377,8 +378,7 @@ async fn a_restored_ledger_continues_with_the_authority_that_all_trust() {
 
 #[tokio::test]
 async fn an_authority_is_replaced_by_itself() {
-    let setup =
-        TestAuthority::with(Limits { authority_ttl: Duration::ZERO, svid_ttl: Duration::ZERO, ..Limits::default() });
+    let setup = TestAuthority::with(Limits { ca_ttl: Duration::ZERO, svid_ttl: Duration::ZERO, ..Limits::default() });
     let first = setup.ledger.genesis().unwrap().unwrap();
     let asked = Arc::new(Mutex::new(0));
     let proxies: LaggingProxies = Arc::new({

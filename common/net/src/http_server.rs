@@ -210,7 +210,7 @@ impl Worker {
             let is_client = connection.is_client();
             let budget = self.budget.as_ref().map(|budget| budget.connection(is_client));
             let protocols = if is_client { &for_clients } else { for_strangers.as_ref().unwrap_or(&for_clients) };
-            let time_max = self.budget.as_ref().filter(|_| !is_client).map(Budget::stranger_time_max);
+            let time_max = self.budget.as_ref().filter(|_| !is_client).map(Budget::unauthenticated_connection_age_max);
             let peer = connection.peer();
             let proven = credentials.as_ref().zip(peer.spiffe_id.as_ref());
             let is_federated = proven.is_some_and(|(own, id)| *id.trust_domain() != own.trust_domain());
@@ -244,7 +244,8 @@ fn protocols(http2: Http2Config) -> auto::Builder<TokioExecutor> {
 
 /// HTTP/2 limits of a connection that has shown no certificate to a port that asks for one.
 fn protocols_for_strangers(budget: &Budget) -> auto::Builder<TokioExecutor> {
-    let mut protocols = protocols(Http2Config { streams_max: budget.stranger_streams_max(), ..Http2Config::default() });
+    let mut protocols =
+        protocols(Http2Config { streams_max: budget.unauthenticated_streams_max(), ..Http2Config::default() });
     protocols
         .http2()
         .initial_connection_window_size(STRANGER_WINDOW_BYTES)

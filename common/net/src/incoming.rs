@@ -59,7 +59,7 @@ types::limits! {
         pub connections_max: usize = 10_000,
         /// Connections of a port that have not shown a certificate it asks for, and TLS handshakes. When there are more, an old
         /// one of an address with many is closed.
-        pub strangers_max: usize = 1_000,
+        pub unauthenticated_connections_max: usize = 1_000,
         /// Time for a TLS handshake.
         pub handshake_timeout: Duration = Duration::from_secs(5),
     }
@@ -75,7 +75,10 @@ pub(crate) struct PortConnections {
 impl PortConnections {
     pub(crate) fn new(limits: &Limits) -> Self {
         Self {
-            unauthenticated: ConnectionTable::new("strangers-max", limits.strangers_max),
+            unauthenticated: ConnectionTable::new(
+                "unauthenticated-connections-max",
+                limits.unauthenticated_connections_max,
+            ),
             clients: ConnectionTable::new("connections-max", limits.connections_max),
         }
     }

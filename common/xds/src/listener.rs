@@ -47,7 +47,7 @@ pub struct ListenerConfig {
     pub address: SocketAddr,
     /// How long the proxy waits for a connection's first byte, which decides the filter chain. `None`: the proxy's
     /// default.
-    pub detect_timeout: Option<Duration>,
+    pub protocol_detection_timeout: Option<Duration>,
     /// After that time a silent connection counts as plain text. Otherwise it is closed.
     pub silent_is_plain: bool,
     /// Connections begin with a header of the PROXY protocol.
@@ -219,7 +219,10 @@ impl ListenerConfig {
             address: socket_address(wire.address.take())?,
             proxy_protocol,
             silent_is_plain: mem::take(&mut wire.continue_on_listener_filters_timeout),
-            detect_timeout: optional_duration("listener_filters_timeout", wire.listener_filters_timeout.take())?,
+            protocol_detection_timeout: optional_duration(
+                "listener_filters_timeout",
+                wire.listener_filters_timeout.take(),
+            )?,
             chains: mem::take(&mut wire.filter_chains).into_iter().map(chain).collect::<Result<_, _>>()?,
             default_chain: wire.default_filter_chain.take().map(chain).transpose()?,
         };

@@ -21,15 +21,15 @@ const ANSWER_BYTES_MAX: usize = 64 << 20;
 /// The connections to other members.
 pub(crate) struct Others {
     connector: Connector,
-    answer_max: Duration,
+    member_query_timeout: Duration,
     channels: Mutex<HashMap<String, Channel>>,
 }
 
 impl Others {
-    pub(crate) fn new(credentials: &Credentials, answer_max: Duration) -> Self {
+    pub(crate) fn new(credentials: &Credentials, member_query_timeout: Duration) -> Self {
         let server = SpiffeId::server(credentials.trust_domain());
         let connector = Connector::mesh(credentials, Expect::OneOf(vec![server]));
-        Self { connector, answer_max, channels: Mutex::default() }
+        Self { connector, member_query_timeout, channels: Mutex::default() }
     }
 
     /// Asks these members at the same time for what they know.
@@ -46,11 +46,13 @@ impl Others {
         join_all(members.into_iter().map(async |member| {
             let answer = match self.client(&member.address) {
                 Ok(client) => {
-                    let answer =
-                        timeout(self.answer_max, ask(client, ObserveRequest { this_member: true, ..request.clone() }))
-                            .await;
+                    let answer = timeout(
+                        self.member_query_timeout,
+                        ask(client, ObserveRequest { this_member: true, ..request.clone() }),
+                    )
+                    .await;
                     answer.map_or_else(
-                        |_| Err(format!("does not answer within {:?}", self.answer_max)),
+                        |_| Err(format!("does not answer within {:?}", self.member_query_timeout)),
                         |answer| {
                             answer
                                 .map(Response::into_inner)
@@ -82,7 +84,9 @@ impl Others {
         let endpoint = Endpoint::from_shared(format!("https://{address}"));
         let endpoint = endpoint.map_err(|_| format!("{address} is not HOST:PORT"))?;
         // A call that finds the other host gone closes the connection, so that the next call opens another one.
-        let endpoint = endpoint.http2_keep_alive_interval(self.answer_max / 2).keep_alive_timeout(self.answer_max);
+        let endpoint = endpoint
+            .http2_keep_alive_interval(self.member_query_timeout / 2)
+            .keep_alive_timeout(self.member_query_timeout);
         let channel = endpoint.connect_with_connector_lazy(self.connector.clone());
         channels.insert(address.to_owned(), channel.clone());
         Ok(channel)

@@ -82,15 +82,15 @@ types::limits! {
         /// The most requests in a second that each of them gets.
         pub tap_rate_max: u32 = 10_000,
         /// A back end for telemetry that is down is tried again after this time at the latest.
-        pub backend_pause_max: Duration = Duration::from_secs(15),
+        pub backend_backoff_max: Duration = Duration::from_secs(15),
         /// A proxy is taken for dead after this time without a report.
-        pub silence_max: Duration = Duration::from_secs(5),
+        pub proxy_report_timeout: Duration = Duration::from_secs(5),
         /// A proxy that is gone is listed for this time.
-        pub gone_listed: Duration = Duration::from_mins(10),
+        pub disconnected_proxy_retention: Duration = Duration::from_mins(10),
         /// How long another member may take to answer.
-        pub answer_max: Duration = Duration::from_secs(1),
+        pub member_query_timeout: Duration = Duration::from_secs(1),
         /// Different questions that dashboards ask in a second.
-        pub questions_max: usize = 200,
+        pub dashboard_queries_max: usize = 200,
         /// People who are signed in to the dashboard of this member.
         pub sessions_max: usize = 1000,
     }
@@ -173,14 +173,14 @@ pub fn service(config: Config) -> ObserveService {
     let backends = backends::Settings {
         member: own_server.server.name.clone(),
         folder: telemetry_folder,
-        pause_max: limits.backend_pause_max,
+        pause_max: limits.backend_backoff_max,
     };
     ObserveService(Arc::new(Shared {
         requests: Requests::new(log_streams, envoy_streams, &limits),
         backends: Backends::new(backends),
         objectives: Objectives::default(),
         clients,
-        others: Others::new(&credentials, limits.answer_max),
+        others: Others::new(&credentials, limits.member_query_timeout),
         trust_domain: credentials.trust_domain(),
         own_server,
         connected,
@@ -195,6 +195,6 @@ pub fn service(config: Config) -> ObserveService {
         reports: Mutex::new(Reports::new(limits.proxies_max, limits.account_proxies_max)),
         history: Mutex::new(History::new(capacity)),
         sessions: Mutex::new(Sessions::new(limits.sessions_max)),
-        answers: RecentAnswers::new(limits.questions_max),
+        answers: RecentAnswers::new(limits.dashboard_queries_max),
     }))
 }

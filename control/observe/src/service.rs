@@ -66,7 +66,7 @@ impl Observe for ObserveService {
         loop {
             let next = tokio::select! {
                 ended = open.ended() => return Err(ended),
-                next = timeout(self.0.limits.silence_max, reports.message()) => next,
+                next = timeout(self.0.limits.proxy_report_timeout, reports.message()) => next,
             };
             let next = next.map_err(|_| Status::deadline_exceeded("the proxy sent no report in time"))?;
             let Some(report) = next? else { return Ok(Response::new(ReportEnd {})) };

@@ -37,7 +37,8 @@ impl Shared {
     /// The proxies of this member.
     pub(crate) fn own_proxies(&self) -> ProxiesResponse {
         let connected = self.connected.list();
-        let proxies = self.reports.lock().with(connected, &self.own_server.server.name, self.limits.gone_listed);
+        let proxies =
+            self.reports.lock().with(connected, &self.own_server.server.name, self.limits.disconnected_proxy_retention);
         let revisions = self.connected.revisions().into_iter().map(Revision::get).collect();
         ProxiesResponse { revisions, members: vec![self.this_member()], proxies, backends: self.backends.states() }
     }

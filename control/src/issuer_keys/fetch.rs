@@ -16,7 +16,7 @@ use crate::Limits;
 pub(super) enum FetchError {
     #[error("{0:?} is not the URL of a web server")]
     Url(String),
-    #[error("{0}. The server needs --limit issuer-local-addresses=true to ask it")]
+    #[error("{0}. The server needs --limit jwks-local-addresses=true to ask it")]
     Forbidden(HttpError),
     #[error("the issuer uses https, but names {0:?} for its keys")]
     Downgrade(String),
@@ -56,9 +56,9 @@ pub(super) struct Fetcher {
 impl Fetcher {
     pub(super) fn new(limits: &Limits) -> Self {
         Self {
-            timeout: limits.issuer_timeout,
-            bytes_max: limits.issuer_keys_bytes_max,
-            filter: if limits.issuer_local_addresses { AddressFilter::Any } else { AddressFilter::OtherHosts },
+            timeout: limits.jwks_fetch_timeout,
+            bytes_max: limits.jwks_bytes_max,
+            filter: if limits.jwks_local_addresses { AddressFilter::Any } else { AddressFilter::OtherHosts },
         }
     }
 

@@ -93,7 +93,7 @@ fn builder() -> SnapshotBuilder {
     let (clusters, limits) = (cluster_builder(), Limits::default());
     let resolver = Resolver::new(Some(([127, 0, 0, 1], 53).into())).expect("a resolver needs only an address");
     let names = Names::new(resolver, TELEMETRY.clone(), limits.dns_endpoints_max);
-    SnapshotBuilder::new(clusters, names, limits.warming)
+    SnapshotBuilder::new(clusters, names, limits.warming_timeout)
 }
 
 /// Sends requests to the route table, if it serves, for each of its domains.

@@ -36,7 +36,7 @@ pub(crate) async fn ask(
             Err(failure) => return Err(Failed::NoAnswer(failure.reason())),
         };
         let (head, body) = response.into_parts();
-        let body = Limited::new(body, shared.limits.authorization_bytes_max).collect().await;
+        let body = Limited::new(body, shared.limits.ext_authz_response_bytes_max).collect().await;
         let body = body.map_err(|error| Failed::NoAnswer(error.to_string()))?;
         let trailers = body.trailers().cloned().unwrap_or_default();
         return Ok(Reply { status: head.status, headers: head.headers, trailers, body: body.to_bytes() });

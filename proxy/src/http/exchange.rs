@@ -33,7 +33,7 @@ pub(crate) struct Exchange {
     pub(crate) cluster: Result<Arc<Cluster>, StatusCode>,
     pub(crate) timeout: Option<Duration>,
     pub(crate) retry: Option<Arc<RetryPolicy>>,
-    pub(crate) replay_bytes_max: usize,
+    pub(crate) retry_buffer_bytes_max: usize,
     pub(crate) count_attempts: bool,
     /// The circuit breaker's permit for the next attempt.
     pub(crate) permit: Option<Permit>,
@@ -74,7 +74,7 @@ impl Exchange {
             cluster,
             timeout,
             retry: None,
-            replay_bytes_max: 0,
+            retry_buffer_bytes_max: 0,
             count_attempts: false,
             permit: None,
             hash: None,
@@ -89,7 +89,7 @@ impl Exchange {
         let body = std::mem::replace(request.body_mut(), RequestBody::Empty);
         *request.body_mut() = match body {
             RequestBody::Streaming(body) => {
-                let replay = Replay::new(body, self.replay_bytes_max);
+                let replay = Replay::new(body, self.retry_buffer_bytes_max);
                 self.replay = Some(replay.handle());
                 RequestBody::Replay(replay)
             }

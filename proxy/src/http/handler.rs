@@ -253,7 +253,7 @@ async fn forward(
         cluster,
         timeout: forward.timeout,
         retry: forward.retry.clone(),
-        replay_bytes_max: connection.shared.limits.replay_bytes_max,
+        retry_buffer_bytes_max: connection.shared.limits.retry_buffer_bytes_max,
         count_attempts: route.attempt_count,
         permit: None,
         hash,

@@ -34,7 +34,7 @@ use crate::{
 /// Serves requests until the connection closes. Returns it if it drains between two requests.
 pub(crate) async fn serve(connection: Arc<HttpConnection>, wire: Wire) -> io::Result<Option<Wire>> {
     let (drain, limits) = (connection.drain.clone(), &connection.shared.limits);
-    let linger = limits.linger;
+    let linger = limits.lingering_close_timeout;
     let mut drained = pin!(drain.cancelled());
     let mut server = Server {
         shared: SharedWire::new(wire),

@@ -36,7 +36,7 @@ impl Tunnel {
         let timeouts = self.lease.as_ref().map(Lease::timeouts).unwrap_or_default();
         let drained = async {
             connection.drain.cancelled().await;
-            tokio::time::sleep(limits.drain).await;
+            tokio::time::sleep(limits.drain_timeout).await;
         };
         tokio::select! {
             () = tcp::join(&connection.shared, client, &mut self.endpoint, timeouts, &meter) => {}

@@ -86,7 +86,7 @@ impl Accept {
         stream.set_nodelay(true)?;
         let local = stream.local_addr()?;
         let generation = self.current.load_full();
-        let (config, limit) = (&generation.config, self.shared.limits.detect_timeout);
+        let (config, limit) = (&generation.config, self.shared.limits.protocol_detection_timeout);
         if config.proxy_protocol {
             let client = timeout(limit, proxy_protocol::read_client(&mut stream)).await.map_err(io::Error::from)??;
             address = client.unwrap_or(address);
@@ -165,7 +165,7 @@ impl Accept {
             return Ok(Secured { io: Io::Plain(stream), identity: None, live: None, server_name: None });
         };
         let acceptor = generation.tls.get(context).ok_or(Rejected::NoChain)?;
-        let handshake = timeout(self.shared.limits.tls_timeout, acceptor.accept(stream)).await;
+        let handshake = timeout(self.shared.limits.tls_handshake_timeout, acceptor.accept(stream)).await;
         let stream = handshake.map_err(|_| Rejected::TlsTimeout)??;
         // Certificates of other authorities prove no identity in the mesh.
         let is_of_mesh = context.peers().is_some();

@@ -41,12 +41,12 @@ pub(super) async fn detect(
     }
     let is_of_mesh = matches!(destination, Destination::Host(..));
     let (mut spoken, mut early) = (pin!(transport_protocol(stream)), None);
-    let mut first = timeout(limits.captured_detect_timeout, &mut spoken).await.ok();
+    let mut first = timeout(limits.captured_protocol_detection_timeout, &mut spoken).await.ok();
     if first.is_none() {
         let server_decides = async {
             // A service may refuse plain connections and still take requests, so its client gets more time.
             if !early.insert(connect(None).await).is_greeted().await && is_of_mesh {
-                tokio::time::sleep(limits.detect_timeout).await;
+                tokio::time::sleep(limits.protocol_detection_timeout).await;
             }
         };
         first = tokio::select! {
@@ -58,7 +58,7 @@ pub(super) async fn detect(
     // A client that has closed its half without a word may still want to listen.
     let mut server_name = None;
     if let Some(Ok(protocol)) = first {
-        let start = read_start(stream, protocol, limits.detect_timeout).await?;
+        let start = read_start(stream, protocol, limits.protocol_detection_timeout).await?;
         if protocol == TransportProtocol::Raw && !start.application_protocols.is_empty() {
             return Ok(Carries::Http);
         }

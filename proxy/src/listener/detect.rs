@@ -24,7 +24,7 @@ const LINE_TIMEOUT: Duration = Duration::from_secs(1);
 /// # Errors
 /// The connection failed, ended, or timed out too early.
 pub(super) async fn detect(stream: &TcpStream, config: &ListenerConfig, limit: Duration) -> io::Result<ClientStart> {
-    match timeout(config.detect_timeout.unwrap_or(limit), transport_protocol(stream)).await {
+    match timeout(config.protocol_detection_timeout.unwrap_or(limit), transport_protocol(stream)).await {
         Err(_) if config.silent_is_plain => Ok(ClientStart::default()),
         Err(elapsed) => Err(elapsed.into()),
         Ok(protocol) if config.needs_whole_start() => read_start(stream, protocol?, limit).await,

@@ -65,7 +65,7 @@ impl Admitted<'_> {
             }
         }
         // The client may have gone already.
-        let _gone = wire.close(false, self.listener.shared.limits.linger).await;
+        let _gone = wire.close(false, self.listener.shared.limits.lingering_close_timeout).await;
     }
 
     fn http_connection(&self, config: &Arc<HttpConfig>) -> HttpConnection {
@@ -92,7 +92,7 @@ impl Admitted<'_> {
                 self.drain.cancelled().await;
             }
             // TCP cannot ask a client to finish.
-            sleep(listener.shared.limits.drain).await;
+            sleep(listener.shared.limits.drain_timeout).await;
         };
         tokio::select! {
             () = tcp::serve(&listener.shared, listener.worker, config, &downstream, io, attempt) => {}

@@ -299,13 +299,13 @@ types::limits! {
         pub body_timeout: Duration = Duration::from_mins(1),
         /// After an answer to a request that was not read completely, the rest is discarded for this time before the
         /// connection closes.
-        pub linger: Duration = Duration::from_secs(10),
+        pub lingering_close_timeout: Duration = Duration::from_secs(10),
         /// Time for a TLS handshake.
-        pub tls_timeout: Duration = Duration::from_secs(5),
+        pub tls_handshake_timeout: Duration = Duration::from_secs(5),
         /// Time for the first byte of a connection, where it decides the filter chain.
-        pub detect_timeout: Duration = Duration::from_secs(10),
+        pub protocol_detection_timeout: Duration = Duration::from_secs(10),
         /// If a program says nothing on a new connection for this time, the proxy finds out whether the server speaks first.
-        pub captured_detect_timeout: Duration = Duration::from_millis(100),
+        pub captured_protocol_detection_timeout: Duration = Duration::from_millis(100),
         /// A program's connection to a service that no program serves yet waits for this time.
         pub captured_endpoint_timeout: Duration = Duration::from_secs(2),
         /// Hosts of the mesh that have an address in a program's network.
@@ -321,7 +321,7 @@ types::limits! {
         /// Streams on one HTTP/2 connection to an endpoint before another connection is opened.
         pub upstream_h2_streams_max: u32 = 100,
         /// Bytes of a request body that are kept for a retry. A request with a longer body is not retried.
-        pub replay_bytes_max: usize = 64 << 10,
+        pub retry_buffer_bytes_max: usize = 64 << 10,
         /// Copies of requests that wait for a mirror's answer. Further requests are not mirrored.
         pub mirrored_requests_max: usize = 512,
         /// Bytes of all copies that mirrors have not read yet. A copy that needs more is broken off.
@@ -329,11 +329,11 @@ types::limits! {
         /// How long a copy may take if its route has no timeout.
         pub mirror_timeout: Duration = Duration::from_mins(1),
         /// Bytes of the answer of a service that decides about requests.
-        pub authorization_bytes_max: usize = 1 << 20,
+        pub ext_authz_response_bytes_max: usize = 1 << 20,
         /// Bytes of one xDS message.
         pub xds_message_bytes_max: usize = 64 << 20,
         /// A resource waits this long for the resources that it refers to, then applies without them.
-        pub warming: Duration = Duration::from_secs(15),
+        pub warming_timeout: Duration = Duration::from_secs(15),
         /// While the mesh has at most this many hosts, the proxy gets all of them. In a larger mesh, it gets those that it uses.
         pub preloaded_hosts_max: usize = 50,
         /// Hosts that a sidecar has loaded on demand; of more, the least recently used one is dropped.
@@ -366,11 +366,11 @@ types::limits! {
         pub health_failures: u32 = 3,
         /// After the signal to stop, the workload leaves the mesh. The proxy waits at most this long for the confirmation.
         ///
-        pub leave_timeout: Duration = Duration::from_secs(5),
+        pub deregister_timeout: Duration = Duration::from_secs(5),
         /// After that, the proxy still accepts connections for this time, until its callers know.
         pub drain_delay: Duration = Duration::from_secs(1),
         /// After that, requests in flight have this time to finish.
-        pub drain: Duration = Duration::from_secs(30),
+        pub drain_timeout: Duration = Duration::from_secs(30),
     }
 }
 

@@ -256,9 +256,9 @@ impl Mesh {
             admin: Some(SocketAddr::from(([127, 0, 0, 1], free_port()))),
             limits: Limits {
                 workers: 2,
-                warming: Duration::from_secs(1),
+                warming_timeout: Duration::from_secs(1),
                 drain_delay: Duration::ZERO,
-                drain: Duration::from_secs(2),
+                drain_timeout: Duration::from_secs(2),
                 ..Limits::default()
             },
             ..Config::default()

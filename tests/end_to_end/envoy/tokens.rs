@@ -201,7 +201,7 @@ async fn start_issuer() -> (String, JoinHandle<()>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_are_fetched_once_and_outlive_their_issuer() {
-    let limits = ["--limit=issuer-local-addresses=true", "--limit=issuer-keys-refresh=1s"];
+    let limits = ["--limit=jwks-local-addresses=true", "--limit=jwks-refresh-interval=1s"];
     let mut mesh = Mesh::start_with(&[], &limits).await;
     let (app, inbound, late) = (start_echo().await, free_port(), free_port());
     let flags = |inbound| [format!("--inbound=http={inbound}:{}", app.port()), "--health=none".to_owned()];

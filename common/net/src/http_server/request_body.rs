@@ -30,15 +30,15 @@ types::limits! {
     #[derive(Clone, Copy, Debug)]
     pub struct RequestLimits {
         /// Bytes of a port's requests that have not arrived completely. One connection may hold at most half of them.
-        pub unfinished_bytes_max: usize = 128 << 20,
+        pub pending_request_bytes_max: usize = 128 << 20,
         /// Time for a request to arrive completely; in a stream, for each message.
         pub request_timeout: Duration = Duration::from_mins(1),
         /// Bytes of a request on the mesh port from a caller without a certificate, such as a proxy that joins.
-        pub stranger_request_bytes_max: usize = 64 << 10,
+        pub unauthenticated_request_bytes_max: usize = 64 << 10,
         /// Concurrent requests on such a connection.
-        pub stranger_streams_max: u32 = 8,
+        pub unauthenticated_streams_max: u32 = 8,
         /// Such a connection is closed after this time.
-        pub stranger_time_max: Duration = Duration::from_mins(1),
+        pub unauthenticated_connection_age_max: Duration = Duration::from_mins(1),
     }
 }
 
@@ -66,17 +66,17 @@ impl Budget {
         Self { limits, held: Arc::default() }
     }
 
-    pub(super) fn stranger_streams_max(&self) -> u32 {
-        self.limits.stranger_streams_max
+    pub(super) fn unauthenticated_streams_max(&self) -> u32 {
+        self.limits.unauthenticated_streams_max
     }
 
-    pub(super) fn stranger_time_max(&self) -> Duration {
-        self.limits.stranger_time_max
+    pub(super) fn unauthenticated_connection_age_max(&self) -> Duration {
+        self.limits.unauthenticated_connection_age_max
     }
 
     /// `is_client`: the peer is no stranger.
     pub(super) fn connection(&self, is_client: bool) -> Arc<ConnectionBudget> {
-        let request_bytes_max = if is_client { usize::MAX } else { self.limits.stranger_request_bytes_max };
+        let request_bytes_max = if is_client { usize::MAX } else { self.limits.unauthenticated_request_bytes_max };
         Arc::new(ConnectionBudget { port: self.clone(), held: AtomicUsize::new(0), request_bytes_max })
     }
 }
@@ -86,7 +86,7 @@ impl ConnectionBudget {
     fn take(&self, bytes: usize) -> bool {
         let held = self.held.fetch_add(bytes, Relaxed) + bytes;
         let all = self.port.held.fetch_add(bytes, Relaxed) + bytes;
-        if held <= self.port.limits.unfinished_bytes_max.saturating_sub(all) {
+        if held <= self.port.limits.pending_request_bytes_max.saturating_sub(all) {
             return true;
         }
         self.give_back(bytes);
@@ -305,7 +305,11 @@ mod tests {
     }
 
     fn limits() -> RequestLimits {
-        RequestLimits { unfinished_bytes_max: 1000, stranger_request_bytes_max: 10, ..RequestLimits::default() }
+        RequestLimits {
+            pending_request_bytes_max: 1000,
+            unauthenticated_request_bytes_max: 10,
+            ..RequestLimits::default()
+        }
     }
 
     fn request(kind: BodyKind, connection: &Arc<ConnectionBudget>) -> RequestBody<Arrived> {

@@ -96,7 +96,7 @@ async fn a_full_listener_closes_an_idle_connection_for_a_new_one() {
 #[tokio::test]
 async fn strangers_do_not_keep_a_certificate_out() {
     let authority = Authority::new("cluster.local");
-    let limits = Limits { strangers_max: 2, connections_max: 1, ..Limits::default() };
+    let limits = Limits { unauthenticated_connections_max: 2, connections_max: 1, ..Limits::default() };
     let (mut incoming, addr) = listen(mesh(&authority, ClientAuth::Optional), limits).await;
     let stranger = client(&Credentials::new(authority.bundle(), None).unwrap());
     let mut strangers = Vec::new();

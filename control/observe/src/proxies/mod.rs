@@ -111,9 +111,10 @@ impl Reports {
         &mut self,
         connected: Vec<ProxyState>,
         member: &str,
-        gone_listed: Duration,
+        disconnected_proxy_retention: Duration,
     ) -> Vec<ObservedProxy> {
-        self.proxies.retain(|_, reported| reported.gone.is_none_or(|gone| gone.elapsed() < gone_listed));
+        self.proxies
+            .retain(|_, reported| reported.gone.is_none_or(|gone| gone.elapsed() < disconnected_proxy_retention));
         let mut reports: HashMap<_, _> = self
             .proxies
             .iter()
