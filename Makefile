@@ -15,10 +15,11 @@ CARGO_FLAGS := --workspace
 PROFILE := debug
 BINARY = $(CARGO_TARGET_DIR)/$(PROFILE)/meshstore
 PREFIX ?= /usr/local
-CARGO_DENY := $(or $(wildcard $(HOME)/.cache/meshstore/bin/cargo-deny),cargo-deny)
+TOOLS := $(HOME)/.cache/meshstore/bin
+CARGO_DENY := $(or $(wildcard $(TOOLS)/cargo-deny),cargo-deny)
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo build install test test-long bench fuzz fmt lint deny doc ci
+.PHONY: help setup demo build install test test-long bench fuzz fmt lint deny doc docs ci
 
 help: ## Shows this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-9s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -27,6 +28,8 @@ help: ## Shows this list
 # Installs what is missing, for building or for testing.
 SETUP := build
 test test-long bench: SETUP := test
+lint: SETUP := lint
+docs: SETUP := docs
 
 setup:
 	@scripts/setup.sh $(SETUP)
@@ -66,7 +69,7 @@ test-long: export MESHSTORE_SIM_SEEDS ?= 1000
 test-long: setup $(dashboard) ## The long forms of tests: 1,000 simulated clusters, all planted bugs, long runs under faults
 	$(call within,$(TEST_LONG_TIME_LIMIT)) cargo test $(CARGO_FLAGS) --test chaos --test end_to_end --test seeds --test planted
 
-bench: export ETCD := $(or $(ETCD),$(HOME)/.cache/meshstore/bin/etcd)
+bench: export ETCD := $(or $(ETCD),$(TOOLS)/etcd)
 bench: setup $(dashboard) ## Runs the benchmarks beside etcd and Envoy; one alone by BENCH=store BENCH_ARGS='--cluster put:64'
 	cargo bench $(CARGO_FLAGS) $(if $(BENCH),--bench $(BENCH)) $(if $(BENCH_ARGS),-- $(BENCH_ARGS))
 
@@ -80,15 +83,20 @@ fuzz: ## Runs each of FUZZ_TARGETS, all of them, for FUZZ_SECONDS, a minute (see
 fmt: ## Formats all code
 	cargo fmt --all
 
-lint: setup $(dashboard) ## Format, clippy and the types of the dashboard, warnings are errors
+lint: setup $(dashboard) ## Formatters and linters for Rust, the dashboard and the workflow; warnings are errors
 	control/dashboard/node_modules/.bin/tsc --project control/dashboard
+	$(TOOLS)/actionlint
 	cargo fmt --all --check
 	cargo clippy $(CARGO_FLAGS) --all-targets -- -D warnings
 
-deny: ## Licences, bans and sources of all dependencies
+deny: ## Licences, bans, sources and security advisories of all dependencies
 	$(CARGO_DENY) --workspace check bans licenses sources
+	scripts/advisories.sh $(CARGO_DENY)
 
-doc: ## Builds the documentation, warnings are errors
+docs: setup ## Builds the book into target/book; open target/book/index.html
+	$(TOOLS)/mdbook build docs --dest-dir $(CURDIR)/target/book
+
+doc: ## Builds the documentation of the crates, warnings are errors
 	RUSTDOCFLAGS="-D warnings" cargo doc --no-deps $(CARGO_FLAGS)
 
 ci: ## What CI runs
