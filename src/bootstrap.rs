@@ -1,12 +1,12 @@
-//! Creates a cluster and its mesh in a data directory: the authorities, the administrator's certificate, join tokens.
+//! Creates a cluster and its mesh in a data directory: the CA, the administrator's certificate, join tokens.
 //!
 //! - Each mesh gets a trust domain with a random name, unless the operator names one. So no two meshes can be taken for
 //!   each other.
-//! - Everything is recorded in the replicated log, as later: the authority's certificates, the join tokens, the
+//! - Everything is recorded in the replicated log, as later: the CA's certificates, the join tokens, the
 //!   administrator's certificate.
-//! - Keys under `/mesh/` that are older than the mesh were checked by nobody. Bootstrap refuses them, since they would become
+//! - Keys under `/mesh/` that are older than the mesh were never validated. Bootstrap refuses them, since they would become
 //!   its configuration.
-//! - After an interruption, a second run continues: it keeps the authority and the trust domain of the first.
+//! - After an interruption, a second run continues: it keeps the CA and the trust domain of the first.
 
 use std::{
     fs,
@@ -36,7 +36,7 @@ pub(crate) struct Settings {
     pub(crate) member: server::Config,
     /// The name of the trust domain; `None` for a random one.
     pub(crate) trust_domain: Option<TrustDomain>,
-    /// The folder for the administrator's credentials and the tokens.
+    /// The directory for the administrator's credentials and the tokens.
     pub(crate) credentials_dir: PathBuf,
     /// Service accounts that get join tokens, and how many.
     pub(crate) join: Vec<(Namespace, ServiceAccount, usize)>,
@@ -59,7 +59,7 @@ pub(crate) struct Bootstrapped {
     pub(crate) invitations: Vec<(String, JoinToken)>,
 }
 
-/// Creates the authorities and writes the credentials.
+/// Creates the CA and writes the credentials.
 ///
 /// # Errors
 /// If the data directory is in use or belongs to another trust domain, or the credentials cannot be written.
@@ -102,7 +102,7 @@ async fn found(member: &Member, settings: &Settings) -> anyhow::Result<Bootstrap
     let issuer = Issuer::new(log, member.ledger(), authority, limits);
     let credentials = write_admin(&issuer, &trust_domain, admin_ttl, settings).await?;
     let tokens = write_tokens(&issuer, settings).await?;
-    let genesis = member.ledger().genesis()?.context("the authority was founded above")?;
+    let genesis = member.ledger().genesis()?.context("the CA was created above")?;
     let mut invitations = Vec::new();
     for name in &settings.invite {
         let (token, _) = issuer.invite(name.clone(), false, Some(TOKEN_TTL)).await?;
@@ -112,7 +112,7 @@ async fn found(member: &Member, settings: &Settings) -> anyhow::Result<Bootstrap
     Ok(Bootstrapped { trust_domain, credentials, tokens, authority, invitations })
 }
 
-/// Refuses a folder with the credentials of another mesh, which nobody could administer without them. `own`: this mesh, if it
+/// Refuses a directory with the credentials of another mesh, which could not be administered without them. `own`: this mesh, if it
 /// exists already.
 fn check_credentials(folder: &Path, own: Option<&TrustDomain>) -> anyhow::Result<()> {
     let path = folder.join("ca.crt");
@@ -122,14 +122,14 @@ fn check_credentials(folder: &Path, own: Option<&TrustDomain>) -> anyhow::Result
     let found = tls::TrustBundle::from_file(&path)?.trust_domain().clone();
     ensure!(
         own == Some(&found),
-        "{} has the administrator's credentials of another mesh, {found}: name another folder by --credentials-dir, or delete \
+        "{} has the administrator's credentials of another mesh, {found}: name another directory by --credentials-dir, or delete \
          this one if that mesh is gone",
         folder.display()
     );
     Ok(())
 }
 
-/// Fails if somebody has written keys under `/mesh/` before there was a mesh.
+/// Fails if keys were written under `/mesh/` before there was a mesh.
 async fn check_no_mesh_keys(member: &Member) -> anyhow::Result<()> {
     let client = Client::in_process(member.control_plane_routes());
     let found = client.get(Get { keys_only: true, limit: Some(MESH_KEYS_SHOWN), ..Get::prefix("/mesh/") }).await?;

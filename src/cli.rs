@@ -8,6 +8,7 @@
 mod bool_flags;
 mod bootstrap;
 mod cluster;
+mod completion;
 mod connection;
 mod dashboard;
 mod document;
@@ -21,14 +22,18 @@ mod file_flags;
 mod help;
 mod host;
 mod identity;
+mod kubectl;
 mod limits;
 mod logging;
 mod mesh;
 mod output;
 mod password;
 mod proxy;
+#[cfg(test)]
+mod reference;
 mod run;
 mod server;
+mod server_flag;
 mod signals;
 mod token;
 
@@ -51,12 +56,6 @@ use std::{
 #[command(name = "meshstore", version, subcommand_required = true, arg_required_else_help = true)]
 // As in etcdctl, a unique prefix is enough: `compact` is `compaction`.
 #[command(infer_subcommands = true)]
-#[command(after_help = "Examples:
-  meshstore demo                              run a demo mesh on this machine
-  meshstore server                            run a single-member store and its mesh on loopback
-  meshstore run --service shop -- ./shop      run a program in the mesh
-  meshstore put foo bar && meshstore get foo
-  meshstore mesh apply -f examples/bookinfo/")]
 struct Cli {
     #[command(flatten)]
     flags: Flags,
@@ -69,8 +68,11 @@ enum Command {
     Demo(demo::Args),
     Server(Box<server::Args>),
     Run(Box<run::Args>),
-    Invite(host::InviteArgs),
-    Join(host::JoinArgs),
+    #[command(subcommand)]
+    Host(host::Host),
+    /// The former spelling of 'host invite' and 'host join'
+    #[command(flatten)]
+    FormerHost(host::Host),
     #[command(subcommand)]
     Proxy(Box<proxy::Proxy>),
     #[command(subcommand)]
@@ -82,6 +84,9 @@ enum Command {
     #[command(subcommand)]
     Federation(federation::Federation),
     Dashboard(dashboard::DashboardArgs),
+    /// Runs etcdctl's commands: keys, leases, locks, snapshots, members and users
+    #[command(subcommand)]
+    Store(Box<etcd::Command>),
     #[command(flatten)]
     Etcd(Box<etcd::Command>),
     /// Processes that 'meshstore run' starts
@@ -114,7 +119,12 @@ pub(crate) async fn run() -> ExitCode {
 }
 
 fn command() -> clap::Command {
-    let command = Cli::command().mut_subcommands(etcd::with_connection_flags);
+    let command = Cli::command()
+        .mut_args(|flag| flag.hide(true))
+        .mut_subcommands(|command| etcd::hide_below_store(etcd::with_connection_flags(command)))
+        .mut_subcommand("invite", |command| command.hide(true))
+        .mut_subcommand("join", |command| command.hide(true))
+        .override_help(help::OVERVIEW);
     help::without_markup(empty_values::ignore_empty_variables(bool_flags::with_values(command)))
 }
 
@@ -124,19 +134,26 @@ fn parse<T: Into<OsString> + Clone>(line: impl IntoIterator<Item = T>) -> Result
     if name.starts_with("se") && "server".starts_with(&name) {
         words = server::without_empty_flags(words);
     }
-    Cli::from_arg_matches(&command().try_get_matches_from(words).map_err(|error| with_suggestion(error, &name))?)
+    let matches = command().try_get_matches_from(&words);
+    Cli::from_arg_matches(&matches.map_err(|error| with_kubectl_hint(with_suggestion(error, &name), &words))?)
 }
 
 /// Commands that other programs have, and what they are called here.
-const KNOWN_ELSEWHERE: [(&str, &str); 8] = [
+const KNOWN_ELSEWHERE: [(&str, &str); 14] = [
+    ("analyze", "mesh analyze"),
     ("apply", "mesh apply"),
-    ("delete", "del"),
+    ("create", "mesh apply"),
+    ("delete", "mesh delete"),
+    ("describe", "mesh get"),
     ("graph", "mesh graph"),
     ("list", "get --prefix --keys-only"),
     ("ls", "get --prefix --keys-only"),
+    ("proxy-status", "mesh status"),
     ("rm", "del"),
     ("set", "put"),
     ("status", "cluster status"),
+    ("tap", "mesh tap"),
+    ("top", "mesh top"),
 ];
 
 /// Suggests the command that has another name here, instead of the one that is spelled most alike.
@@ -145,6 +162,19 @@ fn with_suggestion(mut error: clap::Error, name: &str) -> clap::Error {
         && error.get(ContextKind::InvalidSubcommand) == Some(&ContextValue::String(name.to_owned()));
     if let Some((_, here)) = KNOWN_ELSEWHERE.iter().find(|(known, _)| is_unknown && *known == name) {
         error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(vec![(*here).to_owned()]));
+    }
+    error
+}
+
+/// Adds a hint to the error for `get services -n shop`, or for `del service web api`.
+fn with_kubectl_hint(mut error: clap::Error, words: &[OsString]) -> clap::Error {
+    let words: Vec<_> = words.iter().map(|word| word.as_encoded_bytes()).collect();
+    if let [_, verb @ (b"get" | b"del"), kind, ..] = words[..]
+        && error.kind() == ErrorKind::UnknownArgument
+        && kubectl::names_kind(kind)
+    {
+        let hint = kubectl::hint(if verb == b"get" { "get" } else { "delete" }, words[2..].iter().copied());
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![hint.into()]));
     }
     error
 }
@@ -175,8 +205,7 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
         Command::Demo(arguments) => Ok(demo::run(arguments, browser::open).await?),
         Command::Server(arguments) => Box::pin(arguments.run()).await,
         Command::Run(arguments) => Box::pin(arguments.run()).await,
-        Command::Invite(arguments) => arguments.run().await,
-        Command::Join(arguments) => Box::pin(arguments.run()).await,
+        Command::Host(host) | Command::FormerHost(host) => host.run().await,
         Command::Internal(part) => part.run().map_err(run::part_failed),
         Command::Proxy(proxy) => Box::pin(proxy.run()).await,
         Command::Cluster(cluster) => Box::pin(cluster.run(&cli.flags)).await,
@@ -184,9 +213,10 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
         Command::Federation(federation) => federation.run().await,
         Command::Identity(identity) => identity.run().await,
         Command::Dashboard(dashboard) => dashboard.run().await,
-        Command::Etcd(command) => command.run(&cli.flags).await,
+        Command::Store(command) => command.run(&cli.flags, false).await,
+        Command::Etcd(command) => command.run(&cli.flags, true).await,
         Command::Version => print_version(),
-        Command::Completion { shell } => print_completion(shell),
+        Command::Completion { shell } => Ok(io::stdout().write_all(&completion::script(shell, &command()))?),
     }
 }
 
@@ -194,12 +224,6 @@ fn print_version() -> Result<(), Failure> {
     let mut stdout = io::stdout();
     writeln!(stdout, "meshstore version: {}", env!("CARGO_PKG_VERSION"))?;
     Ok(writeln!(stdout, "etcd API version: {}", ::server::ETCD_API_VERSION)?)
-}
-
-fn print_completion(shell: clap_complete::Shell) -> Result<(), Failure> {
-    let mut script = Vec::new();
-    clap_complete::generate(shell, &mut help::visible(&command()), "meshstore", &mut script);
-    Ok(io::stdout().write_all(&script)?)
 }
 
 #[cfg(test)]
@@ -309,6 +333,61 @@ mod tests {
             let cli = parse(["meshstore"].iter().chain(&line).chain(&["file"])).unwrap();
             assert!(format!("{:?}", cli.command).contains("Some(Json)"), "{line:?}");
         }
+    }
+
+    #[test]
+    fn the_help_fits_one_screen_and_names_every_command() {
+        let help = command().render_long_help().to_string();
+        assert!(help.lines().count() <= 24 && help.lines().all(|line| line.chars().count() <= 80), "{help}");
+        let rows = help.lines().filter_map(|line| line.strip_prefix("  ")?.split("  ").next());
+        let mut listed: Vec<_> = rows.flat_map(|names| names.split(", ")).collect();
+        let command = command();
+        let mut visible: Vec<_> =
+            command.get_subcommands().filter(|one| !one.is_hide_set()).map(clap::Command::get_name).collect();
+        listed.sort_unstable();
+        visible.sort_unstable();
+        assert_eq!(listed, visible);
+    }
+
+    #[test]
+    fn former_spellings_still_work() {
+        let hash = "5f".repeat(32);
+        for line in [
+            "invite vm --service-accounts web --server a:1 --mesh-endpoint b:2",
+            "join meshstore-host-x",
+            "lease grant 5",
+            "mesh objectives --mesh-endpoint a:1,b:2",
+            "cluster add b --join-endpoint a:1",
+            &format!("cluster join a:1 --name b --token t --authority {hash}"),
+        ] {
+            parse(["meshstore"].into_iter().chain(line.split(' '))).unwrap_or_else(|error| panic!("{line}: {error}"));
+        }
+    }
+
+    #[tokio::test]
+    async fn one_flag_names_the_server_of_every_command() {
+        for words in ["get k", "store lease list", "store snapshot save f", "cluster members"] {
+            for line in [format!("meshstore --server a {words}"), format!("meshstore {words} --server a")] {
+                let connection = parse(line.split(' ')).unwrap().flags.resolve(|_| None).await.unwrap();
+                assert_eq!(connection.endpoints, ["a:2379"], "{line}");
+            }
+        }
+        for words in
+            ["mesh status", "identity list", "proxy sidecar", "federation list", "cluster replace b", "dashboard"]
+        {
+            for line in [format!("meshstore --server a {words}"), format!("meshstore {words} --server a")] {
+                let parsed = format!("{:?}", parse(line.split(' ')).unwrap().command);
+                assert!(parsed.contains(r#"ServerFlag { server: ["a"] }"#), "{line}: {parsed}");
+            }
+        }
+        let replace = parse("meshstore cluster replace b --server a:15012".split(' ')).unwrap();
+        assert_eq!(replace.flags.with_server_as_mesh_port().resolve(|_| None).await.unwrap().endpoints, ["a:2379"]);
+    }
+
+    #[test]
+    fn flags_of_kubectl_get_a_hint() {
+        let error = parse("meshstore get services -n shop".split(' ')).unwrap_err().to_string();
+        assert!(error.contains("'meshstore mesh get services -n shop'"), "{error}");
     }
 
     #[test]

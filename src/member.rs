@@ -3,7 +3,7 @@
 //! Owns: the listeners, the services behind each of them, and the order of the shutdown.
 //!
 //! - The client port serves etcd's v3 API and the dashboard, in plain text on loopback or by TLS.
-//! - The mesh port serves xDS, the certificate authority and the mesh API, always by mTLS. It opens once the cluster has
+//! - The mesh port serves xDS, the CA and the mesh API, always by mTLS. It opens once the cluster has
 //!   a trust domain.
 //! - The peer port serves other members, always by mTLS. It opens if the member has a certificate for it. It closes last,
 //!   because the member needs it to hand over its leadership.
@@ -39,7 +39,7 @@ use self::{mesh_port::MeshPort, raft_thread::RaftThread};
 
 /// How long requests and streams may take to finish at a shutdown.
 const DRAIN: Duration = Duration::from_secs(5);
-/// Folder of the self-signed certificate in the data directory, the same as etcd's.
+/// Directory of the self-signed certificate in the data directory, the same as etcd's.
 const SELF_SIGNED: &str = "fixtures/client";
 
 /// The configuration of a member and its ports.
@@ -52,7 +52,7 @@ pub(crate) struct Settings {
     pub(crate) listeners: Vec<Listener>,
     /// Addresses of the peer port.
     pub(crate) listen_peers: Vec<SocketAddr>,
-    /// The operator asked for a peer port. Without a certificate for it, the member does not start.
+    /// The operator configured a peer port. Without a certificate for it, the member does not start.
     pub(crate) requires_peer_port: bool,
     /// Certificate and TLS policy of the listeners with [`Listener::secure`].
     pub(crate) client_tls: Option<(ClientCertificate, Policy)>,
@@ -293,10 +293,10 @@ fn check_plain_text(address: SocketAddr, is_allowed: bool) -> anyhow::Result<()>
     if !is_allowed {
         bail!(
             "refusing to serve plain text on {address}, which is not loopback: give --cert-file and --key-file, or \
-             --insecure-plaintext to let everybody who reaches this address read and write all data"
+             --insecure-plaintext to let any client that reaches this address read and write all data"
         );
     }
-    warn!(%address, "PLAIN TEXT BEYOND LOOPBACK: everybody who reaches this address can read and write all data");
+    warn!(%address, "PLAIN TEXT BEYOND LOOPBACK: any client that reaches this address can read and write all data");
     Ok(())
 }
 

@@ -34,7 +34,7 @@ pub(crate) enum Cluster {
     /// Prints the members with their role, health and lag
     #[command(visible_alias = "status", args = Flags::global())]
     #[command(after_help = "Example:
-  meshstore cluster members --endpoints 10.0.0.1:2379,10.0.0.2:2379
+  meshstore cluster members --server 10.0.0.1,10.0.0.2
   meshstore cluster status -o yaml")]
     Members,
     /// Checks that the cluster can commit an entry, and measures how long that takes
@@ -44,10 +44,10 @@ pub(crate) enum Cluster {
     /// Promotes a learner to a voting member
     #[command(args = Flags::global(), after_help = "Example:\n  meshstore cluster promote c")]
     Promote(OneArgs),
-    /// Removes a member from the cluster for good; it may be the leader
+    /// Removes a member from the cluster permanently; it may be the leader
     #[command(args = Flags::global(), after_help = "Example:\n  meshstore cluster remove c")]
     Remove(OneArgs),
-    #[command(args = Flags::global())]
+    #[command(args = Flags::beside_mesh_port())]
     Replace(Box<invite::ReplaceArgs>),
     /// Transfers leadership to another member
     #[command(args = Flags::global(), after_help = "Example:\n  meshstore cluster transfer b")]
@@ -69,7 +69,7 @@ impl Cluster {
             Self::Probe => probe(&context.await?).await,
             Self::Promote(one) => promote(&context.await?, &one.member).await,
             Self::Remove(one) => remove(&context.await?, &one.member).await,
-            Self::Replace(command) => command.run(context.await?).await,
+            Self::Replace(command) => command.run(Context::new(&flags.with_server_as_mesh_port()).await?).await,
             Self::Transfer(one) => transfer(&context.await?, &one.member).await,
             Self::Token(token) => token.run().await,
             Self::Credential(credential) => credential.run().await,

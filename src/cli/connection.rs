@@ -6,6 +6,7 @@ use super::{
     file_flags::FileFlags,
     output::{Format, Printer},
     password::{self, Secret},
+    server_flag,
 };
 use client::{Client, Config, Password, User};
 use std::{path::PathBuf, time::Duration};
@@ -18,7 +19,10 @@ const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Connection and output")]
 pub(crate) struct Flags {
-    /// Client URLs of the servers [env: `ETCDCTL_ENDPOINTS`] [default: 127.0.0.1:2379]
+    /// Address or client URL of one or more servers [env: `MESHSTORE_SERVER`, for its hosts] [default: 127.0.0.1:2379]
+    #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',')]
+    pub(crate) server: Option<Vec<String>>,
+    /// etcdctl's name for --server [env: `ETCDCTL_ENDPOINTS`]
     #[arg(long, value_name = "URL,…", value_delimiter = ',')]
     pub(crate) endpoints: Option<Vec<String>>,
     /// PEM file of the trusted CAs; enables TLS [env: `ETCDCTL_CACERT`] [default: the CAs of this machine]
@@ -53,7 +57,7 @@ pub(crate) struct Flags {
     /// Interval of pings on an idle connection, at least 5s [env: `ETCDCTL_KEEPALIVE_TIME`] [default: 10s]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) keepalive_time: Option<Duration>,
-    /// Timeout for the answer to a ping [env: `ETCDCTL_KEEPALIVE_TIMEOUT`] [default: 5s]
+    /// Timeout for the response to a ping [env: `ETCDCTL_KEEPALIVE_TIMEOUT`] [default: 5s]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) keepalive_timeout: Option<Duration>,
     /// Output format [env: `ETCDCTL_WRITE_OUT`] [default: simple]
@@ -63,6 +67,9 @@ pub(crate) struct Flags {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_parser = bool_flags::parse)]
     pub(crate) hex: Option<bool>,
+    /// Takes the place of `MESHSTORE_SERVER`.
+    #[arg(skip)]
+    pub(crate) mesh_ports: Option<String>,
 }
 
 /// The resolved flags.
@@ -112,6 +119,16 @@ impl Flags {
         flags.get_arguments().map(|flag| flag.clone().global(true)).collect()
     }
 
+    /// The same for a command that also connects to a mesh port, which its own `--server` names.
+    pub(crate) fn beside_mesh_port() -> Vec<clap::Arg> {
+        Self::global().into_iter().filter(|flag| flag.get_id() != "server").collect()
+    }
+
+    /// The flags of such a command.
+    pub(crate) fn with_server_as_mesh_port(&self) -> Self {
+        Self { server: None, mesh_ports: self.server.as_ref().map(|list| list.join(",")), ..self.clone() }
+    }
+
     /// Resolves flags, then environment variables, then defaults. Prompts for a missing password.
     pub(crate) async fn resolve(self, env: impl Fn(&str) -> Option<String>) -> Result<Connection, Failure> {
         let env = Environment(env);
@@ -124,7 +141,10 @@ impl Flags {
             _ => return Err(Failure::bad_args("--cert and --key must be given together")),
         };
         let listed = env.get("ENDPOINTS").map(|list| list.split(',').map(str::to_owned).collect());
-        let endpoints: Vec<String> = self.endpoints.or(listed).unwrap_or(default.endpoints);
+        let of_flag = self.server.map(|list| list.iter().map(|server| server_flag::store_endpoint(server)).collect());
+        let mesh_ports = self.mesh_ports.or_else(|| (env.0)(server_flag::VARIABLE)).filter(|list| !list.is_empty());
+        let beside = mesh_ports.map(|list| list.split(',').map(server_flag::client_port_beside).collect());
+        let endpoints: Vec<String> = self.endpoints.or(of_flag).or(listed).or(beside).unwrap_or(default.endpoints);
         let endpoints: Vec<_> = endpoints.iter().map(|endpoint| endpoint.trim().to_owned()).collect();
         let secure = endpoints.iter().any(|endpoint| endpoint.starts_with("https://"))
             || identity.is_some()

@@ -17,7 +17,7 @@ use crate::browser;
   meshstore dashboard --no-open
   curl -H \"Authorization: Bearer $(meshstore dashboard --token)\" http://127.0.0.1:2379/v1/mesh/graph
 
-The link signs in one browser, within ten minutes. It leads to the member that --mesh-endpoint names.")]
+The link signs in one browser, within ten minutes. It opens the dashboard of the member that --server names.")]
 pub(crate) struct DashboardArgs {
     /// Do not open a browser
     #[arg(long)]

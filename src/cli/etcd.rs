@@ -38,7 +38,10 @@ use crate::cli::{
     output::{Format, Response},
 };
 
-/// All commands of etcdctl. They are top-level commands of meshstore.
+/// The commands that the top-level help shows. The others work there too, for scripts that were written for etcdctl.
+pub(super) const TOP_LEVEL: [&str; 5] = ["get", "put", "del", "watch", "txn"];
+
+/// All commands of etcdctl. They are those of `meshstore store`, and top-level commands.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     Get(keys::GetArgs),
@@ -83,12 +86,14 @@ pub(crate) enum Command {
 #[derive(Clone)]
 pub(crate) struct Context {
     pub(crate) connection: Connection,
+    /// Whether the command was typed without `store`. Then the user may have meant the mesh.
+    is_top_level: bool,
 }
 
 impl Context {
     /// Resolves the flags and etcdctl's environment variables. Prompts for a missing password.
     pub(crate) async fn new(flags: &Flags) -> Result<Self, Failure> {
-        Ok(Self { connection: flags.clone().resolve(|name| std::env::var(name).ok()).await? })
+        Ok(Self { connection: flags.clone().resolve(|name| std::env::var(name).ok()).await?, is_top_level: false })
     }
 
     pub(crate) fn client(&self) -> Result<Client, Failure> {
@@ -112,19 +117,29 @@ impl Context {
     }
 }
 
+/// Hides a top-level command if the help shows it only below `store`.
+pub(crate) fn hide_below_store(command: clap::Command) -> clap::Command {
+    let name = command.get_name();
+    let is_below = <Command as clap::Subcommand>::has_subcommand(name) && !TOP_LEVEL.contains(&name);
+    if is_below { command.hide(true) } else { command }
+}
+
 /// Gives `command` the connection flags, if it is one of etcdctl's.
 pub(crate) fn with_connection_flags(command: clap::Command) -> clap::Command {
+    let local = || Flags::global().into_iter().map(|flag| flag.global(false));
     match command.get_name() {
+        "store" => command.args(local()).mut_subcommands(with_connection_flags),
         // Only some of its commands connect to a server. They have the flags themselves.
-        "snapshot" => command.args(Flags::global().into_iter().map(|flag| flag.global(false))),
+        "snapshot" => command.args(local()),
         name if <Command as clap::Subcommand>::has_subcommand(name) => command.args(Flags::global()),
         _ => command,
     }
 }
 
 impl Command {
-    pub(crate) async fn run(self, flags: &Flags) -> Result<(), Failure> {
-        let context = Context::new(flags);
+    /// `is_top_level`: whether it was typed without `store`.
+    pub(crate) async fn run(self, flags: &Flags, is_top_level: bool) -> Result<(), Failure> {
+        let context = async { Ok::<_, Failure>(Context { is_top_level, ..Context::new(flags).await? }) };
         match self {
             Self::Get(command) => command.run(context.await?).await,
             Self::Put(command) => command.run(context.await?).await,

@@ -127,7 +127,7 @@ fn unreachable(text: &str) -> &'static str {
         text if text.contains("connection closed") => {
             "is this an etcd or meshstore server? if it requires client certificates, give --cert and --key"
         }
-        _ => "is the server running? use --endpoints for another address",
+        _ => "is the server running? use --server for another address",
     }
 }
 
@@ -144,7 +144,7 @@ impl From<ClientError> for Failure {
             ClientError::Refused { text, .. } if text == LOGIN_FAILED => Some("check --user and its password"),
             ClientError::Refused { text, .. } if text == "etcdserver: user name is empty" => Some("log in by --user"),
             ClientError::Refused { text, .. } if text == NO_SPACE => {
-                Some("delete keys, run 'meshstore compaction', then 'meshstore alarm disarm'")
+                Some("delete keys, run 'meshstore store compaction', then 'meshstore store alarm disarm'")
             }
             ClientError::Refused { .. } | ClientError::Protocol(_) | ClientError::Config(_) => None,
         };

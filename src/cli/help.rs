@@ -1,9 +1,36 @@
-//! Prepares help texts for the terminal, and the command for shell completion.
+//! Prepares help texts for the terminal.
 
 use clap::{
     Command,
     builder::{Resettable, StyledStr},
 };
+
+/// The top-level help. clap cannot group commands; a test compares this text with them.
+pub(crate) const OVERVIEW: &str = "\
+A service mesh in one binary, on a replicated etcd v3 store
+Usage: meshstore <COMMAND>      'meshstore COMMAND --help' has examples
+
+Get started:
+  demo                 Runs a demo mesh on this machine
+  server               Runs the control plane and its store
+  run                  Runs a program in the mesh, unchanged
+  dashboard            Opens the dashboard
+Mesh:
+  mesh                 Applies configuration; shows traffic, proxies and SLOs
+  proxy                Runs a sidecar or a gateway
+Identity:
+  identity             Lists and revokes certificates; rotates the CA
+Clusters and hosts:
+  cluster              Creates a cluster of servers, and manages its members
+  host                 Adds hosts to the mesh
+  federation           Joins clusters into one mesh, and shares services
+Key-value store (etcd v3):
+  get, put, del        Read, write and delete keys
+  watch, txn           Watch keys; run a transaction
+  store                All of etcdctl: leases, locks, snapshots, users, …
+Other:
+  version, completion  Print the version; print a script for shell completion
+";
 
 /// Removes Markdown from all help texts, which are doc comments.
 pub(crate) fn without_markup(command: Command) -> Command {
@@ -14,18 +41,6 @@ pub(crate) fn without_markup(command: Command) -> Command {
         argument.help(styled(short)).long_help(styled(long))
     });
     command.mut_subcommands(without_markup)
-}
-
-/// A copy of the command without hidden flags and subcommands.
-pub(crate) fn visible(command: &Command) -> Command {
-    let flags = command.get_arguments().filter(|argument| !argument.is_hide_set()).cloned();
-    let verbs = command.get_subcommands().filter(|verb| !verb.is_hide_set()).map(visible);
-    let about = command.get_about().cloned().unwrap_or_default();
-    Command::new(command.get_name().to_owned())
-        .about(about)
-        .visible_aliases(command.get_visible_aliases().map(str::to_owned).collect::<Vec<_>>())
-        .args(flags)
-        .subcommands(verbs)
 }
 
 #[cfg(test)]
@@ -41,13 +56,5 @@ mod tests {
         let verb = command.find_subcommand("b").expect("it is there");
         let help = verb.get_arguments().next().and_then(Arg::get_help).map(ToString::to_string);
         assert_eq!(help.as_deref(), Some("Where [env: A_B] [default: http://localhost:1]"));
-    }
-
-    #[test]
-    fn hidden_flags_and_subcommands_are_removed() {
-        let verb = Command::new("b").args([Arg::new("c").long("c"), Arg::new("d").long("d").hide(true)]);
-        let command = visible(&Command::new("a").subcommands([verb, Command::new("e").hide(true)]));
-        let [verb] = command.get_subcommands().collect::<Vec<_>>()[..] else { panic!("one verb is hidden") };
-        assert_eq!(verb.get_arguments().filter_map(Arg::get_long).collect::<Vec<_>>(), ["c"]);
     }
 }

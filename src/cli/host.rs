@@ -1,4 +1,4 @@
-//! `invite` and `join`: a host joins the mesh once, and then runs any number of programs.
+//! `host invite` and `host join`: a host joins the mesh once, and then runs any number of programs.
 
 use std::{
     fs,
@@ -28,13 +28,20 @@ const PREFIX: &str = "meshstore-host-";
 const FILE: &str = "host.json";
 /// How often a running program looks whether the host's certificate has to be renewed.
 const RENEWAL_INTERVAL: Duration = Duration::from_hours(1);
-const INVITE_AGAIN: &str = "run 'meshstore invite' where the administrator's credentials are, and its output here";
+const INVITE_AGAIN: &str = "run 'meshstore host invite' where the administrator's credentials are, and its output here";
+
+/// Adds hosts to the mesh, on which 'meshstore run' then works
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Host {
+    Invite(InviteArgs),
+    Join(JoinArgs),
+}
 
 /// Invites a host to run programs in the mesh, and prints the command to run there
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples: a host for two services; one for all of a namespace
-  meshstore invite vm-1 --service-accounts reviews,shop --server 10.0.0.1:15012
-  meshstore invite vm-2 --service-accounts '*' --namespace batch --server 10.0.0.1:15012")]
+  meshstore host invite vm-1 --service-accounts reviews,shop --server 10.0.0.1:15012
+  meshstore host invite vm-2 --service-accounts '*' --namespace batch --server 10.0.0.1:15012")]
 pub(crate) struct InviteArgs {
     /// Name of the host
     #[arg(value_parser = ServiceAccount::parse)]
@@ -45,9 +52,9 @@ pub(crate) struct InviteArgs {
     /// Namespace of these service accounts
     #[arg(short, long, default_value = "default", value_parser = Namespace::parse)]
     namespace: Namespace,
-    /// Mesh ports of the members, as the host reaches them [default: those of --mesh-endpoint]
+    /// Mesh ports of the members, as the host reaches them [default: those of --server]
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
-    server: Vec<ServerAddress>,
+    advertise: Vec<ServerAddress>,
     /// Time until the invitation expires [default: 1h]
     #[arg(long, value_name = "TIME", value_parser = duration::parse_ttl)]
     ttl: Option<Duration>,
@@ -57,8 +64,8 @@ pub(crate) struct InviteArgs {
 
 /// Joins this host to a mesh, so that 'meshstore run' works here
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example: 'meshstore invite' prints the whole command
-  meshstore join meshstore-host-eyJ…")]
+#[command(after_help = "Example: 'meshstore host invite' prints the whole command
+  meshstore host join meshstore-host-eyJ…")]
 pub(crate) struct JoinArgs {
     /// The invitation; other users of this machine can see it on the command line, but not in the environment
     #[arg(env = "MESHSTORE_INVITATION", hide_env_values = true)]
@@ -70,7 +77,7 @@ pub(crate) struct JoinArgs {
 /// Where a host keeps its identity.
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct HostDir {
-    /// Folder with the identity of this host, which 'meshstore join' writes [default: ~/.local/state/meshstore/host, or for
+    /// Directory with the identity of this host, which 'meshstore host join' writes [default: ~/.local/state/meshstore/host, or for
     /// root /var/lib/meshstore-host]
     #[arg(long, value_name = "DIR", env = "MESHSTORE_HOST_DIR")]
     host_dir: Option<PathBuf>,
@@ -97,8 +104,18 @@ pub(super) struct JoinedHost {
     credentials: Credentials,
 }
 
-impl InviteArgs {
+impl Host {
     pub(crate) async fn run(self) -> Result<(), Failure> {
+        match self {
+            Self::Invite(arguments) => arguments.run().await,
+            Self::Join(arguments) => Box::pin(arguments.run()).await,
+        }
+    }
+}
+
+impl InviteArgs {
+    pub(crate) async fn run(mut self) -> Result<(), Failure> {
+        let advertised = self.administration.advertised(self.advertise)?;
         let client = self.administration.client().await?;
         let grant = json!({
             "apiVersion": "meshstore.io/v1",
@@ -108,7 +125,7 @@ impl InviteArgs {
         });
         apply_one(&client, &format!("HostGrant {}", self.host), &grant).await?;
         let token = client.create_join_token(&hosts(), &self.host, &[].into(), self.ttl).await.map_err(failed)?;
-        let servers = if self.server.is_empty() { self.administration.outward_servers().await? } else { self.server };
+        let servers = if advertised.is_empty() { self.administration.outward_servers().await? } else { advertised };
         let membership = Membership {
             host: self.host.to_string(),
             servers: servers.iter().map(ToString::to_string).collect(),
@@ -118,7 +135,7 @@ impl InviteArgs {
             writeln!(
                 io::stderr(),
                 "Only this machine reaches {}. For another one, start the server with --listen-mesh-addr 0.0.0.0:15012, \
-                 and invite with --server HOST:15012.",
+                 and invite with --advertise HOST:15012.",
                 membership.servers.join(", ")
             )?;
         }
@@ -129,13 +146,13 @@ impl InviteArgs {
             expiry::display(token.expires_at)
         )?;
         let invitation = json!(Invitation { membership, token: token.token }).to_string();
-        Ok(writeln!(io::stdout(), "meshstore join {PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(invitation))?)
+        Ok(writeln!(io::stdout(), "meshstore host join {PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(invitation))?)
     }
 }
 
 impl JoinArgs {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let malformed = || Failure::bad_args("this is no invitation, or only a part of one").hint(INVITE_AGAIN);
+        let malformed = || Failure::bad_args("this is not an invitation, or only a part of one").hint(INVITE_AGAIN);
         let decoded =
             self.invitation.0.trim().strip_prefix(PREFIX).and_then(|text| BASE64_URL_SAFE_NO_PAD.decode(text).ok());
         let Invitation { membership, token } =

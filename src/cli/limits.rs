@@ -63,11 +63,17 @@ fn hint(name: &str, sets: &[&mut dyn Limits]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::{collections::BTreeSet, path::Path};
+    use std::collections::BTreeSet;
 
     use super::*;
+    use crate::cli::reference::assert_is_current;
 
-    const DOCUMENT: &str = "docs/security.md";
+    const INTRO: &str = "# Limits
+
+A limit bounds what one client or one workload may cost. Change one with `--limit NAME=VALUE`, repeatable, on `meshstore server`,
+`meshstore run` or `meshstore proxy`; or with `limit: NAME=VALUE,…` in the server's configuration file. A value is a number such
+as `100`, a size such as `64KiB`, or a duration such as `1m30s`.
+";
 
     #[test]
     fn limits_are_changed_by_name() {
@@ -106,25 +112,22 @@ mod tests {
         format!("| limit | default | meaning |\n|---|---|---|\n{}", rows.collect::<String>())
     }
 
-    /// `UPDATE_DOCS=1 cargo test -p meshstore limits` writes the tables.
     #[test]
-    fn the_documentation_lists_every_limit() {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(DOCUMENT);
-        let text = std::fs::read_to_string(&path).expect(DOCUMENT);
-        let mut server = ServerLimits::default();
-        let tables = [("server", table(&mut server.sets())), ("proxy", table(&mut [&mut proxy::Limits::default()]))];
-        let updated = tables.iter().fold(text.clone(), |text, (name, table)| {
-            let (begin, end) = (format!("<!-- limits of the {name} -->\n"), "<!-- end -->");
-            let (before, rest) = text.split_once(&begin).expect("the marker before a table");
-            let (_, after) = rest.split_once(end).expect("the marker after a table");
-            format!("{before}{begin}{table}{end}{after}")
-        });
-        if std::env::var_os("UPDATE_DOCS").is_some() {
-            std::fs::write(&path, updated).expect("writable");
-        } else {
-            let update = "UPDATE_DOCS=1 cargo test -p meshstore limits";
-            assert!(text == updated, "{DOCUMENT} does not list all limits: run {update}");
-        }
+    fn the_reference_has_every_limit() {
+        let server = table(&mut ServerLimits::default().sets());
+        let proxy = table(&mut [&mut proxy::Limits::default()]);
+        assert_is_current(
+            "limits.md",
+            &format!(
+                "{INTRO}
+## Control plane
+
+{server}
+## Proxy
+
+{proxy}"
+            ),
+        );
     }
 
     #[test]

@@ -34,8 +34,8 @@ const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Logging")]
 pub(crate) struct Logging {
-    /// Lowest level to log: error, warn, info, debug or trace; or a filter such as info,raft=debug
-    #[arg(long = "log-level", id = "log_level", value_name = "LEVEL", env = "ETCD_LOG_LEVEL", default_value = "info")]
+    /// Lowest level to log: error, warn, info, debug or trace; or a filter such as info,raft=debug [env: `MESHSTORE_LOG_LEVEL`]
+    #[arg(long = "log-level", id = "log_level", value_name = "LEVEL", env = level_variable(), default_value = "info")]
     level: String,
     /// Format of log lines
     #[arg(long = "log-format", value_enum, env = "ETCD_LOG_FORMAT", default_value_t = LogFormat::Text)]
@@ -50,6 +50,12 @@ pub(crate) struct Logging {
         value_parser = LogOutput::from_str
     )]
     outputs: Vec<LogOutput>,
+}
+
+/// The variable for `--log-level`: ours if it is set, else etcd's.
+fn level_variable() -> &'static str {
+    const OURS: &str = "MESHSTORE_LOG_LEVEL";
+    if std::env::var_os(OURS).is_some_and(|level| !level.is_empty()) { OURS } else { "ETCD_LOG_LEVEL" }
 }
 
 /// A destination of the log.
@@ -90,7 +96,7 @@ impl LogOutput {
                 let file = OpenOptions::new().create(true).append(true).mode(0o600).open(path);
                 let failed = |error| {
                     let failure = Failure::bad_args(format!("--log-outputs: cannot write {}: {error}", path.display()));
-                    failure.hint("give a file in an existing folder, or stderr or stdout")
+                    failure.hint("give a file in an existing directory, or stderr or stdout")
                 };
                 BoxMakeWriter::new(Mutex::new(file.map_err(failed)?))
             }

@@ -1,14 +1,14 @@
-//! `mesh`: the configuration of the mesh, its proxies, and who calls whom.
+//! `mesh`: the configuration of the mesh, its proxies, and its traffic.
 
 mod analyze;
 mod check;
 mod conditions;
 mod files;
 mod graph;
-mod objectives;
 mod outcome;
 mod prune;
 mod render;
+mod slo;
 mod status;
 mod tap;
 mod top;
@@ -21,6 +21,7 @@ use super::{
     cluster::credential,
     document::Output,
     failure::{Exit, Failure},
+    server_flag::{self, ServerFlag, of_variable},
 };
 use client::{
     Client, ClientError, Code, Config,
@@ -29,6 +30,7 @@ use client::{
         ResourceName, Source,
     },
 };
+use proxy::ServerAddress;
 use std::{
     io::{self, Write},
     net::SocketAddr,
@@ -38,17 +40,21 @@ use std::{
 use tls::{Credentials, Expect};
 use types::{Revision, SpiffeId, TrustDomain};
 
-/// The folder that 'meshstore cluster bootstrap' writes by default.
+/// The directory that 'meshstore cluster bootstrap' writes by default.
 pub(super) const CREDENTIALS: &str = "credentials";
+/// The former name of `MESHSTORE_SERVER`, which still works.
+const FORMER_VARIABLE: &str = "MESHSTORE_MESH_ENDPOINT";
 
 /// Connects to a mesh port as an administrator.
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Connection")]
 pub(crate) struct Administration {
-    /// Mesh ports of the servers, separated by commas
-    #[arg(long, value_name = "HOST:PORT", env = "MESHSTORE_MESH_ENDPOINT", default_value = "127.0.0.1:15012")]
-    mesh_endpoint: String,
-    /// Folder with `admin.crt`, `admin.key` and `ca.crt` of 'meshstore cluster bootstrap' [default: credentials, if it exists]
+    #[command(flatten)]
+    server: ServerFlag,
+    /// The former name of --server
+    #[arg(long, value_delimiter = ',', hide = true)]
+    mesh_endpoint: Vec<ServerAddress>,
+    /// Directory with `admin.crt`, `admin.key` and `ca.crt` of 'meshstore cluster bootstrap' [default: credentials, if it exists]
     #[arg(long, value_name = "DIR", env = "MESHSTORE_CREDENTIALS")]
     credentials: Option<PathBuf>,
     /// How much longer than usual a call may take.
@@ -62,28 +68,50 @@ pub(crate) fn default_mesh_address() -> SocketAddr {
 }
 
 impl Administration {
-    /// The first of the given mesh ports.
-    pub(crate) fn first_endpoint(&self) -> String {
-        self.mesh_endpoint.split(',').next().unwrap_or_default().to_owned()
+    /// The mesh ports of the servers: at least one.
+    pub(crate) fn servers(&self) -> Result<Vec<ServerAddress>, Failure> {
+        let sources = [self.mesh_endpoint.clone(), self.server.addresses()?, of_variable(FORMER_VARIABLE)?];
+        Ok(sources.into_iter().find(|list| !list.is_empty()).unwrap_or_else(|| vec![default_mesh_address().into()]))
     }
 
-    /// The mesh ports of the servers.
-    pub(crate) fn servers(&self) -> Result<Vec<proxy::ServerAddress>, Failure> {
-        let servers: Result<_, _> = self.mesh_endpoint.split(',').map(str::parse).collect();
-        servers.map_err(|error| Failure::bad_args(format!("--mesh-endpoint: {error}")))
+    /// The first of them.
+    pub(crate) fn first_server(&self) -> Result<String, Failure> {
+        Ok(self.servers()?.first().map(ToString::to_string).unwrap_or_default())
     }
 
-    /// The same as other hosts reach them. A server on loopback may also listen on this host's own address.
-    pub(crate) async fn outward_servers(&self) -> Result<Vec<proxy::ServerAddress>, Failure> {
-        let local = self.mesh_endpoint.parse::<SocketAddr>().ok().filter(|local| local.ip().is_loopback());
-        if let (Some(local), Some(own)) = (local, crate::host_address::find()) {
+    /// `--server`.
+    pub(crate) fn server_flag(&self) -> &ServerFlag {
+        &self.server
+    }
+
+    /// For invitations: the mesh ports to advertise, by default those of `--server`. If a variable or `--mesh-endpoint` names
+    /// servers too, the command connects to those, since a host behind NAT may not reach its own public address.
+    pub(crate) fn advertised(&mut self, advertise: Vec<ServerAddress>) -> Result<Vec<ServerAddress>, Failure> {
+        if !advertise.is_empty() {
+            return Ok(advertise);
+        }
+        let given = self.server.given()?;
+        let variables = [of_variable(server_flag::VARIABLE)?, of_variable(FORMER_VARIABLE)?];
+        if variables.iter().any(|list| !list.is_empty()) {
+            self.server = ServerFlag::default();
+        }
+        Ok(given)
+    }
+
+    /// The mesh ports as other hosts reach them. A server on loopback may also listen on this host's own address.
+    pub(crate) async fn outward_servers(&self) -> Result<Vec<ServerAddress>, Failure> {
+        let servers = self.servers()?;
+        if let [only] = &servers[..]
+            && let Ok(local) = only.to_string().parse::<SocketAddr>()
+            && let Some(own) = crate::host_address::find().filter(|_| local.ip().is_loopback())
+        {
             let outward = SocketAddr::new(own, local.port());
             let connecting = tokio::net::TcpStream::connect(outward);
             if let Ok(Ok(_)) = tokio::time::timeout(Duration::from_secs(1), connecting).await {
                 return Ok(vec![outward.into()]);
             }
         }
-        self.servers()
+        Ok(servers)
     }
 
     /// Whether there are all credentials of an administrator.
@@ -99,11 +127,6 @@ impl Administration {
         Self { extra_time: Duration::from_secs(bytes / BYTES_PER_SECOND), ..self }
     }
 
-    /// The same administrator at other mesh ports.
-    pub(crate) fn at(self, endpoints: String) -> Self {
-        Self { mesh_endpoint: endpoints, ..self }
-    }
-
     /// A client with the administrator's certificate, which is renewed if half of its lifetime is over. It verifies the
     /// server's SPIFFE ID.
     pub(crate) async fn client(&self) -> Result<Client, Failure> {
@@ -115,7 +138,7 @@ impl Administration {
         if is_renewed { self.client_with(&read_credentials(&folder)?) } else { Ok(client) }
     }
 
-    /// Replaces the administrator's certificate and roots by those of the authority that issues now. Returns a client with them.
+    /// Replaces the administrator's certificate and roots by those of the active CA. Returns a client with them.
     pub(crate) async fn renewed_client(&self, client: &Client) -> Result<Client, Failure> {
         let folder = self.folder()?;
         if let Some(svid) = read_credentials(&folder)?.svid() {
@@ -133,7 +156,7 @@ impl Administration {
     pub(crate) fn client_with(&self, credentials: &Credentials) -> Result<Client, Failure> {
         let server = SpiffeId::server(credentials.trust_domain());
         let tls = tls::client_config(credentials, Expect::OneOf(vec![server]), tls::H2);
-        let endpoints = self.mesh_endpoint.split(',').map(str::to_owned).collect();
+        let endpoints = self.servers()?.iter().map(ToString::to_string).collect();
         let mut config = Config { endpoints, tls: Some(tls), ..Config::default() };
         config.request_timeout += self.extra_time;
         Client::connect(&config).map_err(|error| Failure::bad_args(error.to_string()))
@@ -149,7 +172,7 @@ impl Administration {
         self.credentials.clone().or_else(default).ok_or_else(|| {
             let failure = Failure::bad_args("this command needs the administrator's certificate");
             failure.hint(
-                "give its folder by --credentials or MESHSTORE_CREDENTIALS; 'meshstore cluster bootstrap' writes it",
+                "give its directory by --credentials or MESHSTORE_CREDENTIALS; 'meshstore cluster bootstrap' writes it",
             )
         })
     }
@@ -188,16 +211,17 @@ pub(crate) enum Mesh {
     Graph(graph::GraphArgs),
     Top(top::TopArgs),
     Tap(tap::TapArgs),
-    Objectives(objectives::ObjectivesArgs),
+    #[command(alias = "objectives")]
+    Slo(slo::SloArgs),
     Check(check::CheckArgs),
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ApplyArgs {
-    /// YAML or JSON file, folder of such files, or - for standard input; repeatable
+    /// YAML or JSON file, directory of such files, or - for standard input; repeatable
     #[arg(short, long = "filename", value_name = "FILE|DIR|-", required = true)]
     filenames: Vec<PathBuf>,
-    /// Also read the subfolders of folders
+    /// Also read the subdirectories of directories
     #[arg(short = 'R', long)]
     recursive: bool,
     #[command(flatten)]
@@ -208,7 +232,7 @@ pub(crate) struct ApplyArgs {
     /// Only validate, and store nothing
     #[arg(long)]
     dry_run: bool,
-    /// Refuse references to hosts, ports, subsets and providers that do not exist, instead of warning
+    /// Fail instead of warning if a reference cannot be resolved, or an older resource shadows a new one
     #[arg(long)]
     strict: bool,
     /// Namespace of resources without one
@@ -249,7 +273,7 @@ pub(crate) struct DeleteArgs {
     /// Delete the resources of these files
     #[arg(short, long = "filename", value_name = "FILE|DIR|-")]
     filenames: Vec<PathBuf>,
-    /// Also read the subfolders of folders
+    /// Also read the subdirectories of directories
     #[arg(short = 'R', long)]
     recursive: bool,
     /// Output format
@@ -282,7 +306,7 @@ impl Mesh {
             Self::Graph(arguments) => arguments.run().await,
             Self::Top(arguments) => arguments.run().await,
             Self::Tap(arguments) => arguments.run().await,
-            Self::Objectives(arguments) => arguments.run().await,
+            Self::Slo(arguments) => arguments.run().await,
             Self::Check(arguments) => arguments.run().await,
         }
     }
@@ -299,7 +323,7 @@ pub(crate) async fn apply_one(client: &Client, name: &str, resource: &serde_json
 /// Adds the hints of the mesh port to an error.
 pub(crate) fn failed(error: ClientError) -> Failure {
     let hint = match &error {
-        ClientError::Unavailable { .. } => "is the server running? use --mesh-endpoint for another address",
+        ClientError::Unavailable { .. } => "is the server running? use --server for another address",
         ClientError::Uncertain { .. } => "run the same command again: it is safe to repeat",
         ClientError::Refused { code: Code::OutOfRange, text } if text.contains("message length too large") => {
             let refused = Failure::new(Exit::Error, "the files are larger than the server accepts in one call");
@@ -388,7 +412,7 @@ fn warn_of(problems: &[Problem]) -> io::Result<()> {
     problems.iter().try_for_each(|problem| writeln!(io::stderr(), "warning: {}", render::problem(problem)))
 }
 
-/// A response that tells only about the mesh as a whole: its cluster domain, and the resources that cannot be read.
+/// A response that describes only the mesh as a whole: its cluster domain, and the resources that cannot be read.
 async fn overview(client: &Client) -> Result<GetResponse, Failure> {
     // No resource has such a name.
     let nothing = GetRequest { kind: "namespace".to_owned(), name: "-".to_owned(), ..GetRequest::default() };

@@ -6,6 +6,7 @@ use super::{
     host::{self, HostDir, JoinedHost},
     limits::change_limits,
     logging::Logging,
+    server_flag::ServerFlag,
     signals,
     token::label,
 };
@@ -13,7 +14,7 @@ use crate::allocator;
 use capture::{Rules, Upgrades};
 use config::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, GATEWAY_PORT_NAME};
 use futures_util::future::OptionFuture;
-use proxy::{AccessLogTarget, Config, HealthCheck, InboundPort, JoinToken, Role, ServerAddress, TcpOutbound};
+use proxy::{AccessLogTarget, Config, HealthCheck, InboundPort, JoinToken, Role, TcpOutbound};
 use std::{
     collections::BTreeMap,
     fs,
@@ -49,17 +50,17 @@ pub(crate) enum Proxy {
 pub(crate) struct SidecarArgs {
     #[command(flatten)]
     proxy: ProxyArgs,
-    /// Ports of a running service whose connections the kernel leads through the sidecar, which listens 10000 ports higher;
+    /// Ports of a running service whose inbound connections are redirected to the sidecar, which listens 10000 ports higher;
     /// needs root or `CAP_NET_ADMIN`
     #[arg(long, value_name = "PORT", num_args = 1.., value_delimiter = ',', conflicts_with = "envoy")]
     capture: Vec<u16>,
-    /// User of that service, whose own connections and DNS questions the kernel leads through the sidecar
+    /// User of that service, whose outbound connections and DNS queries are redirected to the sidecar
     #[arg(long, value_name = "USER", conflicts_with = "envoy")]
     capture_user: Option<String>,
     /// Inbound port of the workload, repeatable; PROTOCOL is http (default), http2, grpc, grpc-web, tcp or auto
     #[arg(long, value_name = "NAME=BIND:PORT:APP_PORT[:PROTOCOL]", value_parser = inbound)]
     inbound: Vec<InboundPort>,
-    /// How the sidecar checks the app, which gets requests only while it answers: none, tcp, tcp:PORT, `http:/PATH`,
+    /// Readiness probe of the app, which gets requests only while it is ready: none, tcp, tcp:PORT, `http:/PATH`,
     /// `http:PORT/PATH`, grpc or grpc:PORT/SERVICE [default: tcp]
     #[arg(long, value_name = "CHECK")]
     health: Option<HealthCheck>,
@@ -113,10 +114,9 @@ impl GatewayArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ProxyArgs {
-    /// Mesh ports of one or more members; one is enough, since it knows the others [default: 127.0.0.1:15012]
-    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
-    server: Vec<ServerAddress>,
-    /// PEM file of the mesh's root certificates, ca.crt of 'meshstore cluster bootstrap'; not needed after 'meshstore join'
+    #[command(flatten)]
+    server: ServerFlag,
+    /// PEM file of the mesh's root certificates, ca.crt of 'meshstore cluster bootstrap'; not needed after 'meshstore host join'
     #[arg(long, value_name = "FILE")]
     trust_bundle: Option<PathBuf>,
     /// File with the join token; only needed for the first start
@@ -148,7 +148,7 @@ pub(crate) struct ProxyArgs {
     /// DNS server for endpoints with host names [default: those of resolv.conf]
     #[arg(long, value_name = "IP:PORT")]
     dns_resolver: Option<SocketAddr>,
-    /// Folder for the certificate and the last good configuration; every proxy needs its own [default:
+    /// Directory for the certificate and the last good configuration; every proxy needs its own [default:
     /// meshstore-proxy/NAME]
     #[arg(long, value_name = "DIR")]
     state_dir: Option<PathBuf>,
@@ -164,7 +164,7 @@ pub(crate) struct ProxyArgs {
     /// File for the access log; - for standard output
     #[arg(long, value_name = "FILE")]
     access_log: Option<PathBuf>,
-    /// Changes a limit, repeatable; docs/security.md lists them
+    /// Changes a limit, repeatable; docs/reference/limits.md lists them
     #[arg(long = "limit", value_name = "NAME=VALUE,…", value_delimiter = ',')]
     limits: Vec<String>,
     #[command(flatten)]
@@ -261,7 +261,7 @@ impl ProxyArgs {
             (Some(roots), _) => by_token(roots, self.token_file.as_deref()),
             (None, Some(host)) => Ok(host.admission()),
             (None, None) => Err(Failure::bad_args("this host has joined no mesh").hint(
-                "give --trust-bundle and --token-file, or run 'meshstore invite' beside the server and its output here",
+                "give --trust-bundle and --token-file, or run 'meshstore host invite' beside the server and its output here",
             )),
         }
     }
@@ -273,8 +273,9 @@ impl ProxyArgs {
         limits.body_timeout = self.body_timeout.unwrap_or(limits.body_timeout);
         let service_account = self.service_account.unwrap_or(default.service_account);
         let name = self.name.unwrap_or_else(|| default_name(&service_account, &host_name()));
+        let servers = self.server.addresses()?;
         Ok(Config {
-            servers: if self.server.is_empty() { default.servers } else { self.server },
+            servers: if servers.is_empty() { default.servers } else { servers },
             namespace: self.namespace.unwrap_or(default.namespace),
             cluster_domain: self.cluster_domain,
             labels: BTreeMap::from_iter(self.labels),

@@ -40,15 +40,15 @@ const START_INTERVAL: Duration = Duration::from_millis(50);
 /// Runs a program in the mesh, unchanged
 ///
 /// The program calls services of the mesh by their names, and others reach it by the name of its service, all by mutual
-/// TLS. It has a network of its own, in which all its TCP connections lead to its proxy. What it sends by UDP stays there,
-/// except DNS.
+/// TLS. It runs in its own network namespace, where all its TCP connections are redirected to its sidecar. UDP does not leave
+/// the namespace, except DNS.
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("log_level", |level| level.default_value("warn")))]
 #[command(after_help = "Examples: a program that serves on port 9080; one that only calls others
   meshstore run --service reviews --version v1 --port 9080 -- python3 -m http.server 9080
   meshstore run --service shop -- curl http://reviews:9080/
 
-On another host than that of the server, run 'meshstore join' first.")]
+On another host than that of the server, run 'meshstore host join' first.")]
 pub(crate) struct Args {
     /// Service of the program, by whose name others call it; created if there is none
     #[arg(long, value_name = "NAME")]
@@ -74,16 +74,13 @@ pub(crate) struct Args {
     /// More labels of the program, besides app and version
     #[arg(long, value_name = "KEY=VALUE,…", value_delimiter = ',', value_parser = label)]
     labels: Vec<(String, String)>,
-    /// How the proxy checks the program, which gets requests only while it answers: none, tcp, tcp:PORT, `http:/PATH`,
+    /// Readiness probe of the program, which gets requests only while it is ready: none, tcp, tcp:PORT, `http:/PATH`,
     /// `http:PORT/PATH`, grpc or grpc:PORT/SERVICE [default: tcp]
     #[arg(long, value_name = "CHECK")]
     health: Option<HealthCheck>,
     /// How the program's connections reach its proxy
     #[arg(long, value_enum, default_value_t = CaptureMode::Auto)]
     capture: CaptureMode,
-    /// Mesh ports of one or more members [default: those of 'meshstore join', or of --mesh-endpoint]
-    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
-    server: Vec<ServerAddress>,
     /// File with a join token, where there are no administrator's credentials
     #[arg(long, value_name = "FILE", requires = "trust_bundle")]
     token_file: Option<PathBuf>,
@@ -93,10 +90,10 @@ pub(crate) struct Args {
     /// IP address where other hosts reach this one [default: this host's address on the route to the mesh]
     #[arg(long, value_name = "IP")]
     address: Option<IpAddr>,
-    /// Folder for the proxy's certificate and last configuration, to start without the mesh's servers [default: in memory]
+    /// Directory for the proxy's certificate and last configuration, to start without the mesh's servers [default: in memory]
     #[arg(long, value_name = "DIR")]
     state_dir: Option<PathBuf>,
-    /// Changes a limit of the proxy, repeatable; docs/security.md lists them
+    /// Changes a limit of the proxy, repeatable; docs/reference/limits.md lists them
     #[arg(long = "limit", value_name = "NAME=VALUE,…", value_delimiter = ',')]
     limits: Vec<String>,
     #[command(flatten)]
@@ -113,9 +110,9 @@ pub(crate) struct Args {
 /// How a program's connections reach its proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum CaptureMode {
-    /// By a network of its own, or by variables where this system has no such networks
+    /// By a network namespace, or by proxy variables where this system allows none
     Auto,
-    /// By a network of its own
+    /// By a network namespace
     Namespace,
     /// By variables that name an HTTP proxy, which the program has to follow
     ProxyVariables,
@@ -131,12 +128,13 @@ impl Args {
         let host = if needs_host { self.host.joined().await? } else { None };
         let (admission, ports) = self.admission(host.as_ref()).await?;
         let network = self.network(limits.worker_count()).await?;
-        // Without a network of its own, the program itself takes its port.
+        // Without a network namespace, the program itself takes its port.
         let is_apart = network.is_some();
         let temporary = if is_apart || self.state_dir.is_some() { None } else { Some(tempfile::tempdir()?) };
         let in_memory = network.as_ref().map(Network::folder);
         let folder = self.state_dir.clone().or(in_memory).or(temporary.as_ref().map(|folder| folder.path().to_owned()));
-        let servers = if self.server.is_empty() { admission.servers.clone() } else { self.server.clone() };
+        let named = self.administration.server_flag().addresses()?;
+        let servers = if named.is_empty() { admission.servers.clone() } else { named };
         let bind = if self.address.is_none() && servers.iter().all(ServerAddress::is_loopback) {
             Ipv4Addr::LOCALHOST
         } else {
@@ -188,14 +186,12 @@ impl Args {
         named.map_err(|error| Failure::bad_args(format!("--service: {error}")))
     }
 
-    fn servers(&self) -> Result<Vec<ServerAddress>, Failure> {
-        if self.server.is_empty() { self.administration.servers() } else { Ok(self.server.clone()) }
-    }
-
     /// The settings that let the program into the mesh, and its ports as its Service names them.
     async fn admission(&self, host: Option<&JoinedHost>) -> Result<(Config, Vec<Port>), Failure> {
         let admission = match (&self.trust_bundle, host) {
-            (Some(roots), _) => Config { servers: self.servers()?, ..by_token(roots, self.token_file.as_deref())? },
+            (Some(roots), _) => {
+                Config { servers: self.administration.servers()?, ..by_token(roots, self.token_file.as_deref())? }
+            }
             (None, Some(host)) => host.admission(),
             (None, None) => return self.by_administrator().await,
         };
@@ -207,17 +203,16 @@ impl Args {
 
     /// Creates a token, and the Service if there is none.
     async fn by_administrator(&self) -> Result<(Config, Vec<Port>), Failure> {
-        let (labels, servers) = (self.labels(), self.servers()?);
-        self.until_started().await;
+        let labels = self.labels();
+        self.until_started(&self.administration.first_server()?).await;
         if !self.administration.has_credentials() {
             let failure =
                 Failure::bad_args("there are no administrator's credentials here, and this host has joined no mesh");
             return Err(failure.hint(
-                "run 'meshstore server' in this folder first, or 'meshstore invite' beside the server and its output here",
+                "run 'meshstore server' in this directory first, or 'meshstore host invite' beside the server and its output here",
             ));
         }
-        let endpoints: Vec<_> = servers.iter().map(ToString::to_string).collect();
-        let administration = self.administration.clone().at(endpoints.join(","));
+        let administration = &self.administration;
         let client = administration.client().await?;
         let ports = if self.ports.is_empty() {
             Vec::new()
@@ -233,18 +228,17 @@ impl Args {
     }
 
     /// Waits for a server that was started a moment ago.
-    async fn until_started(&self) {
-        let server = self.administration.first_endpoint();
+    async fn until_started(&self, server: &str) {
         let started = async {
-            while !self.administration.has_credentials() || TcpStream::connect(&server).await.is_err() {
+            while !self.administration.has_credentials() || TcpStream::connect(server).await.is_err() {
                 sleep(START_INTERVAL).await;
             }
         };
-        // The next steps tell what is missing.
+        // The next steps report what is missing.
         let _started = timeout(START_DEADLINE, started).await;
     }
 
-    /// The program's own network, unless it has to do without.
+    /// The program's network namespace, unless it has to do without.
     async fn network(&self, workers: usize) -> Result<Option<Network>, Failure> {
         if self.capture == CaptureMode::ProxyVariables {
             return Ok(None);
@@ -255,14 +249,14 @@ impl Args {
                 let reason = types::printable(&format!("{error:#}")).to_string();
                 writeln!(
                     io::stderr(),
-                    "The program has no network of its own, so only its HTTP requests reach the mesh, if it follows http_proxy: \
+                    "The program has no network namespace, so only its HTTP requests reach the mesh, if it follows http_proxy: \
                      {reason}"
                 )?;
                 Ok(None)
             }
             Err(error) => {
                 let failure =
-                    Failure::new(Exit::Error, format!("the program cannot have a network of its own: {error:#}"));
+                    Failure::new(Exit::Error, format!("the program cannot have a network namespace: {error:#}"));
                 Err(failure.hint("or give --capture proxy-variables"))
             }
         }

@@ -87,7 +87,7 @@ pub(crate) struct Args {
     traces: TraceFlags,
     #[command(flatten)]
     feature_gates: FeatureGateFlags,
-    /// Changes a limit, repeatable; docs/security.md lists them
+    /// Changes a limit, repeatable; docs/reference/limits.md lists them
     #[arg(long = "limit", value_name = "NAME=VALUE,…", value_delimiter = ',', env = variable("limit"))]
     limits: Vec<String>,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! Which proxies do not have the mesh's newest roots yet. The rotation of the certificate authority waits for them.
+//! Which proxies do not have the mesh's newest roots yet. CA rotation waits for them.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -6,7 +6,7 @@ use ca::LaggingProxies;
 use observe::ObserveService;
 use proto::mesh::ProxiesResponse;
 
-/// Asks all members for their proxies.
+/// Queries all members for their proxies.
 pub(super) fn lagging_proxies(observe: ObserveService) -> LaggingProxies {
     Arc::new(move |entries| {
         let observe = observe.clone();
@@ -14,7 +14,7 @@ pub(super) fn lagging_proxies(observe: ObserveService) -> LaggingProxies {
     })
 }
 
-/// The same question for the federation, which looks at the roots of peers.
+/// The same query for the federation, which looks at the roots of peers.
 pub(super) fn all_proxies(observe: ObserveService) -> federation::AllProxies {
     Box::new(move || {
         let observe = observe.clone();

@@ -1,4 +1,4 @@
-//! The mesh port: xDS, the certificate authority and the mesh API.
+//! The mesh port: xDS, the CA and the mesh API.
 //!
 //! Owns: the listener, the control plane, and the tasks of the mesh.
 //!
@@ -33,7 +33,7 @@ use super::{
 
 /// How long a stopping member waits until back ends have taken the last telemetry.
 const FLUSH_MAX: Duration = Duration::from_secs(2);
-/// The folder of the data directory for files with telemetry.
+/// The directory of the data directory for files with telemetry.
 const TELEMETRY: &str = "telemetry";
 
 /// An open mesh port.
@@ -50,13 +50,13 @@ pub(super) struct MeshPort {
     supervisor: Supervisor,
     /// The tasks of the mesh. They stop after the xDS streams, so that the last telemetry is exported.
     tasks: TaskGroup,
-    /// The keys of the certificate authority on disk.
+    /// The keys of the CA on disk.
     custody: KeyStore,
-    /// Who may use the dashboard.
+    /// The sessions of the dashboard.
     dashboard: DashboardAccess,
     /// What the control plane counts.
     metrics: control::Metrics,
-    /// The folder for files with telemetry.
+    /// The directory for files with telemetry.
     telemetry: PathBuf,
     limits: ServerLimits,
 }
@@ -168,7 +168,7 @@ impl MeshPort {
         let tokens = ca::token_service(Arc::clone(&identity.issuer), policy.clone());
         let certificates = ca::certificate_service(Arc::clone(&identity.issuer), policy);
         let administration = ca::authority_service(Arc::clone(&identity.issuer), Arc::clone(&lagging_proxies));
-        // Everybody with an invitation can join. `membership` finds it in the body, which is short for strangers.
+        // Any client with an invitation can join. `membership` finds it in the body, which is short for unauthenticated clients.
         let routes = membership
             .add_service(federation.invitations())
             .add_service(for_callers(are_administrators, federation.administration()))

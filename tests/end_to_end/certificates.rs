@@ -72,7 +72,7 @@ async fn certificates_are_listed_with_their_evidence() {
     assert!(reviews["evidence"]["joinToken"].is_string(), "{reviews}");
     assert_eq!(identity(&mesh, &["tokens"]).await, "No unused join tokens\n");
     let shown = identity(&mesh, &["show", serial]).await;
-    assert!(shown.contains("Evidence      join token") && shown.contains("Proof         entry "), "{shown}");
+    assert!(shown.contains("Attestation   join token") && shown.contains("Proof         entry "), "{shown}");
     let evidence = |one: &Value| (one["evidence"]["server"].is_boolean(), one["evidence"]["administrator"].is_string());
     let system: Vec<_> = listed(&mesh, &["meshstore-system"]).await.iter().map(evidence).collect();
     assert_eq!(system, [(true, false), (false, true)], "the server, and the first administrator");

@@ -25,7 +25,7 @@ async fn the_commands_for_identities_work_as_documented() {
     let refused = mesh.command("identity", &["verify", &file]).await.unwrap_err();
     assert!(refused.contains("default/sa/batch was revoked"), "{refused}");
     let refused = mesh.command("identity", &["issue", "default/batch", "--out", &folder]).await.unwrap_err();
-    assert!(refused.contains("somebody may have its key"), "{refused}");
+    assert!(refused.contains("its key may be compromised"), "{refused}");
     let other = ["bootstrap", "--data-dir", &mesh.path("other"), "--credentials-dir", &mesh.path("credentials")];
     let output = harness::output(Command::new(meshstore()).arg("cluster").args(other)).await;
     let refused = String::from_utf8_lossy(&output.stderr);

@@ -28,6 +28,7 @@ mod envoy;
 mod etcdctl;
 mod federation;
 mod files;
+mod habits;
 mod hosts;
 mod http;
 mod identities_guide;

@@ -59,7 +59,7 @@ pub(crate) fn force_new_cluster(
 }
 
 const NO_MEMBER: &str = "this member's own data does not list it as a member: it was removed, or joined only \
-    recently; 'meshstore snapshot export' saves its data";
+    recently; 'meshstore store snapshot export' saves its data";
 const DONE: &str = "this member's last start did it already, and others have joined since: start it without the flag; if \
     that quorum is lost as well, start it once without and then again with the flag";
 

@@ -62,7 +62,7 @@ pub(crate) enum CallError {
     #[error("member {member}: {reason}")]
     Unreachable { member: MemberId, reason: String },
     /// There was no answer in time.
-    #[error("member {member}: no answer within {deadline:?}")]
+    #[error("member {member}: no response within {deadline:?}")]
     Timeout { member: MemberId, deadline: Duration },
 }
 
@@ -363,5 +363,5 @@ fn opened_by<T: Send + 'static>(opening: T, queue: mpsc::Receiver<T>) -> impl St
 }
 
 pub(super) fn invalid(member: u64, fault: &wire::Fault) -> CallError {
-    CallError::Unreachable { member: MemberId(member), reason: format!("its answer makes no sense: {fault}") }
+    CallError::Unreachable { member: MemberId(member), reason: format!("its response is invalid: {fault}") }
 }

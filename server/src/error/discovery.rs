@@ -30,7 +30,7 @@ pub enum DiscoveryError {
         source: NetError,
     },
     /// The name servers did not answer in time.
-    #[error("--discovery-srv: no answer for SRV {record} within {} s", ANSWER_TIME.as_secs())]
+    #[error("--discovery-srv: no response for SRV {record} within {} s", ANSWER_TIME.as_secs())]
     Timeout {
         /// The record that was looked up.
         record: String,

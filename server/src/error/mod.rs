@@ -86,14 +86,14 @@ pub enum ServerError {
     #[error(
         "there is no log in {}, but this member must have one. Is the disk mounted, and is --wal-dir right? If the log is \
          lost, replace this member (`meshstore cluster replace`). If it is the only one, restore a snapshot \
-         (`meshstore snapshot restore`)",
+         (`meshstore store snapshot restore`)",
         .path.display()
     )]
     LogMissing {
         /// Where it should be.
         path: PathBuf,
     },
-    /// The log is in another folder than `--wal-dir` says.
+    /// The log is in another directory than `--wal-dir` says.
     #[error(
         "the log is in {}, but --wal-dir is {}: remove the flag, or stop the member and move the log",
         .now.display(),
@@ -107,7 +107,7 @@ pub enum ServerError {
     },
     /// The folder for a new log is not empty.
     #[error(
-        "{} is not empty, so this member cannot create its log there: set --wal-dir to another folder",
+        "{} is not empty, so this member cannot create its log there: set --wal-dir to another directory",
         .path.display()
     )]
     LogTaken {
@@ -135,7 +135,7 @@ pub enum ServerError {
     #[error("a cluster of several members needs TLS: set --peer-cert-file, --peer-key-file and --peer-trusted-ca-file")]
     NoPeerCertificates,
     /// The cluster has no member with these addresses.
-    #[error("cluster {cluster} has no member at {}: add it first with 'meshstore member add'", .peer_urls.join(","))]
+    #[error("cluster {cluster} has no member at {}: add it first with 'meshstore store member add'", .peer_urls.join(","))]
     NotAdded {
         /// The cluster that was asked.
         cluster: ClusterId,
@@ -143,7 +143,7 @@ pub enum ServerError {
         peer_urls: Vec<String>,
     },
     /// No member of the cluster answered.
-    #[error("no member of the cluster answers at {}", .peer_urls.join(","))]
+    #[error("no member of the cluster responds at {}", .peer_urls.join(","))]
     NoMemberAnswers {
         /// The addresses that were tried.
         peer_urls: Vec<String>,

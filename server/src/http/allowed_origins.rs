@@ -32,7 +32,7 @@ impl HttpAccess {
         let host = host(request);
         if !secure && !self.allows_host(&host) {
             let text = format!(
-                "\nthe request was refused: this server does not answer plain-text requests for host {host:?}\n\n\
+                "\nthe request was refused: this server does not serve plain-text requests for host {host:?}\n\n\
                  Either\n- use TLS,\n- use the server's IP address, or\n- start the server with --host-whitelist {host:?}\n\n\
                  Without this check any web page could reach the server through a browser (CVE-2018-5702).\n\n"
             );

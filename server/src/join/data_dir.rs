@@ -51,8 +51,8 @@ pub enum JoinError {
     /// The received keys could not be saved.
     #[error(transparent)]
     Authority(#[from] AuthorityError),
-    /// The cluster's answer is incomplete.
-    #[error("the cluster's answer is incomplete: {0} missing")]
+    /// The cluster's response is incomplete.
+    #[error("the cluster's response is incomplete: {0} missing")]
     Malformed(&'static str),
 }
 

@@ -46,7 +46,7 @@ pub(crate) async fn find_own_id(
                 continue;
             }
             Err(_elapsed) => {
-                warn!(peers = ?addresses, "a member did not answer");
+                warn!(peers = ?addresses, "a member did not respond");
                 continue;
             }
         };

@@ -17,7 +17,7 @@ use crate::error::ServerError;
 /// What to do about a member whose disk is damaged.
 const ADVICE: &str = "nothing was removed or skipped. The other members have all acknowledged data: run `meshstore cluster \
     replace` with this member's name on another one, and the line that it prints here, with an empty data directory. If this \
-    is the only member, restore a snapshot (`meshstore snapshot restore`)";
+    is the only member, restore a snapshot (`meshstore store snapshot restore`)";
 
 /// The first damage that a running member has found.
 #[derive(Debug)]

@@ -36,7 +36,7 @@ pub(crate) fn make_private(path: &Path) -> Result<(), ServerError> {
     let folder = fs::DirBuilder::new().recursive(true).mode(0o700).create(path).and_then(|()| fs::metadata(path));
     let mode = folder.map_err(|source| ServerError::DataDir { path: path.to_owned(), source })?.permissions().mode();
     if mode & 0o077 != 0 {
-        warn!(path = %path.display(), mode = format!("{:03o}", mode & 0o777), "other users may open this folder: set its mode to 700");
+        warn!(path = %path.display(), mode = format!("{:03o}", mode & 0o777), "other users may open this directory: set its mode to 700");
     }
     Ok(())
 }

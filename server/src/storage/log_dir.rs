@@ -49,7 +49,7 @@ pub(crate) fn locate(data_dir: &Path, wal_dir: Option<&Path>, is_new: bool) -> R
     }
     let wanted = require_log(wanted, is_new)?;
     link(data_dir, &wanted)?;
-    info!(wal_dir = %wanted.display(), "the log is in another folder from now on");
+    info!(wal_dir = %wanted.display(), "the log is in another directory from now on");
     Ok(wanted)
 }
 

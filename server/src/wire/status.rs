@@ -252,7 +252,7 @@ pub(crate) fn no_downgrade_in_progress() -> Status {
 /// This store cannot downgrade, because its data is not in etcd's format.
 pub(crate) fn downgrades_by_export() -> Status {
     Status::failed_precondition(
-        "etcdserver: this member's data is not in etcd's own format: use 'meshstore snapshot export' to move to etcd",
+        "etcdserver: this member's data is not in etcd's own format: use 'meshstore store snapshot export' to move to etcd",
     )
 }
 

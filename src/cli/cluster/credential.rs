@@ -22,7 +22,7 @@ use crate::cli::{
     mesh::Administration,
 };
 
-/// From this long before the certificate's end, a failed renewal is reported.
+/// From this long before the certificate expires, a failed renewal is reported.
 const WARNING: Duration = Duration::from_hours(30 * 24);
 
 /// Creates credentials of administrators
@@ -43,7 +43,7 @@ pub(crate) enum Credential {
 pub(crate) struct CreateArgs {
     /// Name of the administrator: lower-case letters, digits and hyphens
     name: String,
-    /// New folder for admin.crt, admin.key and ca.crt [default: credentials-NAME]
+    /// New directory for admin.crt, admin.key and ca.crt [default: credentials-NAME]
     #[arg(long, value_name = "DIR")]
     credentials_dir: Option<PathBuf>,
     /// Data directory of a running member on this host, instead of --credentials: if every administrator's certificate has
@@ -122,7 +122,7 @@ pub(crate) async fn renew_if_due(client: &Client, credentials: &Credentials, fol
                 // Standard error may be closed.
                 drop(writeln!(
                     io::stderr(),
-                    "The administrator's certificate ends at {end}. Renewing it failed: {}",
+                    "The administrator's certificate expires at {end}. Renewing it failed: {}",
                     failure.text
                 ));
             }

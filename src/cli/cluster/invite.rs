@@ -20,7 +20,7 @@ use crate::cli::{
 /// Invites a new member, and prints the command to run on its host
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: a voting member, and a learner
-  meshstore cluster add b --credentials credentials --mesh-endpoint 10.0.0.1:15012
+  meshstore cluster add b --credentials credentials --server 10.0.0.1:15012
   meshstore cluster add reader --learner --ttl 15m")]
 pub(crate) struct AddArgs {
     /// Name of the new member
@@ -39,9 +39,9 @@ struct InvitationFlags {
     /// Time until the invitation expires [default: 1h]
     #[arg(long, value_name = "TIME", value_parser = duration::parse_ttl)]
     ttl: Option<Duration>,
-    /// Mesh port that the new member connects to [default: the first of --mesh-endpoint]
-    #[arg(long, value_name = "HOST:PORT")]
-    join_endpoint: Option<String>,
+    /// Mesh port that the new member connects to [default: the first of --server]
+    #[arg(long, value_name = "HOST:PORT", alias = "join-endpoint")]
+    advertise: Option<String>,
     #[command(flatten)]
     administration: Administration,
 }
@@ -49,7 +49,7 @@ struct InvitationFlags {
 /// Removes a lost member and invites a new one in its place
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: the host of b is lost
-  meshstore cluster replace b --credentials credentials --mesh-endpoint 10.0.0.1:15012")]
+  meshstore cluster replace b --credentials credentials --server 10.0.0.1:15012")]
 pub(crate) struct ReplaceArgs {
     /// Name of the lost member, or its ID in hexadecimal
     member: String,
@@ -79,7 +79,7 @@ impl InvitationFlags {
         let client = self.administration.client().await?;
         let invite = Invite { name: name.clone(), ttl: self.ttl, learner, replaces };
         let invitation = client.invite_member(invite).await.map_err(failed)?;
-        let endpoint = self.join_endpoint.unwrap_or_else(|| self.administration.first_endpoint());
+        let endpoint = self.advertise.map_or_else(|| self.administration.first_server(), Ok)?;
         let until = expiry::display(invitation.expires_at);
         writeln!(io::stderr(), "Run this on the new member's host. It works once, until {until}:")?;
         let (token, authority) = (&invitation.token, &invitation.authority);
@@ -98,6 +98,6 @@ pub(crate) struct JoinLine<'a> {
 impl fmt::Display for JoinLine<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { endpoint, name, token, authority } = self;
-        write!(f, "meshstore cluster join {endpoint} --name {name} --token {token} --authority {authority}")
+        write!(f, "meshstore cluster join {endpoint} --name {name} --token {token} --ca-cert-hash {authority}")
     }
 }

@@ -26,7 +26,7 @@ const PEER_PORT: u16 = 2380;
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("log_level", |level| level.default_value("warn")))]
 #[command(after_help = "Example: 'meshstore cluster add' prints the whole command
-  meshstore cluster join 10.0.0.1:15012 --name b --token meshstore-join-… --authority 5f…")]
+  meshstore cluster join 10.0.0.1:15012 --name b --token meshstore-join-… --ca-cert-hash 5f…")]
 pub(crate) struct JoinArgs {
     /// Mesh port of a member
     #[arg(value_name = "HOST:PORT")]
@@ -37,8 +37,8 @@ pub(crate) struct JoinArgs {
     /// Secret of the invitation; other users of this machine can see it on the command line, but not in the environment
     #[arg(long, env = "MESHSTORE_JOIN_TOKEN", hide_env_values = true)]
     token: Secret,
-    /// Hash of the cluster's certificate authority
-    #[arg(long, value_name = "HASH", value_parser = authority)]
+    /// Hash of the cluster's CA certificate
+    #[arg(long = "ca-cert-hash", alias = "authority", value_name = "HASH", value_parser = authority)]
     authority: AuthorityHash,
     /// Data directory; it must not exist yet, or be empty
     #[arg(long, value_name = "DIR", env = "ETCD_DATA_DIR", default_value = "default.meshstore")]
@@ -113,7 +113,7 @@ impl JoinArgs {
 fn join_failed(error: ClientError) -> Failure {
     let hint = match &error {
         ClientError::Unavailable { text } if text.contains(tls::UNKNOWN_AUTHORITY) => {
-            "that server has another certificate authority than --authority: check the address and the hash"
+            "that server has another CA than --ca-cert-hash: check the address and the hash"
         }
         ClientError::Unavailable { .. } => {
             "is this the mesh port of a running member? its server sets it by --listen-mesh-addr"

@@ -1,6 +1,6 @@
 //! `cluster members`, also called `cluster status`: the members and their health.
 //!
-//! - All members are asked at the same time, so that one that does not answer delays no other.
+//! - All members are queried at the same time, so that an unreachable one delays no other.
 //! - The member list is confirmed by a quorum. Without a quorum, it is that of any member.
 
 use std::{
@@ -27,7 +27,7 @@ const QUORUM_MAX: Duration = Duration::from_secs(3);
 #[derive(Debug)]
 pub(super) struct Report {
     pub(super) member: MemberInfo,
-    /// Its answer, or why there is none.
+    /// Its response, or why there is none.
     pub(super) answer: Result<Answer, Unreachable>,
 }
 
@@ -37,7 +37,7 @@ pub(super) enum Unreachable {
     /// It has not published its client URLs.
     #[error("has not started yet")]
     NotStarted,
-    #[error("another member answers at its client URLs")]
+    #[error("another member responds at its client URLs")]
     WrongMember,
     #[error("{0}")]
     Failed(String),
@@ -89,7 +89,7 @@ impl Cluster {
             .map(String::as_str)
     }
 
-    /// The number of voters, and how many of them answer and follow the leader.
+    /// The number of voters, and how many of them respond and follow the leader.
     pub(super) fn voters(&self) -> (usize, usize) {
         let voters = || self.members.iter().filter(|report| !report.member.is_learner);
         (voters().count(), voters().filter(|report| report.answer.is_ok() && !self.is_diverged(report)).count())
@@ -131,7 +131,7 @@ pub(super) async fn run(context: &Context) -> Result<(), Failure> {
         return Ok(());
     }
     let failure = Failure::new(Exit::Error, "the cluster has no quorum, and cannot write");
-    Err(failure.hint("start the members that are down; if they are lost for good, see docs/operations.md"))
+    Err(failure.hint("start the members that are down; if they are lost permanently, see docs/operations.md"))
 }
 
 async fn ask(context: &Context) -> Result<Cluster, Failure> {

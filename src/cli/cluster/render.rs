@@ -30,18 +30,18 @@ pub(super) fn print(cluster: &Cluster, output: Output, out: &mut dyn Write) -> R
     })
 }
 
-/// One line: the voters that answer, and how many failures the cluster can still tolerate.
+/// One line: the healthy voters, and how many failures the cluster can still tolerate.
 fn summary(cluster: &Cluster) -> String {
     let (voters, well) = cluster.voters();
     let quorum = voters / 2 + 1;
     let spare = match well.checked_sub(quorum) {
-        None => format!("NO QUORUM: {quorum} must answer"),
+        None => format!("NO QUORUM: {quorum} must be healthy"),
         Some(0) if voters == 1 => "no fault tolerance with a single member".to_owned(),
         Some(0) => "no more may fail".to_owned(),
         Some(spare) => format!("{spare} more may fail"),
     };
     let doubt = if cluster.unconfirmed { " (member list not confirmed by a quorum)" } else { "" };
-    let of = if voters == 1 { "voter answers" } else { "voters answer" };
+    let of = if voters == 1 { "voter is healthy" } else { "voters are healthy" };
     let version = cluster.version().map_or_else(String::new, |version| format!(" (version {version})"));
     format!("cluster {:x}{version}{doubt}: {well} of {voters} {of}, {spare}", cluster.id)
 }
@@ -93,7 +93,7 @@ fn lag(cluster: &Cluster, report: &Report) -> Option<u64> {
 
 fn health(cluster: &Cluster, report: &Report) -> String {
     match &report.answer {
-        Err(Unreachable::Failed(_)) => "does not answer".to_owned(),
+        Err(Unreachable::Failed(_)) => "unreachable".to_owned(),
         Err(reason) => reason.to_string(),
         Ok(Answer { status, .. }) if !status.errors.is_empty() => {
             status.errors.iter().map(|error| member_error(cluster, error)).collect::<Vec<_>>().join(", ")
@@ -217,11 +217,11 @@ mod tests {
         let cluster = Cluster { id: 0xc, unconfirmed: false, members };
         assert_eq!(
             printed(&cluster, Output::Table),
-            "cluster c (version 0.2): 2 of 3 voters answer, no more may fail\n\
-             NAME   ROLE       HEALTH            LAG   VERSION   DISK    ROUND TRIP\n\
-             a      leader     healthy           0     0.2.0     20 kB   1.2 ms\n\
-             b      follower   healthy           3     0.2.0     20 kB   1.2 ms\n\
-             c      follower   does not answer   -     -         -       -\n"
+            "cluster c (version 0.2): 2 of 3 voters are healthy, no more may fail\n\
+             NAME   ROLE       HEALTH        LAG   VERSION   DISK    ROUND TRIP\n\
+             a      leader     healthy       0     0.2.0     20 kB   1.2 ms\n\
+             b      follower   healthy       3     0.2.0     20 kB   1.2 ms\n\
+             c      follower   unreachable   -     -         -       -\n"
         );
         assert!(printed(&cluster, Output::Wide).contains("https://b:2380"));
         let value: Value = serde_json::from_str(&printed(&cluster, Output::Json)).unwrap();
@@ -235,7 +235,7 @@ mod tests {
         let astray = &mut members[2].answer.as_mut().unwrap().status;
         (astray.leader, astray.raft_term) = (3, 2);
         let text = printed(&Cluster { id: 0xc, unconfirmed: false, members }, Output::Table);
-        assert!(text.contains("2 of 3 voters answer, no more may fail"), "{text}");
+        assert!(text.contains("2 of 3 voters are healthy, no more may fail"), "{text}");
         assert!(text.contains("c      follower   does not follow the leader"), "{text}");
     }
 
@@ -248,7 +248,7 @@ mod tests {
         let cluster = Cluster { id: 0xc, unconfirmed: false, members };
         let expected = "alarm CORRUPT at b, memberID:8 alarm:NOSPACE, no leader";
         assert_eq!(health(&cluster, &cluster.members[0]), expected);
-        assert_eq!(health(&cluster, &cluster.members[2]), "another member answers at its client URLs");
+        assert_eq!(health(&cluster, &cluster.members[2]), "another member responds at its client URLs");
     }
 
     #[test]
@@ -280,7 +280,7 @@ mod tests {
         assert!(summary(1, 1).ends_with("no fault tolerance with a single member"));
         assert!(summary(3, 3).ends_with("1 more may fail"));
         assert!(summary(2, 3).ends_with("no more may fail"));
-        assert!(summary(1, 3).ends_with("NO QUORUM: 2 must answer"));
+        assert!(summary(1, 3).ends_with("NO QUORUM: 2 must be healthy"));
         assert!(summary(5, 5).ends_with("2 more may fail"));
     }
 }

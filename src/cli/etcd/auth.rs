@@ -13,15 +13,15 @@ const NO_ROOT_ROLE: &str = "etcdserver: root user does not have root role";
 pub(crate) enum Auth {
     /// Enables authentication; the user root must exist
     #[command(after_help = "Example: create the user root, then enable authentication
-  meshstore user add root
-  meshstore auth enable
-  meshstore --user root auth status")]
+  meshstore store user add root
+  meshstore store auth enable
+  meshstore --user root store auth status")]
     Enable,
     /// Disables authentication
-    #[command(after_help = "Example:\n  meshstore --user root auth disable")]
+    #[command(after_help = "Example:\n  meshstore --user root store auth disable")]
     Disable,
     /// Prints whether authentication is enabled
-    #[command(after_help = "Example:\n  meshstore auth status")]
+    #[command(after_help = "Example:\n  meshstore store auth status")]
     Status,
 }
 

@@ -14,7 +14,7 @@ use types::Revision;
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Check {
     /// Writes at a fixed rate for a minute, and checks throughput and latency
-    #[command(after_help = "Example:\n  meshstore check perf --load m --auto-compact")]
+    #[command(after_help = "Example:\n  meshstore store check perf --load m --auto-compact")]
     Perf {
         #[command(flatten)]
         common: Common,
@@ -23,7 +23,7 @@ pub(crate) enum Check {
         prefix: String,
     },
     /// Writes many keys, and prints how much memory the first endpoint needs for them
-    #[command(after_help = "Example:\n  meshstore check datascale --load s --auto-compact")]
+    #[command(after_help = "Example:\n  meshstore store check datascale --load s --auto-compact")]
     Datascale {
         #[command(flatten)]
         common: Common,

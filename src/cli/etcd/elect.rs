@@ -18,8 +18,8 @@ const TTL: Duration = Duration::from_mins(1);
 /// Campaigns in an election and leads until Ctrl-C; with --listen, prints each leader's proposal
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
-  meshstore elect primary host-1
-  meshstore elect --listen primary")]
+  meshstore store elect primary host-1
+  meshstore store elect --listen primary")]
 pub(crate) struct ElectArgs {
     /// Name of the election
     #[arg(value_parser = key_range::bytes())]

@@ -25,15 +25,15 @@ pub(crate) struct EndpointArgs {
 #[derive(Debug, clap::Subcommand)]
 enum Endpoint {
     /// Prints the status of each endpoint
-    #[command(after_help = "Example:\n  meshstore endpoint status --cluster -w table")]
+    #[command(after_help = "Example:\n  meshstore store endpoint status --cluster -w table")]
     Status,
     /// Checks that each endpoint can commit, and has no alarms
-    #[command(after_help = "Example:\n  meshstore endpoint health --endpoints 10.0.0.1:2379,10.0.0.2:2379")]
+    #[command(after_help = "Example:\n  meshstore store endpoint health --endpoints 10.0.0.1:2379,10.0.0.2:2379")]
     Health,
     /// Prints a hash of each endpoint's keys and their history
     #[command(
         name = "hashkv",
-        after_help = "Example: all members must have the same hash\n  meshstore endpoint hashkv --cluster --rev 1000"
+        after_help = "Example: all members must have the same hash\n  meshstore store endpoint hashkv --cluster --rev 1000"
     )]
     HashKv {
         /// Last revision to hash; 0 for the latest
@@ -83,7 +83,7 @@ pub(crate) async fn leader(context: &Context) -> Result<(u64, Client), Failure> 
         }
     }
     let failure = Failure::bad_args(format!("no leader endpoint given at [{}]", endpoints.join(" ")));
-    Err(failure.hint("'meshstore endpoint status --cluster' shows the leader"))
+    Err(failure.hint("'meshstore store endpoint status --cluster' shows the leader"))
 }
 
 /// Sends a request to all endpoints at once. Prints errors, and returns the other responses and whether there were errors.

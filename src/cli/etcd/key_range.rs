@@ -1,6 +1,9 @@
 //! Parses the arguments and flags that select keys.
 
-use crate::cli::failure::{Exit, Failure};
+use crate::cli::{
+    failure::{Exit, Failure},
+    kubectl,
+};
 use bytes::Bytes;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use types::KeyRange;
@@ -25,6 +28,12 @@ pub(crate) struct Keys {
 impl Keys {
     pub(crate) fn range(&self) -> Result<KeyRange, Failure> {
         parse(&self.key, self.range_end.as_ref(), self.prefix, self.from_key)
+    }
+
+    /// If the arguments look like kubectl's kind and name: a hint at `meshstore mesh VERB`.
+    pub(crate) fn kubectl_hint(&self, verb: &str) -> Option<String> {
+        let words = [&self.key].into_iter().chain(&self.range_end).map(|word| &word[..]);
+        (!self.prefix && !self.from_key && kubectl::names_kind(&self.key)).then(|| kubectl::hint(verb, words))
     }
 }
 

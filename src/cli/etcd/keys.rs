@@ -155,7 +155,10 @@ impl GetArgs {
     pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         let (request, shown) = (self.request.read()?, self.shown(context.format())?);
         let response = context.client()?.get(request).await?;
-        context.print(&Response::Get(&response, shown))
+        context.print(&Response::Get(&response, shown))?;
+        let keys = &self.request.keys;
+        let is_surprise = response.count == 0 || keys.range_end.is_some();
+        print_hint(keys.kubectl_hint("get").filter(|_| context.is_top_level && is_surprise))
     }
 }
 
@@ -253,7 +256,7 @@ pub(crate) struct DelArgs {
 pub(crate) struct DelRequest {
     #[command(flatten)]
     keys: Keys,
-    /// Require a range end
+    /// Confirm that the two arguments are a range; fails without a range end
     #[arg(long)]
     range: bool,
     /// Print the deleted keys and values
@@ -273,16 +276,27 @@ impl DelRequest {
 
 impl DelArgs {
     pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
+        let DelRequest { keys, range, .. } = &self.request;
+        let hint = keys.kubectl_hint("delete").filter(|_| context.is_top_level && !range);
+        if let Some(hint) = hint.as_ref().filter(|_| keys.range_end.is_some()) {
+            let text = "this looks like a resource's kind and name, but would delete every key between the two words";
+            return Err(Failure::bad_args(text).hint(format!("{hint}; to delete that range of keys, add --range")));
+        }
         let response = context.client()?.delete(self.request.read()?).await?;
-        context.print(&Response::Delete(&response))
+        context.print(&Response::Delete(&response))?;
+        print_hint(hint.filter(|_| response.deleted == 0))
     }
+}
+
+fn print_hint(hint: Option<String>) -> Result<(), Failure> {
+    Ok(hint.iter().try_for_each(|hint| writeln!(std::io::stderr(), "This command is for keys of the store; {hint}"))?)
 }
 
 /// Compacts the history before a revision
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
-  meshstore compaction 1000
-  meshstore compaction --physical 1000")]
+  meshstore store compaction 1000
+  meshstore store compaction --physical 1000")]
 pub(crate) struct CompactionArgs {
     /// Oldest revision to keep
     revision: i64,

@@ -13,20 +13,20 @@ use types::LeaseId;
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Lease {
     /// Creates a lease
-    #[command(after_help = "Example:\n  meshstore lease grant 60")]
+    #[command(after_help = "Example:\n  meshstore store lease grant 60")]
     Grant {
         /// Time to live in seconds
         ttl: u64,
     },
     /// Revokes a lease and deletes its keys
-    #[command(after_help = "Example:\n  meshstore lease revoke 32695410dcc0ca06")]
+    #[command(after_help = "Example:\n  meshstore store lease revoke 32695410dcc0ca06")]
     Revoke {
         /// Lease ID in hexadecimal
         #[arg(value_parser = lease_id)]
         id: LeaseId,
     },
     /// Prints the remaining time of a lease
-    #[command(name = "timetolive", after_help = "Example:\n  meshstore lease timetolive --keys 32695410dcc0ca06")]
+    #[command(name = "timetolive", after_help = "Example:\n  meshstore store lease timetolive --keys 32695410dcc0ca06")]
     TimeToLive {
         /// Lease ID in hexadecimal
         #[arg(value_parser = lease_id)]
@@ -36,10 +36,10 @@ pub(crate) enum Lease {
         keys: bool,
     },
     /// Lists all leases
-    #[command(after_help = "Example:\n  meshstore lease list")]
+    #[command(after_help = "Example:\n  meshstore store lease list")]
     List,
     /// Renews a lease until Ctrl-C
-    #[command(after_help = "Example:\n  meshstore lease keep-alive --once 32695410dcc0ca06")]
+    #[command(after_help = "Example:\n  meshstore store lease keep-alive --once 32695410dcc0ca06")]
     KeepAlive {
         /// Lease ID in hexadecimal
         #[arg(value_parser = lease_id)]

@@ -13,14 +13,14 @@ use tokio_util::sync::CancellationToken;
 
 /// Acquires a lock, and holds it until Ctrl-C or while a command runs
 ///
-/// The command gets `ETCD_LOCK_KEY` and `ETCD_LOCK_REV`. Its exit code is that of 'meshstore lock'. If the connection is
+/// The command gets `ETCD_LOCK_KEY` and `ETCD_LOCK_REV`. Its exit code is that of 'meshstore store lock'. If the connection is
 /// lost, the lock expires after the TTL while the command still runs. To be safe, make your writes in transactions that
 /// compare the create revision of `ETCD_LOCK_KEY` with `ETCD_LOCK_REV`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
-  meshstore lock nightly
-  meshstore lock nightly ./backup.sh --full
-  meshstore lock nightly --ttl 60 -- sh -c 'echo $ETCD_LOCK_KEY'")]
+  meshstore store lock nightly
+  meshstore store lock nightly ./backup.sh --full
+  meshstore store lock nightly --ttl 60 -- sh -c 'echo $ETCD_LOCK_KEY'")]
 pub(crate) struct LockArgs {
     /// Name of the lock
     #[arg(value_parser = key_range::bytes())]

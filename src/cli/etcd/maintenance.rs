@@ -16,12 +16,12 @@ use std::io::{self, Write};
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Alarm {
     /// Lists all alarms
-    #[command(after_help = "Example:\n  meshstore alarm list")]
+    #[command(after_help = "Example:\n  meshstore store alarm list")]
     List,
     /// Disarms all alarms; an alarm comes back if its cause remains
     #[command(after_help = "Example: free space, then disarm the alarm
-  meshstore compaction 1000
-  meshstore alarm disarm")]
+  meshstore store compaction 1000
+  meshstore store alarm disarm")]
     Disarm,
 }
 
@@ -42,7 +42,7 @@ impl Alarm {
 
 /// Defragments members; only useful for etcd, because meshstore frees space automatically
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  meshstore defrag --cluster --command-timeout 1m")]
+#[command(after_help = "Example:\n  meshstore store defrag --cluster --command-timeout 1m")]
 pub(crate) struct DefragArgs {
     #[command(flatten)]
     endpoints: Endpoints,
@@ -71,7 +71,9 @@ pub(crate) async fn defragment(context: &Context, endpoint: &str) -> Result<(), 
 
 /// Transfers leadership to another member
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  meshstore move-leader 8e9e05c52164694d --endpoints 10.0.0.1:2379,10.0.0.2:2379")]
+#[command(
+    after_help = "Example:\n  meshstore store move-leader 8e9e05c52164694d --endpoints 10.0.0.1:2379,10.0.0.2:2379"
+)]
 pub(crate) struct MoveLeaderArgs {
     /// ID of the new leader in hexadecimal
     #[arg(value_parser = member_id)]

@@ -12,10 +12,10 @@ use std::io::{self, Write};
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Member {
     /// Lists all members
-    #[command(after_help = "Example:\n  meshstore member list -w table")]
+    #[command(after_help = "Example:\n  meshstore store member list -w table")]
     List,
     /// Adds a member, and prints the environment variables to start it with
-    #[command(after_help = "Example:\n  meshstore member add b --peer-urls https://10.0.0.2:2380 --learner")]
+    #[command(after_help = "Example:\n  meshstore store member add b --peer-urls https://10.0.0.2:2380 --learner")]
     Add {
         /// Name of the new member
         name: String,
@@ -26,15 +26,17 @@ pub(crate) enum Member {
         #[arg(long)]
         learner: bool,
     },
-    /// Removes a member for good
-    #[command(after_help = "Example:\n  meshstore member remove 8e9e05c52164694d")]
+    /// Removes a member permanently
+    #[command(after_help = "Example:\n  meshstore store member remove 8e9e05c52164694d")]
     Remove {
         /// Member ID in hexadecimal
         #[arg(value_parser = member_id)]
         id: u64,
     },
     /// Changes the peer URLs of a member
-    #[command(after_help = "Example:\n  meshstore member update 8e9e05c52164694d --peer-urls https://10.0.0.9:2380")]
+    #[command(
+        after_help = "Example:\n  meshstore store member update 8e9e05c52164694d --peer-urls https://10.0.0.9:2380"
+    )]
     Update {
         /// Member ID in hexadecimal
         #[arg(value_parser = member_id)]
@@ -44,7 +46,7 @@ pub(crate) enum Member {
         peer_urls: Vec<String>,
     },
     /// Promotes a learner to a voting member
-    #[command(after_help = "Example:\n  meshstore member promote 8e9e05c52164694d")]
+    #[command(after_help = "Example:\n  meshstore store member promote 8e9e05c52164694d")]
     Promote {
         /// Member ID in hexadecimal
         #[arg(value_parser = member_id)]

@@ -32,9 +32,9 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_s
 /// When it ends, it prints the --rev to continue from.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
-  meshstore make-mirror backup.example:2379
-  meshstore make-mirror --prefix /config/ --dest-prefix /copy/ https://backup.example:2379
-  meshstore make-mirror --rev 4711 backup.example:2379")]
+  meshstore store make-mirror backup.example:2379
+  meshstore store make-mirror --prefix /config/ --dest-prefix /copy/ https://backup.example:2379
+  meshstore store make-mirror --rev 4711 backup.example:2379")]
 pub(crate) struct MirrorArgs {
     /// Endpoint of the destination cluster
     destination: String,

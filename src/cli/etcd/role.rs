@@ -9,30 +9,30 @@ use types::KeyRange;
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Role {
     /// Adds a role without permissions
-    #[command(after_help = "Example:\n  meshstore role add readers")]
+    #[command(after_help = "Example:\n  meshstore store role add readers")]
     Add {
         /// Name of the role
         name: String,
     },
     /// Prints the permissions of a role
-    #[command(after_help = "Example:\n  meshstore role get readers")]
+    #[command(after_help = "Example:\n  meshstore store role get readers")]
     Get {
         /// Name of the role
         name: String,
     },
     /// Lists all roles
-    #[command(after_help = "Example:\n  meshstore role list")]
+    #[command(after_help = "Example:\n  meshstore store role list")]
     List,
     /// Deletes a role, and revokes it from all users
-    #[command(after_help = "Example:\n  meshstore role delete readers")]
+    #[command(after_help = "Example:\n  meshstore store role delete readers")]
     Delete {
         /// Name of the role
         name: String,
     },
     /// Grants a role permission to read or write keys
     #[command(after_help = "Examples:
-  meshstore role grant-permission readers read --prefix /config/
-  meshstore role grant-permission writers readwrite a z")]
+  meshstore store role grant-permission readers read --prefix /config/
+  meshstore store role grant-permission writers readwrite a z")]
     GrantPermission {
         /// Name of the role
         role: String,
@@ -43,7 +43,7 @@ pub(crate) enum Role {
         keys: Keys,
     },
     /// Revokes a permission; the keys must be exactly those that were granted
-    #[command(after_help = "Example:\n  meshstore role revoke-permission readers --prefix /config/")]
+    #[command(after_help = "Example:\n  meshstore store role revoke-permission readers --prefix /config/")]
     RevokePermission {
         /// Name of the role
         role: String,

@@ -44,7 +44,7 @@ fn snapshot_failure(file: &Path, error: SnapshotError) -> Failure {
         NoDigest => Some("if the file was copied from a data directory, use --skip-hash-check"),
         DigestDiffers => Some("save it again, or use --skip-hash-check to restore what can be read"),
         NotEmpty(_) => Some("give another --data-dir, or move it away"),
-        MountPoint(_) => Some("give a folder inside it"),
+        MountPoint(_) => Some("give a directory inside it"),
         Busy(_) => Some("wait until it has finished"),
         _ => None,
     };

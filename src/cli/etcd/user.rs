@@ -15,12 +15,12 @@ use std::io::{self, Write};
 pub(crate) enum User {
     /// Adds a user; prompts for the password if it is missing
     #[command(after_help = "Examples:
-  meshstore user add ann
-  meshstore user add ann --interactive=false < password
-  meshstore user add client.example --no-password")]
+  meshstore store user add ann
+  meshstore store user add ann --interactive=false < password
+  meshstore store user add client.example --no-password")]
     Add(AddArgs),
     /// Prints a user's roles
-    #[command(after_help = "Example:\n  meshstore user get ann --detail")]
+    #[command(after_help = "Example:\n  meshstore store user get ann --detail")]
     Get {
         /// Name of the user
         name: String,
@@ -29,17 +29,17 @@ pub(crate) enum User {
         detail: bool,
     },
     /// Lists all users
-    #[command(after_help = "Example:\n  meshstore user list")]
+    #[command(after_help = "Example:\n  meshstore store user list")]
     List,
     /// Deletes a user
-    #[command(after_help = "Example:\n  meshstore user delete ann")]
+    #[command(after_help = "Example:\n  meshstore store user delete ann")]
     Delete {
         /// Name of the user
         name: String,
     },
     /// Changes a user's password
     #[command(
-        after_help = "Examples:\n  meshstore user passwd ann\n  meshstore user passwd ann --interactive=false < password"
+        after_help = "Examples:\n  meshstore store user passwd ann\n  meshstore store user passwd ann --interactive=false < password"
     )]
     Passwd {
         /// Name of the user
@@ -48,7 +48,7 @@ pub(crate) enum User {
         prompt: PasswordPrompt,
     },
     /// Grants a role to a user
-    #[command(after_help = "Example:\n  meshstore user grant-role ann readers")]
+    #[command(after_help = "Example:\n  meshstore store user grant-role ann readers")]
     GrantRole {
         /// Name of the user
         #[arg(id = "whose", value_name = "USER")]
@@ -57,7 +57,7 @@ pub(crate) enum User {
         role: String,
     },
     /// Revokes a role from a user
-    #[command(after_help = "Example:\n  meshstore user revoke-role ann readers")]
+    #[command(after_help = "Example:\n  meshstore store user revoke-role ann readers")]
     RevokeRole {
         /// Name of the user
         #[arg(id = "whose", value_name = "USER")]

@@ -10,6 +10,7 @@ use client::{
     Client,
     federation::{Addresses, InviteRequest, JoinRequest, JoinResponse, VerifyRequest, VerifyResponse},
 };
+use proxy::ServerAddress;
 use resources::kinds::cluster_peer::PEERS_NAMESPACE;
 use tokio::time::sleep;
 
@@ -19,29 +20,30 @@ use crate::cli::{
     mesh::{Administration, delete_one, failed},
 };
 
-/// How long a command waits for other clusters, and how often it asks meanwhile.
+/// How long a command waits for other clusters, and how often it polls meanwhile.
 const PATIENCE: Duration = Duration::from_secs(10);
 const INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, clap::Args)]
 struct OwnAddresses {
-    /// Where the other cluster reaches this one's mesh ports [default: what the members advertise]
-    #[arg(long = "server", value_name = "HOST:PORT,…", value_delimiter = ',')]
-    servers: Vec<String>,
+    /// Where the other cluster reaches this one's mesh ports [default: those of --server, else what the members advertise]
+    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
+    advertise: Vec<ServerAddress>,
     /// Where it reaches this one's east-west gateways, if they are behind a load balancer or NAT [default: their own addresses]
     #[arg(long = "gateway", value_name = "HOST:PORT,…", value_delimiter = ',')]
     gateways: Vec<String>,
 }
 
-impl From<OwnAddresses> for Addresses {
-    fn from(OwnAddresses { servers, gateways }: OwnAddresses) -> Self {
-        Self { servers, gateways }
+impl OwnAddresses {
+    fn resolve(self, administration: &mut Administration) -> Result<Addresses, Failure> {
+        let servers = administration.advertised(self.advertise)?.iter().map(ToString::to_string).collect();
+        Ok(Addresses { servers, gateways: self.gateways })
     }
 }
 
 /// Invites another cluster: prints the secret line for 'federation join', which can be used once
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  meshstore federation invite west --server mesh.east.example:15012")]
+#[command(after_help = "Example:\n  meshstore federation invite west --advertise mesh.east.example:15012")]
 pub(crate) struct InviteArgs {
     /// What this cluster will call the other one, as in reviews.default.NAME.mesh
     name: String,
@@ -55,9 +57,10 @@ pub(crate) struct InviteArgs {
 }
 
 impl InviteArgs {
-    pub(super) async fn run(self) -> Result<(), Failure> {
+    pub(super) async fn run(mut self) -> Result<(), Failure> {
+        let own = Some(self.own.resolve(&mut self.administration)?);
         let ttl_seconds = u32::try_from(self.ttl.as_secs()).unwrap_or(u32::MAX);
-        let request = InviteRequest { name: self.name.clone(), ttl_seconds, own: Some(self.own.into()) };
+        let request = InviteRequest { name: self.name.clone(), ttl_seconds, own };
         let line = self.administration.client().await?.federation_invite(request).await.map_err(failed)?;
         writeln!(io::stderr(), "In the cluster {}, run 'meshstore federation join' with this secret line:", self.name)?;
         Ok(writeln!(io::stdout(), "{line}")?)
@@ -80,9 +83,10 @@ pub(crate) struct JoinArgs {
 }
 
 impl JoinArgs {
-    pub(super) async fn run(self) -> Result<(), Failure> {
+    pub(super) async fn run(mut self) -> Result<(), Failure> {
+        let own = Some(self.own.resolve(&mut self.administration)?);
         let line = if self.line == "-" { io::read_to_string(io::stdin())? } else { self.line };
-        let request = JoinRequest { line, name: self.name.unwrap_or_default(), own: Some(self.own.into()) };
+        let request = JoinRequest { line, name: self.name.unwrap_or_default(), own };
         let client = self.administration.client().await?;
         let JoinResponse { name, trust_domain } = client.federation_join(request).await.map_err(failed)?;
         writeln!(io::stdout(), "Joined {name}, whose trust domain is {trust_domain}.")?;
@@ -122,7 +126,7 @@ pub(crate) async fn await_confirmations(client: &Client, only: Option<&str>) -> 
     }
 }
 
-/// Ends the trust in a peer and forgets its services; the peer need not answer
+/// Stops trusting a peer and removes its services; the peer need not be reachable
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  meshstore federation remove west")]
 pub(crate) struct RemoveArgs {

@@ -17,7 +17,7 @@ const FORMATS: [(&str, Output); 3] = [("pem", Output::Table), ("yaml", Output::Y
 
 /// Prints the root certificates that the mesh trusts now, for programs that verify its certificates
 ///
-/// While one authority replaces another, there are several.
+/// During a CA rotation, there are several.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:
   meshstore identity bundle > ca.crt")]

@@ -1,7 +1,7 @@
 //! `identity issue`: a certificate for a program that has no proxy, and speaks TLS itself.
 //!
 //! - The private key is made here and never sent.
-//! - If the folder has a key, it stays, so that a renewal replaces a single file.
+//! - If the directory has a key, it stays, so that a renewal replaces a single file.
 
 use std::{
     fs::{self, DirBuilder},
@@ -36,7 +36,7 @@ pub(crate) struct IssueArgs {
     /// Identity in the certificate
     #[arg(value_name = "NAMESPACE/SERVICE_ACCOUNT", value_parser = token::identity)]
     identity: (Namespace, ServiceAccount),
-    /// Folder for the files
+    /// Directory for the files
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
     /// Lifetime of the certificate [default: that of workloads' certificates]
@@ -79,7 +79,7 @@ impl IssueArgs {
 }
 
 /// Refuses the certificate of another identity, whose program would get a new one, and a revoked one: others may know its key,
-/// which stays in the folder.
+/// which stays in the directory.
 async fn check_renewable(client: &Client, certificate: &Path, account: &str) -> Result<(), Failure> {
     let chain = tls::certificates_in_file(certificate).map_err(|error| Failure::bad_args(error.to_string()))?;
     let owner =
@@ -93,7 +93,7 @@ async fn check_renewable(client: &Client, certificate: &Path, account: &str) -> 
     match show::with_serial(client, serial).await?.filter(|one| !one.revoked.is_empty()) {
         None => Ok(()),
         Some(one) => {
-            let text = format!("{} was revoked {}, and somebody may have its key", certificate.display(), one.revoked);
+            let text = format!("{} was revoked {}, and its key may be compromised", certificate.display(), one.revoked);
             Err(Failure::bad_args(text).hint("give another --out, so that the program gets a new key"))
         }
     }

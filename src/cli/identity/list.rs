@@ -1,4 +1,4 @@
-//! `identity list`: who has which certificate.
+//! `identity list`: the issued certificates.
 //!
 //! - The server lists certificates in pages, newest first. The first one of each identity is its newest.
 
@@ -29,13 +29,13 @@ use crate::cli::{
 /// Certificates in one page.
 const PAGE: i64 = 1000;
 
-/// Lists who has which certificate, and by which evidence
+/// Lists the certificates of each identity, and how its holder was attested
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples: the newest certificate of each identity; all of one that have not expired
   meshstore identity list
   meshstore identity list default/reviews --all -o wide
 
-EVIDENCE is how the certificate's holder proved its identity. USED BY names the connected proxies that run with it.")]
+ATTESTATION is how the certificate's holder proved its identity. USED BY names the connected proxies that run with it.")]
 pub(crate) struct ListArgs {
     /// Only this namespace, or this service account
     #[arg(value_name = "NAMESPACE[/SERVICE_ACCOUNT]", value_parser = filter)]
@@ -112,7 +112,7 @@ fn print(
             return writeln!(out, "No certificates found");
         }
         let wide = output == Output::Wide;
-        let mut header = vec!["IDENTITY", "SERIAL", "SINCE", "UNTIL", "EVIDENCE", "USED BY"];
+        let mut header = vec!["IDENTITY", "SERIAL", "ISSUED", "EXPIRES", "ATTESTATION", "USED BY"];
         if wide {
             header.extend(["LABELS", "ENTRY", "LOG INDEX", "SPIFFE ID"]);
         }

@@ -1,4 +1,4 @@
-//! `meshstore identity`: the certificates of the mesh, who has them, and the roots that verify them.
+//! `meshstore identity`: the certificates of the mesh, their holders, and the roots that verify them.
 //!
 //! - The commands connect to the mesh port, with the administrator's certificate. `verify` can work without a server.
 

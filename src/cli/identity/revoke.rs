@@ -1,4 +1,4 @@
-//! `identity revoke`: ends certificates before they expire.
+//! `identity revoke`: revokes certificates before they expire.
 
 use std::{
     fs,
@@ -59,7 +59,7 @@ impl RevokeArgs {
         let target = identity.clone().map(RevocationTarget::Identity).or(by_bytes);
         let target = target.ok_or_else(|| Failure::bad_args("say what to revoke".to_owned()))?;
         let client = administration.client().await?;
-        // Asked first, since the administrator may be revoking the certificate of this connection.
+        // Queried first, since the administrator may be revoking the certificate of this connection.
         let is_federated = has_peers(&client).await?;
         let revoked = client.revoke(target, &reason).await.map_err(failed)?;
         let lagging = if is_federated { await_confirmations(&client, None).await } else { Ok(Vec::new()) };
@@ -67,8 +67,7 @@ impl RevokeArgs {
         writeln!(out, "Revoked: {}", count(revoked.certificates, revoked.tokens))?;
         if let lagging @ [_, ..] = &lagging?[..] {
             let text = format!("the revocation holds here, but not yet in these clusters: {}", lagging.join(", "));
-            let cure =
-                "they get it as soon as their link is back; 'meshstore federation remove' there ends the trust at once";
+            let cure = "they get it as soon as their link is back; 'meshstore federation remove' there removes the trust at once";
             return Err(Failure::new(Exit::Error, text).hint(cure));
         }
         writeln!(out, "All proxies and servers refuse them now, and close connections with them.")?;

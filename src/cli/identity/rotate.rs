@@ -1,4 +1,4 @@
-//! `identity rotate`: replaces the certificate authority, and shows how far that is.
+//! `identity rotate`: rotates the CA, and shows the progress.
 
 use std::{
     collections::BTreeMap,
@@ -23,15 +23,15 @@ use crate::cli::{
 
 /// How often the progress is read.
 const PERIOD: Duration = Duration::from_millis(500);
-/// Characters of a key that tell authorities apart.
+/// Characters of a key that tell CAs apart.
 const KEY_SHOWN: usize = 12;
 /// Names that are printed of those that are waited for.
 const NAMES_SHOWN: usize = 5;
 
-/// Replaces the certificate authority: its root, its issuing key, and all certificates
+/// Rotates the CA: its root, its issuing key, and all certificates
 ///
-/// The new authority issues once all connected proxies know its root, and then all workloads get new certificates. The earlier
-/// authority is removed when none of its certificates is in use. The mesh does all this by itself, also without this command, once
+/// The new CA issues once all connected proxies know its root, and then all workloads get new certificates. The earlier
+/// CA is removed when none of its certificates is in use. The mesh does all this by itself, also without this command, once
 /// a year. No request fails.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples: the last two do not wait for proxies that lag, or for certificates in use
@@ -40,14 +40,14 @@ const NAMES_SHOWN: usize = 5;
   meshstore identity rotate --activate-now
   meshstore identity rotate --remove-now")]
 pub(crate) struct RotateArgs {
-    /// Show the authorities, and what each waits for, without changing anything
+    /// Show the CAs, and what each waits for, without changing anything
     #[arg(long, conflicts_with_all = ["activate_now", "remove_now"])]
     status: bool,
-    /// Let the new authority issue although some proxies do not know its root: these cannot call renewed workloads until they
+    /// Let the new CA issue although some proxies do not know its root: these cannot call renewed workloads until they
     /// are connected again
     #[arg(long)]
     activate_now: bool,
-    /// Remove earlier authorities although their certificates are in use: whoever has one needs another
+    /// Remove earlier CAs although their certificates are in use: their holders need new ones
     #[arg(long, conflicts_with = "activate_now")]
     remove_now: bool,
     /// For how many seconds to follow the rotation, which goes on without this command
@@ -76,7 +76,7 @@ impl RotateArgs {
     }
 }
 
-/// Prints each step, until there is a single authority.
+/// Prints each step, until there is a single CA.
 async fn follow(mut client: Client, administration: &Administration, longest: Duration) -> Result<(), Failure> {
     let end = Instant::now() + longest;
     let (mut known, mut waited) = (BTreeMap::new(), BTreeMap::new());
@@ -86,7 +86,7 @@ async fn follow(mut client: Client, administration: &Administration, longest: Du
         let gone: Vec<String> = known.keys().filter(|key| all.iter().all(|one| one.key != **key)).cloned().collect();
         for key in gone {
             known.remove(&key);
-            writeln!(out, "{} is removed: nobody trusts it any more", short(&key))?;
+            writeln!(out, "{} is removed: it is no longer trusted", short(&key))?;
         }
         for one in &all {
             let before = known.insert(one.key.clone(), one.phase());
@@ -127,7 +127,7 @@ fn print(all: &[TrustedAuthority], output: Output, out: &mut dyn Write) -> Resul
                 waits,
             ]
         });
-        let header = ["AUTHORITY", "PHASE", "SINCE", "ENDS", "WAITS FOR"];
+        let header = ["CA", "PHASE", "SINCE", "EXPIRES", "WAITS FOR"];
         columns(&header, &rows.collect::<Vec<_>>(), out)
     })
 }

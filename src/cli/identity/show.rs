@@ -28,7 +28,7 @@ const RENEWALS_MAX: usize = 100;
 /// Length of a serial number in hexadecimal.
 const SERIAL_DIGITS: usize = 32;
 
-/// Shows all about a certificate: its evidence, renewals, and the proof that the ledger contains it
+/// Shows a certificate: its attestation, renewals, and the proof that the ledger contains it
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples: the newest certificate of an identity; any by its serial number
   meshstore identity show default/reviews
@@ -177,7 +177,7 @@ fn lines(details: &Details, users: &Users, now: Time) -> Vec<(&'static str, Stri
             "Until",
             if one.revoked.is_empty() { text::until(one.not_after, now) } else { format!("revoked {}", one.revoked) },
         ),
-        ("Evidence", evidence),
+        ("Attestation", evidence),
         ("Labels", text::labels(&one.labels)),
         ("Used by", text::joined(users.of(one).iter().cloned())),
         ("Key", format!("SHA-256 {}", one.key_hash)),
@@ -226,7 +226,7 @@ mod tests {
         let mut out = Vec::new();
         print(&details, &Users::default(), Output::Table, Time::new(5).unwrap(), &mut out).unwrap();
         let text = String::from_utf8(out).unwrap();
-        assert!(text.contains("Evidence      renewal of 4a\n"), "{text}");
+        assert!(text.contains("Attestation   renewal of 4a\n"), "{text}");
         assert!(text.contains("Replaced      4a of 1970-01-12T13:46:40Z (join token)\n"), "{text}");
         assert!(text.contains("Proof         no hashes\n"), "{text}");
     }

@@ -1,4 +1,4 @@
-//! How identities, times and evidence are printed.
+//! How identities, times and attestations are printed.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::cli::{
     mesh::{failed, proxy_name},
 };
 
-/// The connected proxies, by the certificates that they run with: an identity, and an end in Unix seconds.
+/// The connected proxies, by the certificates that they run with: an identity, and an expiry in Unix seconds.
 #[derive(Debug, Default)]
 pub(super) struct Users(BTreeMap<(String, i64), Vec<String>>);
 

@@ -20,7 +20,7 @@ use crate::cli::{
   meshstore identity tokens
   meshstore identity tokens --delete 0f61c9e2a7b54d3891d2c05be6f7a843")]
 pub(crate) struct TokensArgs {
-    /// Delete the tokens with these IDs, so that nobody can use them
+    /// Delete the tokens with these IDs, so that they cannot be used
     #[arg(long, value_name = "ID", num_args = 1.., conflicts_with = "output")]
     delete: Vec<String>,
     /// Output format

@@ -31,7 +31,7 @@ pub(crate) struct AnalyzeArgs {
     /// YAML or JSON files, folders of such files, or - for standard input
     #[arg(value_name = "FILE|DIR|-", required = true)]
     filenames: Vec<PathBuf>,
-    /// Also read the subfolders of folders
+    /// Also read the subdirectories of directories
     #[arg(short = 'R', long)]
     recursive: bool,
     /// Namespace of resources without one

@@ -40,10 +40,10 @@ pub(crate) struct CheckArgs {
     /// Header of the request, repeatable
     #[arg(short = 'H', long = "header", value_name = "NAME: VALUE")]
     headers: Vec<String>,
-    /// File with the user's token, sent as `Authorization: Bearer`
+    /// File with a JWT, sent as `Authorization: Bearer`
     #[arg(long, value_name = "FILE")]
     token: Option<PathBuf>,
-    /// Address of the caller, for policies that ask for it
+    /// Address of the caller, for policies with ipBlocks
     #[arg(long, value_name = "IP", default_value = "0.0.0.0")]
     ip: IpAddr,
     /// Output format
@@ -116,7 +116,7 @@ fn identity(account: &str, trust_domain: &TrustDomain) -> Result<SpiffeId, Failu
 
 const ALLOWED: &str = "allowed";
 
-/// `undecided` if another service has to be asked.
+/// `undecided` if an external authorizer decides.
 fn word(verdict: &Verdict) -> &'static str {
     match verdict {
         Verdict { is_allowed: false, .. } => "denied",

@@ -1,7 +1,7 @@
 //! Reads the files of `-f`.
 //!
-//! - Of a folder, it reads the `*.yaml`, `*.yml` and `*.json` files, sorted by name.
-//! - With `-R` it reads subfolders, too, but neither hidden ones nor links to folders.
+//! - Of a directory, it reads the `*.yaml`, `*.yml` and `*.json` files, sorted by name.
+//! - With `-R` it reads subdirectories, too, but neither hidden ones nor links to directories.
 
 use super::shown;
 use crate::cli::failure::{Exit, Failure};
@@ -32,7 +32,7 @@ pub(super) fn collect(names: &[PathBuf], recursive: bool) -> Result<Vec<Source>,
 }
 
 fn folder(path: &Path, recursive: bool) -> Result<Vec<PathBuf>, Failure> {
-    let (mut files, mut folders) = (Vec::new(), vec![path.to_owned()]);
+    let (mut files, mut directories) = (Vec::new(), vec![path.to_owned()]);
     while let Some(folder) = folders.pop() {
         let entries = fs::read_dir(&folder).and_then(Iterator::collect::<io::Result<Vec<_>>>);
         for entry in entries.map_err(|error| unreadable(&folder, &error))? {
@@ -47,7 +47,7 @@ fn folder(path: &Path, recursive: bool) -> Result<Vec<PathBuf>, Failure> {
     files.sort();
     if files.is_empty() {
         let failure = Failure::new(Exit::InvalidInput, format!("-f: {}: no *.yaml, *.yml or *.json file", shown(path)));
-        return Err(failure.hint("subfolders are read with -R"));
+        return Err(failure.hint("subdirectories are read with -R"));
     }
     Ok(files)
 }

@@ -1,4 +1,4 @@
-//! `mesh graph`: who calls whom.
+//! `mesh graph`: the service graph.
 
 use std::{
     collections::BTreeMap,
@@ -24,7 +24,7 @@ const FORMATS: [(&str, Output); 5] = [
     ("dot", Output::Dot),
 ];
 
-/// Shows who called whom in the last minute or hours: rate, errors, latency and TLS
+/// Shows the service graph of the last minute or hours: rate, errors, latency and TLS
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   meshstore mesh graph
@@ -149,7 +149,7 @@ fn print_table(
     } else {
         let mut header = vec!["FROM", "TO", "REQ/S", "ERRORS", "P50", "P99", "TLS"];
         if wide {
-            header.extend(["REQUESTS", "4XX", "5XX", "NO ANSWER", "RECEIVED/S", "SENT/S"]);
+            header.extend(["REQUESTS", "4XX", "5XX", "NO RESPONSE", "RECEIVED/S", "SENT/S"]);
         }
         let cells: Vec<_> = rows.iter().map(|(ends, row)| cells(ends, row, header.len())).collect();
         table::columns(&header, &cells, out)?;

@@ -1,7 +1,7 @@
 //! `mesh apply --prune`: deletes the resources that are no longer in the files.
 //!
 //! - The deletions are documents of the same call, so the server validates and stores the whole change at once.
-//! - Each names the version that was listed. If somebody changes the resource meanwhile, nothing is applied.
+//! - Each names the version that was listed. If the resource changes meanwhile, nothing is applied.
 
 use std::collections::BTreeSet;
 

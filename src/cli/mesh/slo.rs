@@ -1,4 +1,4 @@
-//! `mesh objectives`: the objectives of services, and how much of their error budgets is left.
+//! `mesh slo`: the SLOs of services, and how much of their error budgets is left.
 
 use std::io::{self, Write};
 
@@ -8,14 +8,14 @@ use serde_json::{Value, json};
 use super::{Administration, failed};
 use crate::cli::{document::Output, failure::Failure, output::table};
 
-/// Shows the objectives of services, and what is left of their error budgets
+/// Shows the SLOs of services, and what is left of their error budgets
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
-  meshstore mesh objectives
-  meshstore mesh objectives -o json | jq '.[] | select(.state != \"ok\")'
+  meshstore mesh slo
+  meshstore mesh slo -o json | jq '.[] | select(.state != \"ok\")'
 
-The error budget is what may fail in the objective's window. At a burn rate of 1 it lasts exactly for the window.")]
-pub(crate) struct ObjectivesArgs {
+The error budget is what may fail in the SLO's window. At a burn rate of 1 it lasts exactly for the window.")]
+pub(crate) struct SloArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
@@ -23,7 +23,7 @@ pub(crate) struct ObjectivesArgs {
     administration: Administration,
 }
 
-impl ObjectivesArgs {
+impl SloArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let objectives = self.administration.client().await?.mesh_objectives().await.map_err(failed)?;
         print(&objectives, self.output, &mut io::stdout().lock())
@@ -35,10 +35,10 @@ fn print(objectives: &[ObjectiveState], output: Output, out: &mut dyn Write) -> 
         if objectives.is_empty() {
             return writeln!(
                 out,
-                "There is no objective, or it was applied within the last seconds. Apply a resource of the kind Objective"
+                "There is no SLO, or it was applied within the last seconds. Apply a resource of the kind Objective"
             );
         }
-        let header = ["NAMESPACE", "NAME", "GOAL", "SEEN", "BUDGET LEFT", "BURN RATE 1H", "STATE"];
+        let header = ["NAMESPACE", "NAME", "SLO", "SLI", "BUDGET LEFT", "BURN RATE 1H", "STATE"];
         let rows: Vec<_> = objectives.iter().map(row).collect();
         table::columns(&header, &rows, out)?;
         for objective in objectives.iter().filter(|objective| !objective.rollout.is_empty()) {
@@ -64,7 +64,7 @@ fn row(objective: &ObjectiveState) -> Vec<String> {
     ]
 }
 
-/// The name of the service, if it is in the objective's namespace. Otherwise its host name.
+/// The name of the service, if it is in the SLO's namespace. Otherwise its host name.
 fn short_name(objective: &ObjectiveState) -> &str {
     let own =
         types::names::service_of_host(&objective.service).filter(|(_, namespace)| *namespace == objective.namespace);
@@ -104,7 +104,7 @@ mod tests {
             budget_left: 0.5,
             requests: 1000,
             state: "ok".into(),
-            rollout: "set back".into(),
+            rollout: "rolled back".into(),
             ..ObjectiveState::default()
         };
         let mut out = Vec::new();
@@ -115,6 +115,6 @@ mod tests {
         let expected =
             ["default", "reviews", "reviews: 99 % of requests succeed in a day", "99.500 %", "50.0 %", "-", "ok"];
         assert_eq!(words, expected);
-        assert!(text.ends_with("reviews: set back\n"));
+        assert!(text.ends_with("reviews: rolled back\n"));
     }
 }

@@ -1,4 +1,4 @@
-//! `mesh tap`: requests as they end.
+//! `mesh tap`: requests as they complete.
 
 use std::io::{self, Write};
 
@@ -12,7 +12,7 @@ use crate::cli::{
     failure::{Exit, Failure},
 };
 
-/// Shows requests of the whole mesh as they end, with the reason of each refusal, until Ctrl-C
+/// Shows requests of the whole mesh as they complete, with the reason of each denial, until Ctrl-C
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   meshstore mesh tap

@@ -60,7 +60,7 @@ pub(super) fn default_ports(numbers: &[u16], protocol: &str) -> Vec<Port> {
 /// The ports of a program, as the Service `name` names them. Creates the Service if there is none.
 ///
 /// # Errors
-/// The Service leads to other programs or ports.
+/// The Service selects other programs or ports.
 pub(super) async fn service_ports(
     client: &Client,
     (namespace, name): (&str, &str),
@@ -99,7 +99,7 @@ impl Spec {
     ) -> Result<Vec<Port>, Failure> {
         if let Some((key, value)) = self.selector.iter().find(|(key, value)| labels.get(*key) != Some(value)) {
             let failure =
-                Failure::bad_args(format!("Service {service} only leads to programs with the label {key}={value}"));
+                Failure::bad_args(format!("Service {service} only selects programs with the label {key}={value}"));
             return Err(failure.hint(format!("give --labels {key}={value}, or another --service")));
         }
         let named = |number: &u16| {
@@ -121,7 +121,7 @@ impl Spec {
 }
 
 impl ServicePort {
-    /// Whether its requests go to this port of a program. One that leads to a name leads to any port.
+    /// Whether its requests go to this port of a program. A named target port matches any port.
     fn leads_to(&self, number: u16) -> bool {
         match &self.target_port {
             None => self.port == number,

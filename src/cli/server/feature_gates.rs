@@ -35,7 +35,7 @@ const fn gate(name: &'static str, old_flag: &'static str, enabled: Enabled) -> G
 }
 
 const CHECKED_OTHERWISE: &str = "InitialCorruptCheck: members are not compared at startup. Instead, all reads from disk are verified \
-     by checksums, and 'meshstore endpoint hashkv --cluster' compares members";
+     by checksums, and 'meshstore store endpoint hashkv --cluster' compares members";
 
 const GATES: &[Gate] = &[
     gate("InitialCorruptCheck", "experimental-initial-corrupt-check", Warning(CHECKED_OTHERWISE)),

@@ -61,7 +61,7 @@ fn is_alone(member: &server::Config) -> bool {
 fn obstacle(settings: &Settings, credentials: &Path) -> Option<String> {
     if credentials.exists() {
         return Some(format!(
-            "the folder {} exists, and may have the credentials of another mesh",
+            "the directory {} exists, and may have the credentials of another mesh",
             credentials.display()
         ));
     }
@@ -71,7 +71,9 @@ fn obstacle(settings: &Settings, credentials: &Path) -> Option<String> {
     }
     // A service manager starts programs there.
     if std::env::current_dir().is_ok_and(|folder| folder == Path::new("/")) {
-        return Some("it was started in the folder /, where no credentials belong".to_owned());
+        return Some("it was started in the directory /, where no credentials belong".to_owned());
     }
-    fs::create_dir(credentials).err().map(|error| format!("cannot make the folder {}: {error}", credentials.display()))
+    fs::create_dir(credentials)
+        .err()
+        .map(|error| format!("cannot make the directory {}: {error}", credentials.display()))
 }

@@ -28,7 +28,7 @@ pub(super) struct InitialClusterFlags {
     /// DNS server for --discovery-srv [default: those of resolv.conf]
     #[arg(long, value_name = "IP:PORT", env = variable("dns-resolver"))]
     dns_resolver: Option<SocketAddr>,
-    /// Continue as the only member with the data of this one, after the quorum is lost for good [default: false]
+    /// Continue as the only member with the data of this one, after the quorum is lost permanently [default: false]
     #[arg(long, value_name = "BOOL", env = variable("force-new-cluster"), value_parser = BoolishValueParser::new(),
         num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     force_new_cluster: Option<bool>,

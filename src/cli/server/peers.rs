@@ -61,7 +61,7 @@ impl PeerFlags {
         urls.iter().filter(|url| url.starts_with("https://")).cloned().collect()
     }
 
-    /// Whether the operator asked for a peer port.
+    /// Whether the operator configured a peer port.
     pub(super) fn is_requested(&self) -> bool {
         self.listen_peer_urls.iter().flatten().any(|url| url.starts_with("https://"))
     }

@@ -38,7 +38,7 @@ pub(super) struct PortFlags {
     /// 0.0.0.0, the host of --initial-advertise-peer-urls]
     #[arg(long, value_name = "HOST:PORT", env = variable("advertise-mesh-addr"), value_parser = host_port)]
     advertise_mesh_addr: Option<String>,
-    /// Allow plain text on other addresses than loopback: everybody who reaches them can read and write all data
+    /// Allow plain text on other addresses than loopback: any client that reaches them can read and write all data
     #[arg(long, value_name = "BOOL", env = variable("insecure-plaintext"), value_parser = BoolishValueParser::new(),
         num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     insecure_plaintext: Option<bool>,
@@ -66,7 +66,7 @@ pub(super) struct PortFlags {
     /// Interval of pings on idle client connections; 0s for none [default: 30s]
     #[arg(long, value_name = "TIME", env = variable("grpc-keepalive-interval"), value_parser = duration::parse)]
     grpc_keepalive_interval: Option<Duration>,
-    /// Timeout for the answer to a ping, before the connection is closed [default: 20s]
+    /// Timeout for the response to a ping, before the connection is closed [default: 20s]
     #[arg(long, value_name = "TIME", env = variable("grpc-keepalive-timeout"), value_parser = duration::parse)]
     grpc_keepalive_timeout: Option<Duration>,
 }

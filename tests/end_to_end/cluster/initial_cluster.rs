@@ -33,5 +33,5 @@ async fn a_member_must_be_added_before_it_starts() {
     let new_member = cluster.prepare_member("c", &flags);
     cluster.spawn(new_member);
     let (code, log) = cluster.wait_for_exit(new_member).await;
-    assert!(code != Some(0) && log.contains("meshstore member add"), "{code:?} {log}");
+    assert!(code != Some(0) && log.contains("meshstore store member add"), "{code:?} {log}");
 }

@@ -22,7 +22,7 @@ async fn an_invitation_is_good_for_one_member_with_one_name_in_one_cluster() {
     let authority = |line: &str| line.split(' ').next_back().unwrap().to_owned();
     let foreign = line.replace(&authority(&line), &authority(&theirs));
     let refusal = cluster.join_as(&foreign, &cluster.new_member("c")).await.unwrap_err();
-    assert!(refusal.contains("another certificate authority than --authority"), "{refusal}");
+    assert!(refusal.contains("another CA than --ca-cert-hash"), "{refusal}");
 
     let as_a = format!("{line} --initial-advertise-peer-urls {}", cluster.member(0).peer_url());
     let refusal = cluster.join_as(&as_a, &cluster.new_member("c")).await.unwrap_err();

@@ -112,7 +112,7 @@ async fn no_request_fails_while_the_authority_is_replaced() {
     let before = authorities().await;
     for _ in 0..2 {
         let followed = mesh.command("identity", &["rotate"]).await.unwrap();
-        assert!(followed.contains("is removed: nobody trusts it any more"), "{followed}");
+        assert!(followed.contains("is removed: it is no longer trusted"), "{followed}");
     }
     eventually("only the last authority is left", || async {
         let now = authorities().await;

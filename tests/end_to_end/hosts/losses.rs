@@ -104,7 +104,7 @@ async fn start_servers(site: &mut Site) {
 
 async fn all_servers_answer(site: &Site) {
     for server in SERVERS {
-        site.retry(server, "meshstore cluster members", |printed| printed.contains("3 of 3 voters answer")).await;
+        site.retry(server, "meshstore cluster members", |printed| printed.contains("3 of 3 voters are healthy")).await;
     }
 }
 

@@ -7,7 +7,7 @@ use harness::eventually;
 async fn programs_of_all_kinds_call_each_other_across_hosts() {
     let Some([mut first, mut second]) = Host::several(User::Root) else { return };
     first.start("server", "meshstore server --listen-mesh-addr 0.0.0.0:15012");
-    let invite = "meshstore invite second --service-accounts go,java";
+    let invite = "meshstore host invite second --service-accounts go,java";
     let join = eventually("an invitation", || async { first.run(invite).await.ok() }).await;
     second.join(&join).await;
     let again = first.run(&format!("{} --host-dir other", join.trim())).await.unwrap_err();

@@ -10,7 +10,7 @@ use std::{
 /// Exports a running server, or the data directory of a stopped one, for 'etcdutl snapshot restore'
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: migrate to etcd
-  meshstore snapshot export etcd.db --data-dir default.meshstore && etcdutl snapshot restore etcd.db")]
+  meshstore store snapshot export etcd.db --data-dir default.meshstore && etcdutl snapshot restore etcd.db")]
 pub(crate) struct Args {
     /// File to write
     file: PathBuf,

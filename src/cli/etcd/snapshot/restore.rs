@@ -15,8 +15,8 @@ use types::SpiffeId;
 /// The restored member has a new ID, and is the only one of a new cluster.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples: restore a backup; migrate from etcd
-  meshstore snapshot restore backup.db --data-dir new.meshstore && meshstore server --data-dir new.meshstore
-  etcdctl snapshot save etcd.db && meshstore snapshot import etcd.db --data-dir new.meshstore")]
+  meshstore store snapshot restore backup.db --data-dir new.meshstore && meshstore server --data-dir new.meshstore
+  etcdctl snapshot save etcd.db && meshstore store snapshot import etcd.db --data-dir new.meshstore")]
 pub(crate) struct Args {
     /// Snapshot file
     file: PathBuf,

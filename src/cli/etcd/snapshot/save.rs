@@ -14,7 +14,7 @@ use std::{
 
 /// Saves a snapshot of a member to a file
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  meshstore snapshot save backup.db --endpoints 10.0.0.1:2379")]
+#[command(after_help = "Example:\n  meshstore store snapshot save backup.db --endpoints 10.0.0.1:2379")]
 pub(crate) struct SaveArgs {
     /// File to write; it is named FILE.part until it is complete
     pub(super) file: PathBuf,
@@ -59,7 +59,7 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-/// A new file is durable once its folder is synced.
+/// A new file is durable once its directory is synced.
 fn sync_folder(path: &Path) -> io::Result<()> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     File::open(folder)?.sync_all()

@@ -16,7 +16,7 @@ use std::{
 /// The number of keys is without deleted ones, as in etcdutl 3.6. etcdutl 3.5 counts all revisions. The version is the
 /// oldest etcd that can read the file. Files of etcd 3.5 have none.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  meshstore snapshot status backup.db -w table")]
+#[command(after_help = "Example:\n  meshstore store snapshot status backup.db -w table")]
 pub(crate) struct Args {
     /// Snapshot file of meshstore or etcd
     file: PathBuf,

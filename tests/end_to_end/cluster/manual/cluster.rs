@@ -141,7 +141,7 @@ async fn grown(manual: &mut Commands, hosts: &mut Hosts<'_>) {
     assert!(made.contains("credentials-alice/admin.crt"), "{made}");
     site.retry(1, "meshstore mesh status --credentials credentials-alice").await;
     let report = site.run_ok(1, &manual.next(REPORT)).await;
-    assert!(report.contains("member-2") && report.contains("of 4 voters answer"), "{report}");
+    assert!(report.contains("member-2") && report.contains("of 4 voters are healthy"), "{report}");
 
     site.retry(1, &manual.next("meshstore cluster transfer c")).await;
     eventually("c leads", || async { (leader(site).await == "c").then_some(()) }).await;
@@ -192,7 +192,7 @@ async fn upgraded(manual: &mut Commands, hosts: &mut Hosts<'_>) {
     for (_, host, command) in order {
         stop(hosts.server(host)).await;
         hosts.serve(host, command).await;
-        site.retry_until(1, &report, "3 of 3 voters answer").await;
+        site.retry_until(1, &report, "3 of 3 voters are healthy").await;
         voters(site, 3).await;
     }
     let probed = site.retry(1, &manual.next("meshstore cluster probe")).await;
@@ -209,7 +209,7 @@ async fn forced(manual: &mut Commands, hosts: &mut Hosts<'_>) {
     site.run_ok(1, &manual.next("meshstore snapshot save rescue.db")).await;
     stop(hosts.server(1)).await;
     hosts.serve(1, &manual.next("meshstore server")).await;
-    site.retry_until(1, &manual.next(REPORT), "1 of 1 voter answers").await;
+    site.retry_until(1, &manual.next(REPORT), "1 of 1 voter is healthy").await;
     let (value, after) = got(site, 1, "late").await;
     assert!(value == "1" && after >= before, "{value} at revision {after}, before {before}");
     let line = site.retry(1, &manual.next("meshstore cluster add c")).await;

@@ -56,7 +56,7 @@ async fn cluster(readme: &mut Commands) {
     assert!(matches_except_secrets(&site.with_real_addresses(line), &join), "{line} is not like {join}");
     site.retry(2, line).await;
     let _second = site.serve(2, &readme.next("meshstore server")).await;
-    site.retry_until(1, &readme.next("meshstore cluster members"), "2 of 2 voters answer").await;
+    site.retry_until(1, &readme.next("meshstore cluster members"), "2 of 2 voters are healthy").await;
 }
 
 /// The first commands are those of `docs/run.md`, which another test runs.

@@ -1,0 +1,45 @@
+//! Recognizes the habits of kubectl's users, which mean something else to etcdctl's commands.
+//!
+//! - `del service web` would delete every key from `service` to `web`.
+
+use resources::KindFilter;
+
+/// Kinds of Kubernetes that a mesh does not have, each with its plural and its short name.
+const OTHER_KINDS: &str = "clusterrole clusterroles clusterrolebinding clusterrolebindings cronjob cronjobs cj \
+    customresourcedefinition customresourcedefinitions crd crds daemonset daemonsets ds deployment deployments deploy \
+    envoyfilter envoyfilters event events horizontalpodautoscaler horizontalpodautoscalers hpa ingress ingresses ing \
+    job jobs networkpolicy networkpolicies netpol node nodes no persistentvolume persistentvolumes pv \
+    persistentvolumeclaim persistentvolumeclaims pvc pod pods po poddisruptionbudget poddisruptionbudgets pdb \
+    replicaset replicasets rs role roles rolebinding rolebindings serviceaccount serviceaccounts sa \
+    statefulset statefulsets sts wasmplugin wasmplugins";
+
+/// Whether kubectl would read a word as a kind: `KIND`, `KIND.GROUP`, `KIND,KIND` or `KIND/NAME`.
+pub(crate) fn names_kind(word: &[u8]) -> bool {
+    let word = String::from_utf8_lossy(word).to_ascii_lowercase();
+    let kind = word.split(['/', ',', '.']).next().unwrap_or_default();
+    // A key that ends with a slash is a prefix.
+    !kind.is_empty()
+        && !word.ends_with('/')
+        && (KindFilter::parse(kind).is_ok() || OTHER_KINDS.split(' ').any(|other| other == kind))
+}
+
+/// What to run instead. `verb`: that of `meshstore mesh`. `words`: the arguments that were read as keys.
+pub(crate) fn hint<'a>(verb: &str, words: impl IntoIterator<Item = &'a [u8]>) -> String {
+    let words: Vec<_> = words.into_iter().map(String::from_utf8_lossy).collect();
+    format!("for resources of the mesh, run 'meshstore mesh {verb} {}'", types::printable(&words.join(" ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kinds_are_told_from_keys() {
+        for word in ["service", "svc", "VirtualService", "vs/reviews", "services,vs", "deploy.apps", "pods", "all"] {
+            assert!(names_kind(word.as_bytes()), "{word}");
+        }
+        for word in ["", "a", "foo", "/service", "services/", "service1", "session/42"] {
+            assert!(!names_kind(word.as_bytes()), "{word}");
+        }
+    }
+}
