@@ -213,10 +213,11 @@ async fn keys_are_fetched_once_and_outlive_their_issuer() {
     );
     mesh.apply_text("authentication.yaml", &policy).await;
     let [good, forged] = ["secret", "thief"].map(|key| sign(key, &json!({"iss": issuer, "sub": "alice"})));
-    let expected = [Some(200), Some(401)];
+    // The forged one first: its 401 proves that the policy has arrived, without which the good one gets 200 too.
+    let expected = [Some(401), Some(200)];
     let verdicts = async |inbound| {
         let status = async |token| Some(send(inbound, Some(token)).await?.0);
-        [status(&good).await, status(&forged).await]
+        [status(&forged).await, status(&good).await]
     };
     eventually("the keys", || async { (verdicts(inbound).await == expected).then_some(()) }).await;
 
