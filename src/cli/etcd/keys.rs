@@ -11,7 +11,7 @@ use crate::cli::{
 };
 use bytes::Bytes;
 use client::{Delete, Get, Put, SortBy, SortOrder};
-use std::io::Read;
+use std::io::{Read, Write};
 use types::{LeaseId, Revision};
 
 /// Gets a key or a range of keys

@@ -33,14 +33,14 @@ pub(super) fn collect(names: &[PathBuf], recursive: bool) -> Result<Vec<Source>,
 
 fn folder(path: &Path, recursive: bool) -> Result<Vec<PathBuf>, Failure> {
     let (mut files, mut directories) = (Vec::new(), vec![path.to_owned()]);
-    while let Some(folder) = folders.pop() {
+    while let Some(folder) = directories.pop() {
         let entries = fs::read_dir(&folder).and_then(Iterator::collect::<io::Result<Vec<_>>>);
         for entry in entries.map_err(|error| unreadable(&folder, &error))? {
             let (path, is_hidden) = (entry.path(), entry.file_name().as_encoded_bytes().starts_with(b"."));
             if is_document(&path) && path.is_file() {
                 files.push(path);
             } else if recursive && !is_hidden && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                folders.push(path);
+                directories.push(path);
             }
         }
     }
