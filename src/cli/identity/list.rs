@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn certificates_are_printed_with_their_evidence_and_users() {
         let expected = "\
-IDENTITY          SERIAL   SINCE                  UNTIL                         EVIDENCE                    USED BY
+IDENTITY          SERIAL   ISSUED                 EXPIRES                       ATTESTATION                 USED BY
 default/reviews   4a       1970-01-12T13:46:40Z   1970-01-13T13:46:40Z (23 h)   join token                  default/v1.reviews
 default/ratings   4b       1970-01-12T13:46:40Z   1970-01-13T13:46:40Z (23 h)   administrator admin-alice   -
 ";
