@@ -3,7 +3,7 @@ import { signal } from "@preact/signals";
 import { useEffect, useState } from "preact/hooks";
 import type { Session } from "./api.generated";
 
-/** Undefined until the member has answered; null when nobody is signed in. */
+/** Undefined until the member has responded; null when the user is not signed in. */
 export const session = signal<Session | null | undefined>(undefined);
 
 /** When the member stopped answering, in milliseconds of Unix time; null while it answers. */

@@ -1,4 +1,4 @@
-// The mesh itself: members, proxies, certificates, back ends for telemetry, objectives.
+// The mesh itself: members, proxies, certificates, telemetry backends, SLOs.
 import { useMemo, useState } from "preact/hooks";
 import type { Backend, MeshStatus, Proxy } from "./api.generated";
 import { usePolled } from "./client";
@@ -24,9 +24,9 @@ export function MeshPage() {
       {status.peers.length > 0 && <Peers peers={status.peers} />}
       <Proxies proxies={status.proxies} />
       <section>
-        <h2>Telemetry back ends</h2>
+        <h2>Telemetry backends</h2>
         <Table
-          label="Telemetry back ends"
+          label="Telemetry backends"
           columns={backendColumns}
           rows={status.backends}
           rowKey={(one) => `${one.name} ${one.member}`}
@@ -67,7 +67,7 @@ const tones: Record<string, string> = {
   gone: "failing",
 };
 const hasProblem = (proxy: Proxy) => proxy.problems.length > 0 || tones[proxy.state] === "failing";
-/** Certificates are replaced long before their end; one that ends this soon was not. */
+/** Certificates are renewed long before they expire; one that expires this soon was not. */
 const ENDS_SOON = 3600;
 const secondsLeft = (proxy: Proxy) => (proxy.certificateEnds ?? Infinity) - Date.now() / 1000;
 
@@ -103,7 +103,7 @@ const STATE_COLUMN = 2;
 function Certificate({ proxy }: { proxy: Proxy }) {
   if (proxy.certificateEnds === null) return <span class="soft">not reported</span>;
   const left = secondsLeft(proxy);
-  if (left <= 0) return <span class="bad">has ended</span>;
+  if (left <= 0) return <span class="bad">expired</span>;
   return <span class={left < ENDS_SOON ? "warn" : undefined}>{duration(left)} left</span>;
 }
 
@@ -139,7 +139,7 @@ function Proxies({ proxies }: { proxies: Proxy[] }) {
 const backendTones = { working: "healthy", failing: "failing", paused: "degraded" };
 
 const backendColumns: Column<Backend>[] = [
-  { title: "Back end", cell: (one) => one.name, order: (one) => one.name },
+  { title: "Backend", cell: (one) => one.name, order: (one) => one.name },
   { title: "Member", cell: (one) => one.member, isMinor: true },
   {
     title: "State",
@@ -150,7 +150,7 @@ const backendColumns: Column<Backend>[] = [
     ),
   },
   {
-    title: "Waiting",
+    title: "Queued",
     cell: ({ queued, queueMax }) => `${size(queued)} of ${size(queueMax)}`,
     order: (one) => one.queued,
     isNumber: true,

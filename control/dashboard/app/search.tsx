@@ -60,7 +60,7 @@ export function Search() {
         {results?.map((result, at) => (
           <ResultRow result={result} at={at} isChosen={at === chosen} onOpen={open} />
         ))}
-        {results?.length === 0 && <li class="none">Nothing is called “{text.trim()}”.</li>}
+        {results?.length === 0 && <li class="none">Nothing matches “{text.trim()}”.</li>}
       </ul>
     </div>
   );

@@ -8,7 +8,7 @@ import { type Column, Table } from "./parts/table";
 import { Waiting } from "./parts/waiting";
 import { serviceLink } from "./route";
 
-/** What needs a person comes first. */
+/** What needs attention comes first. */
 const urgency: Health[] = ["down", "failing", "degraded", "healthy", "idle"];
 
 const columns: Column<ServiceSummary>[] = [
@@ -31,7 +31,7 @@ const columns: Column<ServiceSummary>[] = [
     isNumber: true,
   },
   {
-    title: "Failed",
+    title: "Error rate",
     cell: ({ numbers }) => <span class={numbers.errorPercent > 0 ? "bad" : "soft"}>{percent(numbers.errorPercent)}</span>,
     order: (one) => one.numbers.errorPercent,
     isNumber: true,
@@ -56,7 +56,7 @@ export function ServicesPage() {
   );
   if (!value) return <Waiting refused={refused} />;
   const empty = filter
-    ? `No service is called “${filter}”.`
+    ? `No service matches “${filter}”.`
     : "There is no service yet. “meshstore mesh apply -f FILE” adds some.";
   return (
     <div class="page">

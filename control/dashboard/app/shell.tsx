@@ -1,4 +1,4 @@
-// What surrounds each page: navigation, search, the banner of a silent member.
+// What surrounds each page: navigation, search, the banner of an unreachable member.
 import { useEffect, useErrorBoundary, useState } from "preact/hooks";
 import { ask, memberFailure, session, silentSince } from "./client";
 import { time } from "./format";
@@ -129,7 +129,7 @@ function ThemeSwitch() {
   );
 }
 
-/** Shown while the member does not answer, or fails. Each page asks again by itself. */
+/** Shown while the member does not respond, or fails. Each page retries by itself. */
 function Silence() {
   const [isLong, setLong] = useState(false);
   const since = silentSince.value;
@@ -148,7 +148,7 @@ function Silence() {
   if (since === null || !isLong) return null;
   return (
     <div class="silence" role="alert">
-      <b>The member has not answered since {time(since / 1000)}.</b> The numbers are from then. This page keeps trying.
+      <b>The member has not responded since {time(since / 1000)}.</b> The numbers are from then. This page keeps trying.
     </div>
   );
 }

@@ -31,7 +31,7 @@ async function findSession(): Promise<void> {
   try {
     session.value = await ask<Session>("/v1/session");
   } catch (error) {
-    // A 401 means that nobody is signed in, which `ask` has noted.
+    // A 401 means that the user is not signed in, which `ask` has noted.
     if (!(error instanceof Refused) || error.status >= 500) setTimeout(findSession, RETRY_MS);
   }
 }

@@ -53,13 +53,13 @@ function numbers(calls, time) {
 }
 
 function health(seen, isDown) {
-  if (isDown) return { health: "down", reason: "no endpoint answers: connection refused" };
+  if (isDown) return { health: "down", reason: "no healthy endpoint: connection refused" };
   if (!seen.requestsPerSecond) return { health: "idle", reason: "no requests" };
   const errors = seen.errorPercent;
   if (errors > 10) return { health: "failing", reason: `${errors.toFixed(0)} % of requests fail` };
   if (errors > 1) return { health: "degraded", reason: `${errors.toFixed(1)} % of requests fail` };
   if (seen.clientErrorPercent > 10)
-    return { health: "degraded", reason: "many requests are refused with a status from 400 to 499" };
+    return { health: "degraded", reason: "many requests fail with a 4xx status" };
   return { health: "healthy" };
 }
 
@@ -180,7 +180,7 @@ function servicePage(mesh, namespace, name, until) {
 const objectives = [
   {
     namespace: "default",
-    name: "reviews-answer",
+    name: "reviews-latency",
     service: "reviews.default.svc.cluster.local",
     goal: "99 % of requests succeed in 7 days",
     targetPercent: 99,
@@ -198,7 +198,7 @@ const objectives = [
     namespace: "default",
     name: "page-is-fast",
     service: "productpage.default.svc.cluster.local",
-    goal: "99.5 % of requests take less than 250 ms in 30 days",
+    goal: "99.5 % of requests complete within 250 ms in 30 days",
     targetPercent: 99.5,
     seenPercent: 99.83,
     budgetLeftPercent: 66,
@@ -221,7 +221,7 @@ function status(mesh, until) {
     members: [
       { name: "a", address: "https://127.0.0.1:2381", problem: "" },
       { name: "b", address: "https://127.0.0.1:2382", problem: "" },
-      { name: "c", address: "https://127.0.0.1:2383", problem: "no answer for 12 s: connection refused" },
+      { name: "c", address: "https://127.0.0.1:2383", problem: "no response for 12 s: connection refused" },
     ],
     proxies: workloads.flatMap((one) => (one.versions.length ? one.versions : [""]).map((version) => proxy(one, version, until))),
     backends: [

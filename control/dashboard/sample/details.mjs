@@ -1,6 +1,6 @@
-// The parts of the sample answers that are mostly text.
+// The parts of the sample responses that are mostly text.
 
-/** Of reviews, the third version gets more than asked for. A fault ends some requests to ratings. */
+/** Of reviews, the third version gets more than its weight. A fault aborts some requests to ratings. */
 export function splits(service, numbers, received, until) {
   if (service.name === "ratings") {
     const destinations = [{ name: "v1", askedPercent: 100, seenPercent: 58 }];

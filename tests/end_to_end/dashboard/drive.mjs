@@ -81,7 +81,7 @@ async function findsAService(page) {
 
 async function showsAChangedRoute(page) {
   const [program, ...words] = positionals;
-  const share = page.getByRole("listitem").filter({ hasText: /v3.*10\s%.*asked for/ });
+  const share = page.getByRole("listitem").filter({ hasText: /v3.*10\s%.*configured/ });
   if ((await share.count()) > 0) throw new Error("the route was there before");
   execFileSync(program, words, { stdio: "inherit" });
   const changed = Date.now();

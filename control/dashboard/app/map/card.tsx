@@ -16,9 +16,9 @@ interface CardProperties {
 }
 
 const kinds: Partial<Record<GraphNode["kind"], { icon: IconName; text: string }>> = {
-  client: { icon: "client", text: "Caller without a proxy" },
+  client: { icon: "client", text: "Client without a sidecar" },
   gateway: { icon: "gateway", text: "Gateway" },
-  outside: { icon: "outside", text: "Outside the mesh" },
+  outside: { icon: "outside", text: "External service" },
   namespace: { icon: "namespace", text: "Namespace" },
 };
 
@@ -69,7 +69,7 @@ export function CardView({ card, left, top, emphasis, view }: CardProperties) {
 
 /** The second line of a card: what matters most about it now. */
 function about(node: GraphNode): string {
-  if (node.health === "down") return "no endpoint answers";
+  if (node.health === "down") return "no healthy endpoint";
   const failed = failures(node.numbers);
   if (node.kind === "namespace") return [plural(node.services ?? 0, "service"), failed ?? traffic(node.numbers)].join(" · ");
   const hasNumbers = node.numbers.requestsPerSecond + node.numbers.connectionsPerSecond > 0;

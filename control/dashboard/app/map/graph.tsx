@@ -33,9 +33,9 @@ export function GraphView({ graph }: { graph: Graph }) {
     >
       {layout ? <Sheet drawing={drawing} layout={layout} view={view} /> : <p class="waiting">Arranging the map …</p>}
       <div class="zoom">
-        <ZoomButton icon="plus" text="Larger" onClick={() => view.zoomBy(1.3)} />
-        <ZoomButton icon="minus" text="Smaller" onClick={() => view.zoomBy(1 / 1.3)} />
-        <ZoomButton icon="fit" text="Show all" onClick={() => view.fit()} />
+        <ZoomButton icon="plus" text="Zoom in" onClick={() => view.zoomBy(1.3)} />
+        <ZoomButton icon="minus" text="Zoom out" onClick={() => view.zoomBy(1 / 1.3)} />
+        <ZoomButton icon="fit" text="Zoom to fit" onClick={() => view.fit()} />
       </div>
     </div>
   );

@@ -22,7 +22,7 @@ interface Size {
 export interface LayoutRequest {
   key: string;
   direction: Direction;
-  /** Room for the numbers of a link. */
+  /** Space for the numbers of a link. */
   label: Size;
   window: Size;
   cards: { id: string; width: number; height: number }[];
@@ -38,7 +38,7 @@ export interface Route {
 export interface Layout extends Size {
   key: string;
   direction: Direction;
-  /** Links of a large mesh have no room for numbers. */
+  /** Links of a large mesh have no space for numbers. */
   isFolded: boolean;
   /** The middle of each card. */
   cards: Record<string, Point>;

@@ -1,4 +1,4 @@
-// The first page: who calls whom, how fast, and what fails.
+// The first page: the service graph, with request rates, latencies and errors.
 import { useEffect, useState } from "preact/hooks";
 import type { Graph } from "../api.generated";
 import { usePolled } from "../client";
@@ -34,7 +34,7 @@ export function MapPage() {
   );
 }
 
-/** The address of the graph. For a time in the past, it stays the same until a person chooses another one. */
+/** The address of the graph. For a time in the past, it stays the same until the user chooses another one. */
 function usePath(): string {
   const [until, setUntil] = useState<number>();
   const ago = minutesAgo.value;
@@ -57,7 +57,7 @@ function Summary({ graph }: { graph: Graph }) {
       <li class={hasRequests && success < 99 ? "bad" : undefined}>
         <b>{hasRequests ? percent(success) : "–"}</b> succeed
       </li>
-      <li title="99 of 100 requests take less time">
+      <li title="99th percentile latency">
         <b>{milliseconds(total.p99Ms)}</b> p99
       </li>
       <li class={proxiesWithProblems > 0 ? "warn" : undefined}>
@@ -76,7 +76,7 @@ function Summary({ graph }: { graph: Graph }) {
 
 /** What to do next where the map has nothing to show. */
 function Empty({ graph }: { graph: Graph }) {
-  if (minutesAgo.value > 0) return <p class="note">Nobody called anybody at that time.</p>;
+  if (minutesAgo.value > 0) return <p class="note">There was no traffic at that time.</p>;
   if (graph.proxies === 0) {
     return (
       <div class="note">
@@ -92,7 +92,7 @@ function Empty({ graph }: { graph: Graph }) {
 function Legend() {
   return (
     <small class="soft">
-      {minutesAgo.value === 0 ? "Last minute" : "This minute"} · <b>/s</b>: requests a second · <b>p99</b>: 99 % are faster
+      {minutesAgo.value === 0 ? "Last minute" : "This minute"} · <b>/s</b>: requests per second · <b>p99</b>: 99th percentile latency
     </small>
   );
 }
@@ -108,7 +108,7 @@ function Expanded() {
       </li>
       {expanded.value.map((namespace) => (
         <li key={namespace}>
-          <button type="button" onClick={() => collapse(namespace)} aria-label={`Fold the namespace ${namespace}`}>
+          <button type="button" onClick={() => collapse(namespace)} aria-label={`Collapse the namespace ${namespace}`}>
             {namespace} <Icon name="close" />
           </button>
         </li>

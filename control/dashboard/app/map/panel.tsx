@@ -41,12 +41,12 @@ function serviceOf(node: GraphNode, nodes: Nodes): GraphNode | undefined {
 }
 
 const kinds: Record<GraphNode["kind"], string> = {
-  client: "a caller without a proxy",
+  client: "a client without a sidecar",
   gateway: "a gateway",
   service: "a service",
   version: "a version",
   namespace: "a namespace",
-  outside: "outside the mesh",
+  outside: "an external service",
 };
 
 function NodeDetails({ node, graph, nodes }: { node: GraphNode; graph: Graph; nodes: Nodes }) {
@@ -62,16 +62,16 @@ function NodeDetails({ node, graph, nodes }: { node: GraphNode; graph: Graph; no
       <Reason health={node.health} reason={node.reason} />
       {service && <PageLink service={service} health={node.health} />}
       <NumberList numbers={node.numbers} />
-      <Calls title="Called by" edges={graph.edges.filter((edge) => own.has(edge.to))} other="from" nodes={nodes} />
-      <Calls title="Calls" edges={graph.edges.filter((edge) => own.has(edge.from))} other="to" nodes={nodes} />
+      <Calls title="Inbound" edges={graph.edges.filter((edge) => own.has(edge.to))} other="from" nodes={nodes} />
+      <Calls title="Outbound" edges={graph.edges.filter((edge) => own.has(edge.from))} other="to" nodes={nodes} />
     </>
   );
 }
 
 function connection({ mutualTls, numbers }: GraphEdge): string {
-  if (mutualTls !== null) return mutualTls ? "by mutual TLS" : "without mutual TLS";
+  if (mutualTls !== null) return mutualTls ? "over mutual TLS" : "without mutual TLS";
   return numbers.requestsPerSecond + numbers.connectionsPerSecond > 0
-    ? "without a proxy at the caller"
+    ? "from a client without a sidecar"
     : "no connection was made";
 }
 
@@ -112,12 +112,12 @@ function Reason({ health, reason }: Pick<GraphNode, "health" | "reason">) {
 function NumberList({ numbers }: { numbers: Numbers }) {
   const rows: [string, string, string?][] = [
     ["Requests", rate(numbers.requestsPerSecond)],
-    ["Failed", percent(numbers.errorPercent), numbers.errorPercent > 0 ? "bad" : undefined],
-    ["Refused with 4xx", percent(numbers.clientErrorPercent), numbers.clientErrorPercent > 0 ? "warn" : undefined],
-    ["Half take less than", milliseconds(numbers.p50Ms)],
-    ["99 % take less than", milliseconds(numbers.p99Ms)],
-    ["Received", `${size(numbers.requestBytesPerSecond)}/s`],
-    ["Sent back", `${size(numbers.responseBytesPerSecond)}/s`],
+    ["Error rate", percent(numbers.errorPercent), numbers.errorPercent > 0 ? "bad" : undefined],
+    ["Client errors (4xx)", percent(numbers.clientErrorPercent), numbers.clientErrorPercent > 0 ? "warn" : undefined],
+    ["Latency p50", milliseconds(numbers.p50Ms)],
+    ["Latency p99", milliseconds(numbers.p99Ms)],
+    ["Request throughput", `${size(numbers.requestBytesPerSecond)}/s`],
+    ["Response throughput", `${size(numbers.responseBytesPerSecond)}/s`],
   ];
   if (numbers.connectionsPerSecond > 0) rows.unshift(["TCP connections", rate(numbers.connectionsPerSecond)]);
   return (

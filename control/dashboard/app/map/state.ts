@@ -1,4 +1,4 @@
-// What a person has chosen on the map. It stays while other pages are open.
+// What the user has chosen on the map. It stays while other pages are open.
 import { signal } from "@preact/signals";
 import type { GraphNode } from "../api.generated";
 

@@ -30,7 +30,7 @@ const CLICK_MAX = 5;
 
 export class View {
   readonly position: Signal<Position> = signal({ x: 0, y: 0, scale: 1, isGliding: false });
-  /** Whether a person has chosen the position. Then it stays when the window or the graph changes. */
+  /** Whether the user has chosen the position. Then it stays when the window or the graph changes. */
   isChosen = false;
   private element: HTMLElement | undefined;
   private drawing: Size = { width: 1, height: 1 };

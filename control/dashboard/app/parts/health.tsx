@@ -62,7 +62,7 @@ export function spoken(numbers: Numbers): string {
   const parts = [
     traffic(numbers),
     failures(numbers),
-    numbers.p99Ms === null ? undefined : `99 % take less than ${milliseconds(numbers.p99Ms)}`,
+    numbers.p99Ms === null ? undefined : `p99 latency ${milliseconds(numbers.p99Ms)}`,
   ];
   return parts.filter(Boolean).join(", ");
 }

@@ -5,7 +5,7 @@ import { Chart, type Line } from "../parts/chart";
 
 const SECONDS_MIN = 120;
 
-/** The last minutes: how much, what failed, how fast. */
+/** The last minutes: request rate, errors and latency. */
 export function Charts({ series: all }: { series: Series }) {
   const series = useMemo(() => sinceFirstRequest(all), [all]);
   const times = useMemo(() => series.succeeded.map((_, at) => series.start + at * series.stepSeconds), [series]);
@@ -13,8 +13,8 @@ export function Charts({ series: all }: { series: Series }) {
   const errors = useMemo(() => [{ label: "failed", color: "bad", values: errorPercents(series) }], [series]);
   const latencies = useMemo(
     () => [
-      { label: "half take less than", color: "accent", values: series.p50Ms },
-      { label: "99 % take less than", color: "second", values: series.p99Ms },
+      { label: "p50", color: "accent", values: series.p50Ms },
+      { label: "p99", color: "second", values: series.p99Ms },
     ],
     [series],
   );
@@ -23,7 +23,7 @@ export function Charts({ series: all }: { series: Series }) {
       <h2 class="hidden">The last minutes</h2>
       <Chart title="Requests" times={times} lines={outcomes} isStacked format={rate} atLeast={0.5} />
       <Chart title="Errors" times={times} lines={errors} format={percent} atLeast={5} />
-      <Chart title="Time to answer" times={times} lines={latencies} format={milliseconds} atLeast={10} />
+      <Chart title="Latency" times={times} lines={latencies} format={milliseconds} atLeast={10} />
     </section>
   );
 }
@@ -51,7 +51,7 @@ function outcomeLines(series: Series): Line[] {
   const perSecond = (counts: number[]) => counts.map((count) => count / series.stepSeconds);
   // Failures are at the bottom, where they are seen best.
   return [
-    { label: "no answer", color: "second", values: perSecond(series.unanswered) },
+    { label: "no response", color: "second", values: perSecond(series.unanswered) },
     { label: "failed, 5xx", color: "bad", values: perSecond(series.serverErrors) },
     { label: "refused, 4xx", color: "warn", values: perSecond(series.clientErrors) },
     { label: "succeeded", color: "ok", values: perSecond(series.succeeded) },

@@ -4,8 +4,8 @@ import { type Column, Table } from "../parts/table";
 
 const states = {
   serving: { tone: "healthy", text: "Serving" },
-  avoided: { tone: "failing", text: "Avoided" },
-  gone: { tone: "idle", text: "Gone" },
+  avoided: { tone: "failing", text: "Unhealthy" },
+  gone: { tone: "idle", text: "Disconnected" },
 };
 
 const columns: Column<Instance>[] = [
@@ -27,7 +27,7 @@ const columns: Column<Instance>[] = [
     order: (one) => one.numbers.requestsPerSecond,
     isNumber: true,
   },
-  { title: "Failed", cell: (one) => percent(one.numbers.errorPercent), order: (one) => one.numbers.errorPercent, isNumber: true },
+  { title: "Error rate", cell: (one) => percent(one.numbers.errorPercent), order: (one) => one.numbers.errorPercent, isNumber: true },
   {
     title: "p99",
     cell: (one) => milliseconds(one.numbers.p99Ms),
@@ -38,11 +38,11 @@ const columns: Column<Instance>[] = [
 ];
 
 export function Instances({ instances }: { instances: Instance[] }) {
-  const empty = "No workload serves this. A workload appears here when its proxy has registered it.";
+  const empty = "This service has no endpoints. A workload appears here when its proxy has registered it.";
   return (
     <section>
-      <h2>Instances</h2>
-      <Table label="Instances" columns={columns} rows={instances} rowKey={(one) => one.workload + one.address} empty={empty} />
+      <h2>Endpoints</h2>
+      <Table label="Endpoints" columns={columns} rows={instances} rowKey={(one) => one.workload + one.address} empty={empty} />
     </section>
   );
 }

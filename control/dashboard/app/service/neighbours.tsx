@@ -3,12 +3,12 @@ import { milliseconds } from "../format";
 import { failures, HealthMark, Lock, traffic } from "../parts/health";
 import { serviceLink } from "../route";
 
-/** Who calls this service, and whom it calls. */
+/** The inbound and outbound traffic of this service. */
 export function Neighbours({ service }: { service: Service }) {
   return (
     <div class="pair">
-      <Side title="Callers" parties={service.callers} empty="Nobody called this service in the last minutes." />
-      <Side title="Calls" parties={service.callees} empty="It called nobody in the last minutes." />
+      <Side title="Inbound" parties={service.callers} empty="No inbound traffic in the last minutes." />
+      <Side title="Outbound" parties={service.callees} empty="No outbound traffic in the last minutes." />
     </div>
   );
 }

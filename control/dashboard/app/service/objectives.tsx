@@ -3,17 +3,17 @@ import { duration, percent } from "../format";
 import { serviceLink } from "../route";
 
 const states: Record<Objective["state"], { tone: string; text: string }> = {
-  ok: { tone: "healthy", text: "Within its budget" },
-  "slow burn": { tone: "degraded", text: "Uses up its budget" },
-  "fast burn": { tone: "failing", text: "Uses up its budget fast" },
+  ok: { tone: "healthy", text: "Within budget" },
+  "slow burn": { tone: "degraded", text: "Slow burn" },
+  "fast burn": { tone: "failing", text: "Fast burn" },
   "no traffic": { tone: "idle", text: "No requests" },
 };
 
-/** Objectives with what is left of their error budgets. `withService`: names the service, on pages of more than one. */
+/** SLOs with their remaining error budgets. `withService`: names the service, on pages of more than one. */
 export function Objectives({ objectives, withService = false }: { objectives: Objective[]; withService?: boolean }) {
   return (
     <section>
-      <h2>Objectives</h2>
+      <h2>SLOs</h2>
       <ul class="objectives">
         {objectives.map((one) => (
           <ObjectiveView key={`${one.namespace}/${one.name}`} objective={one} withService={withService} />
@@ -38,10 +38,10 @@ function ObjectiveView({ objective, withService }: { objective: Objective; withS
       </div>
       <p>
         <b>{text}.</b> {budget(objective.budgetLeftPercent)}
-        {objective.seenPercent !== null && ` Seen: ${percent(objective.seenPercent)}.`}
+        {objective.seenPercent !== null && ` Measured: ${percent(objective.seenPercent)}.`}
       </p>
       {objective.rollout && <p>Rollout: {objective.rollout}.</p>}
-      <p class="soft" title="1 uses up exactly the whole budget in the time of the objective">
+      <p class="soft" title="At a burn rate of 1, the error budget lasts exactly for the SLO's window">
         Burn rate:{" "}
         {objective.burnRates.map(({ windowSeconds, rate }) => `${rate.toFixed(1)} in ${duration(windowSeconds)}`).join(", ")}
       </p>

@@ -5,7 +5,7 @@ export function Resources({ resources }: { resources: AppliedResource[] }) {
   return (
     <section>
       <h2>Routes and policies that apply</h2>
-      {resources.length === 0 && <p class="empty">None. Requests go to any endpoint, and everybody may call.</p>}
+      {resources.length === 0 && <p class="empty">None. Requests go to any endpoint, and all clients are allowed.</p>}
       <div class="resources">
         {resources.map(({ kind, namespace, name, effect, yaml }) => (
           <details key={`${kind} ${namespace}/${name}`}>

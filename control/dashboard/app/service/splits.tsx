@@ -1,7 +1,7 @@
 import type { Split } from "../api.generated";
 import { percent } from "../format";
 
-/** For each route: the shares that were asked for, beside those that are seen. */
+/** For each route: the configured weights, beside the observed shares. */
 export function Splits({ splits }: { splits: Split[] }) {
   return (
     <section>
@@ -9,11 +9,11 @@ export function Splits({ splits }: { splits: Split[] }) {
       <p class="soft legend">
         <span>
           <i class="swatch asked" />
-          asked for
+          configured
         </span>
         <span>
           <i class="swatch seen" />
-          seen
+          observed
         </span>
       </p>
       {splits.map((split) => (
@@ -46,11 +46,11 @@ function SplitView({ split }: { split: Split }) {
             <span class="shares">
               <span class="asked">
                 {percent(askedPercent)}
-                <span class="hidden"> asked for, </span>
+                <span class="hidden"> configured, </span>
               </span>
               <b>
                 {seenPercent === null ? "–" : percent(seenPercent)}
-                <span class="hidden"> seen</span>
+                <span class="hidden"> observed</span>
               </b>
             </span>
           </li>
@@ -58,7 +58,7 @@ function SplitView({ split }: { split: Split }) {
       </ul>
       {lost > 0 && (
         <p class="lost">
-          <b>{percent(lost)}</b> of the requests reached none of these, for example because a fault ended them.
+          <b>{percent(lost)}</b> of the requests reached none of these, for example because fault injection aborted them.
         </p>
       )}
     </div>

@@ -12,7 +12,7 @@ export function Tap({ service, startsWithFailures }: { service: string; startsWi
     if (startsWithFailures) section.current?.scrollIntoView();
   }, []);
   const list = useRef<HTMLDivElement>(null);
-  // A row must not move away from who reads it or is about to click it.
+  // A row must not move away while the user reads it or is about to click it.
   const isInUse = () => !!list.current?.matches(":hover, :focus-within");
   const { requests, waiting, isBroken } = useTap(service, onlyFailed, isRunning, isInUse);
   return (
@@ -24,7 +24,7 @@ export function Tap({ service, startsWithFailures }: { service: string; startsWi
         </button>
         <label>
           <input type="checkbox" checked={onlyFailed} onChange={(event) => setOnlyFailed(event.currentTarget.checked)} />
-          Only failed ones
+          Only failures
         </label>
         {isRunning && waiting > 0 && <span class="soft">{waiting} more when you leave the list</span>}
         {isRunning && isBroken && <span class="bad">The member ended the stream. Trying again …</span>}
@@ -32,7 +32,7 @@ export function Tap({ service, startsWithFailures }: { service: string; startsWi
       {isRunning && requests.length === 0 && (
         <p class="empty">Waiting for {onlyFailed ? "a request that fails" : "requests"} …</p>
       )}
-      {!isRunning && requests.length === 0 && <p class="empty">Shows each request with its answer, and why it failed.</p>}
+      {!isRunning && requests.length === 0 && <p class="empty">Shows each request with its response, and why it failed.</p>}
       <div class="requests" ref={list}>
         {requests.map((request) => (
           <RequestRow key={request.key} request={request} />
