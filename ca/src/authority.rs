@@ -77,7 +77,7 @@ pub enum AuthorityError {
         expected: &'static str,
     },
     /// The keys belong to another trust domain.
-    #[error("{path} has the keys of trust domain {found}, not of {asked}")]
+    #[error("{path} holds the keys of trust domain {found}, not of {asked}")]
     TrustDomain {
         /// The folder of the keys.
         path: PathBuf,

@@ -35,7 +35,7 @@ pub enum CsrError {
     )]
     Kind,
     /// The caller does not have the private key, or the request was changed.
-    #[error("the signature of the certificate signing request is wrong")]
+    #[error("the signature of the certificate signing request is invalid")]
     Signature,
 }
 

@@ -92,7 +92,7 @@ impl IstioCertificateService for CertificateService {
                 self.issuer.issue_to_program(identity, evidence, csr, ttl).await
             }
             (Some(_), _, Some(_)) => {
-                return Err(Status::permission_denied("a join token is for its own identity only"));
+                return Err(Status::permission_denied("a join token is valid only for its own identity"));
             }
             (Some(token), _, None) => self.issuer.join(&token, connection.addr.ip(), csr, ttl).await,
             (None, Some(id), None) => self.issuer.renew(id, connection.serial, csr, ttl).await,
@@ -210,7 +210,7 @@ impl AuthorityService {
         if peer.is_administrator() && *peer.trust_domain() == trust_domain {
             return Ok(peer);
         }
-        info!(spiffe_id = %peer, "refused: only the administrator may administer the certificate authority");
+        info!(spiffe_id = %peer, "denied: only an administrator may manage the CA");
         Err(Status::permission_denied(
             "only an administrator may do this: use the credentials that 'meshstore cluster bootstrap' wrote",
         ))
@@ -262,7 +262,7 @@ fn status(error: IssueError) -> Status {
         IssueError::Refused(refusal) => refused(&refusal),
         IssueError::Sign(_) | IssueError::Ledger(_) | IssueError::Authority(_) | IssueError::Interrupted => {
             tracing::error!(%error, "cannot issue certificates");
-            Status::internal("the certificate authority failed: see the server's log")
+            Status::internal("the CA failed: see the server's log")
         }
     }
 }

@@ -124,7 +124,7 @@ pub enum IssueError {
         limit: &'static str,
     },
     /// Too many requests are under way. Try later.
-    #[error("the server is overloaded: too many certificate requests are under way")]
+    #[error("the server is overloaded: too many certificate requests are in flight")]
     Busy,
     /// There is no leader now. Try again; a repeated request is answered with the same certificate.
     #[error(transparent)]
@@ -249,7 +249,7 @@ impl Issuer {
         let _request = self.request()?;
         let account = ServiceAccount::parse(&format!("admin-{name}")).map_err(|_| {
             IssueError::Invalid(format!(
-                "{name:?} is no name of an administrator: use lower-case letters, digits and hyphens"
+                "{name:?} is not a valid administrator name: use lower-case letters, digits and hyphens"
             ))
         })?;
         let id = SpiffeId::new(self.trust_domain()?, Namespace::system(), account);

@@ -37,7 +37,7 @@ pub enum ProofError {
     #[error("the roots have not signed the certificate of the tree head's signer, or it was not valid at that time")]
     Signer,
     /// Another key has signed the tree head, or it was changed.
-    #[error("the signature of the tree head is wrong")]
+    #[error("the signature of the tree head is invalid")]
     Signature,
     /// The entry is that of another certificate.
     #[error("the ledger's entry is not that of this certificate")]
@@ -47,8 +47,7 @@ pub enum ProofError {
     NotIncluded,
     /// The earlier tree is not the beginning of the later one.
     #[error(
-        "the ledger was changed: its first {first} entries are not those of the earlier tree head. Was a backup restored? If not, \
-         somebody has rewritten the ledger"
+        "the ledger was changed: its first {first} entries are not those of the earlier tree head. Was a backup restored? If not, the ledger was tampered with"
     )]
     NotConsistent {
         /// The size of the earlier tree.

@@ -47,7 +47,7 @@ impl Client {
     {
         let mut session = self.session(ttl).await?;
         let lock = session.lock(name).await?;
-        debug!(lock = name, "this member leads");
+        debug!(lock = name, "acquired leadership");
         let outcome = tokio::select! {
             outcome = work(lock.is_held()) => outcome,
             _ = session.lost() => return Ok(()),
@@ -64,6 +64,6 @@ impl Client {
         if self.txn(txn).await?.succeeded {
             return Ok(());
         }
-        Err(ClientError::Refused { code: Code::FailedPrecondition, text: "another member has taken over".to_owned() })
+        Err(ClientError::Refused { code: Code::FailedPrecondition, text: "another member took over".to_owned() })
     }
 }

@@ -130,7 +130,9 @@ impl Agent {
         };
         if timeout(self.config.limits.deregister_timeout, left).await.is_err() {
             registration.abort();
-            tracing::warn!("not all proxies confirmed that the workload left: some may still send requests");
+            tracing::warn!(
+                "not all proxies acknowledged that the workload was deregistered: some may still send requests"
+            );
         }
     }
 }

@@ -21,7 +21,7 @@ impl AppNetwork {
     /// Connects to a port of the workload.
     pub(crate) async fn connect(&self, address: SocketAddr) -> io::Result<TcpStream> {
         let Some(sockets) = &self.0 else { return TcpStream::connect(address).await };
-        let gone = || io::Error::new(io::ErrorKind::NotConnected, "the program's network is gone");
+        let gone = || io::Error::new(io::ErrorKind::NotConnected, "the program's network namespace is gone");
         let (answer, socket) = oneshot::channel();
         sockets.send(answer).await.map_err(|_| gone())?;
         // A socket belongs to the network in which it was made.

@@ -27,7 +27,7 @@ pub enum ProxyError {
         source: io::Error,
     },
     /// The socket of the Workload API cannot be opened.
-    #[error("cannot open the socket {} of the workload API: {source}", .path.display())]
+    #[error("cannot open the socket {} of the Workload API: {source}", .path.display())]
     WorkloadApi {
         /// Its path.
         path: PathBuf,
@@ -41,7 +41,7 @@ pub enum ProxyError {
     #[error("the server refused to register the workload: {}", .0.message())]
     Registration(Box<Status>),
     /// The Envoy that runs in place of our data plane has ended.
-    #[error("Envoy has ended: {0}")]
+    #[error("Envoy has exited: {0}")]
     EnvoyEnded(ExitStatus),
     /// A task has failed without which the proxy must not go on.
     #[error(transparent)]

@@ -42,7 +42,7 @@ enum Failure {
     Io { port: u16, source: io::Error },
     #[error("port {port} {source}")]
     Answer { port: u16, source: probe::Failure },
-    #[error("there is no answer within {0:?}")]
+    #[error("no response within {0:?}")]
     Timeout(Duration),
 }
 
@@ -92,7 +92,7 @@ impl HealthChecker {
                 Ok(()) => {
                     (failures, is_reported, starts_until) = (0, false, None);
                     if !self.healthy.send_replace(true) {
-                        tracing::info!("the application answers");
+                        tracing::info!("the application is healthy");
                         self.problems.set(Part::Application, None);
                     }
                 }
@@ -106,9 +106,9 @@ impl HealthChecker {
                         matches!(reason, Failure::Refused { .. }) || failures >= self.limits.health_failures;
                     if is_unhealthy && !std::mem::replace(&mut is_reported, true) {
                         self.healthy.send_replace(false);
-                        tracing::warn!(%reason, "the application does not answer: it gets no requests until it does");
+                        tracing::warn!(%reason, "the application fails its health check: it gets no requests until it passes");
                         self.problems
-                            .set(Part::Application, Some(format!("the application does not answer: {reason}")));
+                            .set(Part::Application, Some(format!("the application fails its health check: {reason}")));
                     }
                 }
             }
@@ -195,7 +195,7 @@ mod tests {
         let app = tokio::spawn(application(listener, status.subscribe()));
         let checking = tokio::spawn(async move { checker.run(&Notify::new()).await });
         let reported = async {
-            while !problems.all().iter().any(|problem| problem.contains("answers with status 503")) {
+            while !problems.all().iter().any(|problem| problem.contains("responds with status 503")) {
                 sleep(PAUSE).await;
             }
         };

@@ -23,17 +23,17 @@ const ANSWER_BYTES_MAX: u16 = 16 << 10;
 pub(crate) enum Failure {
     #[error("cannot be reached: {0}")]
     Io(#[from] io::Error),
-    #[error("cannot be asked: {0}")]
+    #[error("cannot be probed: {0}")]
     Request(#[from] http::Error),
     #[error("gives no response: {0}")]
     Http(#[from] hyper::Error),
-    #[error("answers with status {0}")]
+    #[error("responds with status {0}")]
     Status(StatusCode),
-    #[error("does not answer SERVING by its health service")]
+    #[error("does not report SERVING in its gRPC health service")]
     NotServing,
-    #[error("does not answer with the expected text")]
+    #[error("does not respond with the expected text")]
     Text,
-    #[error("does not answer within {0:?}")]
+    #[error("does not respond within {0:?}")]
     Timeout(Duration),
 }
 

@@ -187,7 +187,7 @@ impl Registration {
                 break response.left_revision;
             }
         };
-        tracing::info!("workload left the mesh");
+        tracing::info!("workload deregistered");
         Ok(End::Left(revision))
     }
 }

@@ -73,7 +73,7 @@ impl Reporter {
         loop {
             let reports = reports(self.shared.clone(), own.clone(), self.stopping.clone());
             if let Err(status) = ObserveClient::new(link.channel.clone()).report(reports).await {
-                tracing::debug!(error = net::call_error(&status), "reports to the server ended");
+                tracing::debug!(error = net::call_error(&status), "the report stream to the server ended");
             }
             tokio::time::sleep(INTERVAL).await;
         }

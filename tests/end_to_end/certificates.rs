@@ -50,7 +50,7 @@ async fn an_outsider_can_verify_that_a_certificate_is_recorded() {
     assert!(verify(&another).await.1.contains("not that of this certificate"));
     let changed = std::fs::read_to_string(&proof).unwrap().replace("\"tree_size\": ", "\"tree_size\": 1");
     std::fs::write(&proof, changed).unwrap();
-    assert!(verify(&certificate).await.1.contains("the signature of the tree head is wrong"));
+    assert!(verify(&certificate).await.1.contains("the signature of the tree head is invalid"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -133,7 +133,7 @@ async fn a_revoked_sidecar_needs_a_new_token() {
     let admin = ["identity", "revoke"];
     mesh.command(admin[0], &[admin[1], "default/orders", "--reason", "host was stolen"]).await.unwrap();
     let log = orders.fails().await;
-    assert!(log.contains("the certificate of this proxy was revoked, so that it needs a new join token"), "{log}");
+    assert!(log.contains("the certificate of this proxy was revoked, so it needs a new join token"), "{log}");
     assert!(log.contains("make another: meshstore cluster token create default/orders"), "{log}");
 
     // While a proxy is stopped, it does not learn that it is revoked.

@@ -50,7 +50,7 @@ async fn the_status_names_problems_of_proxies() {
     assert_eq!(failures, 1, "it is logged once:\n{}", ingress.log());
 
     ingress.kill();
-    line_with(&mesh, "no connection since ").await;
+    line_with(&mesh, "disconnected for ").await;
     let mut ingress = start_gateway(&mesh);
     line_with(&mesh, " synced ").await;
     ingress.terminate();

@@ -33,7 +33,7 @@ pub(crate) struct TokenKey {
 impl TokenKey {
     /// The key that belongs to an issuing key.
     pub(super) fn derive(issuing: &EcdsaKeyPair) -> Result<Self, AuthorityError> {
-        let failed = || AuthorityError::Crypto("derive the key of tokens");
+        let failed = || AuthorityError::Crypto("derive the JWT signing key");
         let secret = EncodingKey::from_ec_der(derive(issuing).ok_or_else(failed)?.as_ref());
         let mut public = Jwk::from_encoding_key(&secret, Algorithm::ES256).map_err(|_| failed())?;
         public.common.key_id = Some(public.thumbprint(ThumbprintHash::SHA256).map_err(|_| failed())?);
@@ -44,7 +44,7 @@ impl TokenKey {
     /// A signed token.
     pub(crate) fn sign(&self, claims: &impl Serialize) -> Result<String, AuthorityError> {
         let header = Header { kid: self.public.common.key_id.clone(), ..Header::new(Algorithm::ES256) };
-        jsonwebtoken::encode(&header, claims, &self.secret).map_err(|_| AuthorityError::Crypto("sign a token"))
+        jsonwebtoken::encode(&header, claims, &self.secret).map_err(|_| AuthorityError::Crypto("sign a JWT-SVID"))
     }
 }
 

@@ -204,7 +204,7 @@ impl KeyStore {
     /// # Errors
     /// [`AuthorityError::Content`] if key and certificates do not belong together; otherwise the disk's error.
     pub fn import(&self, given: &AuthorityKeys) -> Result<(), AuthorityError> {
-        let malformed = || AuthorityError::Content { path: self.dir.clone(), expected: "an authority's keys" };
+        let malformed = || AuthorityError::Content { path: self.dir.clone(), expected: "a CA's keys" };
         let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &given.issuing_key);
         let (_, key) = public_half(&key.map_err(|_| malformed())?)?;
         if IssuerFacts::of(&given.issuing).is_none_or(|facts| facts.key != key) {
@@ -327,7 +327,7 @@ pub(super) fn authority_certificate(
         subject_key: &subject_key,
         root_key: &root_key,
     });
-    let signature = sign_checked(root, &tbs).ok_or(AuthorityError::Crypto("sign an authority's certificate"))?;
+    let signature = sign_checked(root, &tbs).ok_or(AuthorityError::Crypto("sign a CA certificate"))?;
     Ok(profile::certificate(&tbs, &signature))
 }
 
@@ -400,12 +400,12 @@ fn sync_parent(path: &Path) -> Result<(), AuthorityError> {
 
 fn check_dir(path: &Path) -> Result<(), AuthorityError> {
     let metadata = path.symlink_metadata().map_err(io_error(path))?;
-    check_mode(path, &metadata, metadata.is_dir(), "a folder of mode 700")
+    check_mode(path, &metadata, metadata.is_dir(), "a directory with mode 700")
 }
 
 /// Reads a small file that only its owner can access. Checks the opened file itself, and follows no symbolic link.
 fn read_private(path: &Path) -> Result<Zeroizing<Vec<u8>>, AuthorityError> {
-    const EXPECTED: &str = "a plain file of mode 600";
+    const EXPECTED: &str = "a regular file with mode 600";
     let named = path.symlink_metadata().map_err(io_error(path))?;
     check_mode(path, &named, named.is_file(), EXPECTED)?;
     let file = File::open(path).map_err(io_error(path))?;

@@ -71,7 +71,7 @@ impl Authority {
             issuer_key: own.issuer_key,
             issuer_not_after: own.issuer_not_after,
             asked: true,
-            reason: "the ledger was restored from a backup that is older than this authority".to_owned(),
+            reason: "the ledger was restored from a backup that is older than this CA".to_owned(),
         }))
     }
 

@@ -144,12 +144,12 @@ pub(super) async fn prove(issuer: &Arc<Issuer>, request: ProveRequest) -> Result
 
 /// An empty text is no serial number.
 fn parse_serial(text: &str) -> Result<Option<[u8; 16]>, Status> {
-    let invalid = || IssueError::Invalid(format!("{text:?} is no serial number: give 32 hexadecimal digits"));
+    let invalid = || IssueError::Invalid(format!("{text:?} is not a serial number: give 32 hexadecimal digits"));
     if text.is_empty() { Ok(None) } else { unhex(text).map(Some).ok_or_else(|| status(invalid())) }
 }
 
 pub(super) fn parse_token(text: &str) -> Result<TokenId, Status> {
     let invalid =
-        || IssueError::Invalid(format!("{text:?} is no ID of a join token: 'meshstore identity tokens' lists them"));
+        || IssueError::Invalid(format!("{text:?} is not a join token ID: 'meshstore identity tokens' lists them"));
     TokenId::parse(text).ok_or_else(|| status(invalid()))
 }

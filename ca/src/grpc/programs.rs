@@ -54,9 +54,9 @@ impl Asked {
     ) -> Result<(SpiffeId, Program), Status> {
         let Self { identity, selectors } = self;
         let serial =
-            serial.ok_or_else(|| Status::unauthenticated("the proxy's certificate is of another authority"))?;
+            serial.ok_or_else(|| Status::unauthenticated("the proxy's certificate was issued by another CA"))?;
         let Some(entry) = policy.allowing(&proxy, &identity, &selectors) else {
-            info!(%proxy, spiffe_id = %identity, ?selectors, "refused: nothing gives a program this identity");
+            info!(%proxy, spiffe_id = %identity, ?selectors, "denied: no RegistrationEntry or HostGrant allows this identity");
             let text = match proxy.host() {
                 Some(host) => {
                     format!("no HostGrant lets the host {host} run {identity}: see 'meshstore mesh get hostgrants'")

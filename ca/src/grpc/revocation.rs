@@ -47,12 +47,12 @@ fn identity(issuer: &Issuer, text: &str) -> Result<SpiffeId, Status> {
         return if is_ours && id.account().is_some() {
             Ok(id)
         } else {
-            Err(Status::invalid_argument(format!("{id} is no identity that this mesh issues certificates for")))
+            Err(Status::invalid_argument(format!("{id} is not an identity that this mesh issues certificates for")))
         };
     }
-    let (namespace, account) = text
-        .split_once('/')
-        .ok_or_else(|| Status::invalid_argument(format!("{text:?} is no SPIFFE ID, nor NAMESPACE/SERVICE_ACCOUNT")))?;
+    let (namespace, account) = text.split_once('/').ok_or_else(|| {
+        Status::invalid_argument(format!("{text:?} is neither a SPIFFE ID nor NAMESPACE/SERVICE_ACCOUNT"))
+    })?;
     let trust_domain = issuer.trust_domain().map_err(status)?;
     let (namespace, account) = (Namespace::parse(namespace), ServiceAccount::parse(account));
     Ok(SpiffeId::new(trust_domain, namespace.map_err(invalid)?, account.map_err(invalid)?))

@@ -13,7 +13,7 @@ const NAMES_MAX: usize = 20;
 
 /// Takes the step that `administrator` asks for.
 pub(super) async fn rotate(issuer: &Issuer, step: Step, administrator: &SpiffeId) -> Result<(), IssueError> {
-    let reason = format!("{administrator} asked for it");
+    let reason = format!("requested by {administrator}");
     let (phase, next) = match step {
         Step::Publish => return issuer.publish_authority(true, reason).await,
         Step::Activate => (AuthorityPhase::Published, AuthorityStep::Activate),
@@ -23,8 +23,8 @@ pub(super) async fn rotate(issuer: &Issuer, step: Step, administrator: &SpiffeId
     waiting.retain(|one| one.phase == phase);
     if waiting.is_empty() {
         return Err(IssueError::Invalid(match step {
-            Step::Remove => "no earlier authority is left".to_owned(),
-            _ => "there is no new authority: 'meshstore identity rotate' makes one".to_owned(),
+            Step::Remove => "there is no previous CA to remove".to_owned(),
+            _ => "there is no new CA: 'meshstore identity rotate' creates one".to_owned(),
         }));
     }
     for one in waiting {

@@ -72,7 +72,7 @@ impl Rates {
     /// Admits a claim of a value of the label `app`. The ledger keeps it for ever.
     pub(super) fn admit_app(&self, id: &SpiffeId) -> Result<(), IssueError> {
         let taken = self.apps.lock().take(id, 1, Instant::now());
-        taken.map_err(|wait| too_many(format!("{id} uses too many values of the label app"), wait, "apps-per-day"))
+        taken.map_err(|wait| too_many(format!("{id} uses too many values of the app label"), wait, "apps-per-day"))
     }
 }
 

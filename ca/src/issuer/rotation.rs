@@ -68,7 +68,7 @@ pub async fn keep_authorities(issuer: Arc<Issuer>, keys: KeyStore, proxies: Lagg
                 let since = known_since.take().filter(|_| lagging.is_empty()).unwrap_or_else(Instant::now);
                 known_since = lagging.is_empty().then_some(since);
                 if issuer.is_known(latest, known_since) {
-                    let reason = "all connected proxies know its root".to_owned();
+                    let reason = "all connected proxies have acknowledged its root".to_owned();
                     issuer.step_authority(latest.issuer_key, AuthorityStep::Activate, reason).await?;
                 }
                 return Ok(Some(lagging));
@@ -93,12 +93,14 @@ pub async fn keep_authorities(issuer: Arc<Issuer>, keys: KeyStore, proxies: Lagg
             // Another member was faster.
             Ok(None) | Err(IssueError::Refused(Refusal::StepTaken | Refusal::RotationUnderWay)) => continue,
             Ok(Some(lagging)) if lagging.is_empty() => continue,
-            Ok(Some(lagging)) => format!("these proxies do not know the new root yet: {}", lagging.join(", ")),
+            Ok(Some(lagging)) => {
+                format!("these proxies have not acknowledged the new root yet: {}", lagging.join(", "))
+            }
             Err(error) => error.to_string(),
         };
         if reported.is_none_or(|reported: Instant| reported.elapsed() > REPORT) {
             reported = Some(Instant::now());
-            warn!(problem, "the certificate authority cannot be replaced yet");
+            warn!(problem, "CA rotation cannot proceed yet");
         }
     }
 }
@@ -117,7 +119,7 @@ impl Issuer {
         let new = self.compute(move || authority.successor(&genesis, Time::now(), asked, reason)).await??;
         let (key, reason) = (const_hex::encode(new.issuer_key), new.reason.clone());
         self.log.propose(LedgerCommand::PublishAuthority(new)).await??;
-        info!(authority = key, reason, "a new certificate authority is published");
+        info!(authority = key, reason, "new CA published");
         Ok(())
     }
 
@@ -143,7 +145,7 @@ impl Issuer {
             }
         }
         for lost in self.ledger.authorities()?.into_iter().filter(TrustedAuthority::is_lost) {
-            self.step_authority(lost.issuer_key, AuthorityStep::Remove, "nobody has its key".to_owned()).await?;
+            self.step_authority(lost.issuer_key, AuthorityStep::Remove, "its key is lost".to_owned()).await?;
         }
         Ok(())
     }
@@ -162,8 +164,8 @@ impl Issuer {
         self.log.propose(LedgerCommand::StepAuthority(command)).await??;
         let authority = const_hex::encode(issuer_key);
         match step {
-            AuthorityStep::Activate => info!(authority, reason, "another certificate authority issues from now on"),
-            AuthorityStep::Remove => info!(authority, reason, "a certificate authority is no longer trusted"),
+            AuthorityStep::Activate => info!(authority, reason, "new CA activated"),
+            AuthorityStep::Remove => info!(authority, reason, "CA removed from the trust bundle"),
         }
         Ok(())
     }
@@ -209,7 +211,7 @@ impl Issuer {
         if age >= self.limits.ca_ttl {
             return Some("it is old".to_owned());
         }
-        (left <= age).then(|| format!("its certificate ends at {}", active.issuer_not_after.rfc3339()))
+        (left <= age).then(|| format!("its certificate expires at {}", active.issuer_not_after.rfc3339()))
     }
 
     /// The valid certificates that this authority has signed and that were not replaced, but for those of the servers.

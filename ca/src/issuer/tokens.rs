@@ -36,7 +36,7 @@ impl Issuer {
         entry: Option<&str>,
     ) -> Result<String, IssueError> {
         if audience.is_empty() || audience.len() > AUDIENCES_MAX {
-            return Err(IssueError::Invalid(format!("a token needs 1 to {AUDIENCES_MAX} audiences")));
+            return Err(IssueError::Invalid(format!("a JWT-SVID needs 1 to {AUDIENCES_MAX} audiences")));
         }
         if audience.iter().any(|one| one.is_empty() || one.len() > AUDIENCE_BYTES_MAX) {
             return Err(IssueError::Invalid(format!("an audience must have 1 to {AUDIENCE_BYTES_MAX} bytes")));
@@ -48,7 +48,7 @@ impl Issuer {
         let (authority, to) = (self.authority.clone(), audience.join(" "));
         let signed = move || authority.token_key()?.sign(&Claims { sub, aud: &audience, exp, iat: now });
         let token = self.compute(signed).await??;
-        info!(%proxy, spiffe_id = %identity, audience = to, entry, "token issued");
+        info!(%proxy, spiffe_id = %identity, audience = to, entry, "JWT-SVID issued");
         Ok(token)
     }
 

@@ -40,7 +40,7 @@ impl Issuer {
                 Ok(list) => revocations += &list,
                 Err(SignError::NotOurKey) => warn!(
                     key = const_hex::encode(authority.issuer_key),
-                    "no revocation list of an authority, whose key is lost: no Envoy accepts its certificates"
+                    "cannot sign the CRL of a CA whose key is lost: Envoy will reject its certificates"
                 ),
                 Err(error) => return Err(error.into()),
             }

@@ -39,7 +39,7 @@ impl Issuer {
         if !(shortest..=longest).contains(&ttl) {
             let seconds = ttl.as_secs();
             return Err(IssueError::Invalid(format!(
-                "a lifetime of {seconds}s is out of bounds: certificates live for {}s to {}s",
+                "a lifetime of {seconds}s is out of range: certificates are valid for {}s to {}s",
                 shortest.as_secs(),
                 longest.as_secs()
             )));
@@ -60,9 +60,9 @@ impl Issuer {
         let (token_hash, spiffe_id) = self.ledger.token_named(id)?.ok_or_else(unknown)?;
         match self.log.propose(LedgerCommand::DeleteToken(DeleteToken { time: Time::now(), token_hash })).await? {
             Err(Refusal::TokenUnknown) => Err(unknown()),
-            Err(Refusal::TokenUsed) => Err(IssueError::Invalid(format!(
-                "the join token {id} was used, so it works no more; its certificate remains valid"
-            ))),
+            Err(Refusal::TokenUsed) => {
+                Err(IssueError::Invalid(format!("the join token {id} was already used; its certificate remains valid")))
+            }
             outcome => Ok(outcome.map(|_| spiffe_id)?),
         }
     }

@@ -66,7 +66,7 @@ impl fmt::Display for LabelRefusal {
                     found.as_ref().map_or_else(|| "without it".to_owned(), |found| format!("with {key}={found}"));
                 write!(
                     f,
-                    "this workload's join token allows only the label {key}={allowed}, and it came {found}: give the proxy \
+                    "this workload's join token allows only the label {key}={allowed}, but the workload registered {found}: give the proxy \
                      --labels {key}={allowed}, or another token of 'meshstore cluster token create {namespace}/{account} \
                      --labels …'"
                 )

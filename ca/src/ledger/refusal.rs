@@ -8,10 +8,10 @@ use crate::time::Time;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// Genesis is accepted only once.
-    #[error("this cluster has a certificate authority already")]
+    #[error("this cluster already has a CA")]
     AuthorityExists,
     /// Nothing is issued before genesis.
-    #[error("this cluster has no certificate authority: run 'meshstore cluster bootstrap' first")]
+    #[error("this cluster has no CA: run 'meshstore cluster bootstrap' first")]
     NoAuthority,
     /// The command's time is more than an hour ahead of the ledger's. [`LedgerCommand::Tick`](super::LedgerCommand::Tick) advances the ledger's time.
     #[error(
@@ -57,21 +57,21 @@ pub enum Refusal {
     #[error("the serial number is in use: try again")]
     SerialTaken,
     /// The issuing certificate has expired, or is about to.
-    #[error("the certificate authority's issuing certificate expires at {}", .0.rfc3339())]
+    #[error("the CA's issuing certificate expires at {}", .0.rfc3339())]
     IssuerExpires(Time),
     /// The next authority is there already.
-    #[error("another authority is being introduced already: 'meshstore identity rotate --status' shows how far it is")]
+    #[error("a CA rotation is already in progress: 'meshstore identity rotate --status' shows its state")]
     RotationUnderWay,
     /// Earlier authorities are still trusted.
     #[error(
-        "the certificates of several earlier authorities are still in use: 'meshstore identity rotate --status' lists them"
+        "the certificates of several previous CAs are still in use: 'meshstore identity rotate --status' lists them"
     )]
     TooManyAuthorities,
     /// The authority that issues cannot be removed.
-    #[error("this authority issues the certificates: introduce another one first, with 'meshstore identity rotate'")]
+    #[error("this is the active CA: rotate it first, with 'meshstore identity rotate'")]
     AuthorityActive,
     /// The authority is not at this step: another member has taken it, or the authority was removed.
-    #[error("the authority has taken this step already, or was removed")]
+    #[error("the CA has already completed this rotation step, or was removed")]
     StepTaken,
     /// The caller's certificate was revoked. It proves nothing any more.
     #[error(
@@ -80,10 +80,12 @@ pub enum Refusal {
     )]
     CertificateRevoked,
     /// The public key was revoked. It never gets a certificate again.
-    #[error("the key was revoked: make another")]
+    #[error("the key was revoked: generate a new one")]
     KeyRevoked,
     /// The members' own identity cannot be revoked, but single certificates of it can.
-    #[error("the servers share this identity, so that nobody could reach them: revoke a certificate of it by --serial")]
+    #[error(
+        "all servers share this identity, so revoking it would make them unreachable: revoke one certificate with --serial"
+    )]
     ServersRevoked,
     /// No valid certificate and no unused join token matches.
     #[error("there is nothing to revoke: no valid certificate and no unused join token matches")]

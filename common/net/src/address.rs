@@ -52,9 +52,9 @@ pub fn kind_without_host(ip: IpAddr) -> Option<&'static str> {
     let kinds = [
         (ip.is_loopback(), "a loopback address"),
         (ip.is_unspecified(), "the unspecified address"),
-        (ip.is_multicast() || ip == IpAddr::V4(Ipv4Addr::BROADCAST), "an address of many hosts"),
+        (ip.is_multicast() || ip == IpAddr::V4(Ipv4Addr::BROADCAST), "a multicast or broadcast address"),
         (is_link_local, "a link-local address"),
-        (METADATA_SERVICES.contains(&ip), "the metadata service of a cloud"),
+        (METADATA_SERVICES.contains(&ip), "a cloud metadata service"),
     ];
     kinds.into_iter().find_map(|(is_kind, name)| is_kind.then_some(name))
 }

@@ -100,7 +100,7 @@ impl ConnectionTable {
             if table.warned.is_none_or(|time| time.elapsed() > WARNING_INTERVAL) {
                 table.warned = Some(Instant::now());
                 let loser = evicted.map_or(&client, |key| &table.open[key].client);
-                warn!(client = ?loser, limit = self.limit, "too many connections, closing one");
+                warn!(client = ?loser, limit = self.limit, "too many connections, evicting one");
             }
             table.remove(evicted?);
         }

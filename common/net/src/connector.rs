@@ -41,7 +41,7 @@ pub enum ConnectorError {
     #[error("{0} has no host to connect to")]
     Address(Uri),
     /// The connector's [`AddressFilter`] allows no address of the host.
-    #[error("{0} belongs to this host or to a cloud's metadata")]
+    #[error("{0} is a local address or a cloud metadata service")]
     Forbidden(IpAddr),
     /// TCP failed.
     #[error("cannot connect to {endpoint}: {source}")]
@@ -60,7 +60,7 @@ pub enum ConnectorError {
         source: io::Error,
     },
     /// The server did not answer in time.
-    #[error("{endpoint} did not answer within {STEP_TIMEOUT:?}")]
+    #[error("{endpoint} did not respond within {STEP_TIMEOUT:?}")]
     Timeout {
         /// HOST:PORT.
         endpoint: String,
@@ -86,8 +86,8 @@ pub fn call_error(status: &Status) -> String {
         (Some(cause), _) => connect_error(cause),
         (None, "") => match status.code() {
             Code::Cancelled => "the call was cancelled".to_owned(),
-            Code::DeadlineExceeded => "there was no answer in time".to_owned(),
-            Code::Unimplemented => "the server is of a release that does not know this call".to_owned(),
+            Code::DeadlineExceeded => "the request timed out".to_owned(),
+            Code::Unimplemented => "the server's release does not implement this call".to_owned(),
             Code::Unavailable => "the server is not available".to_owned(),
             _ => "the server gave no reason".to_owned(),
         },

@@ -294,7 +294,7 @@ async fn serve_connection<R: Router>(
         () = time_is_up => {
             served.as_mut().graceful_shutdown();
             let finished = timeout(LAST_REQUESTS, served).await;
-            return debug!(peer = %peer.addr, finished = finished.is_ok(), "connection closed, its time is up");
+            return debug!(peer = %peer.addr, finished = finished.is_ok(), "connection closed, it reached its maximum age");
         }
         () = stop.cancelled() => {
             served.as_mut().graceful_shutdown();

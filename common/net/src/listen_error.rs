@@ -6,7 +6,7 @@ use std::io::{Error, ErrorKind};
 pub fn listen_error(error: &Error) -> String {
     match error.kind() {
         ErrorKind::AddrInUse => "in use by another process".to_owned(),
-        ErrorKind::AddrNotAvailable => "no address of this host".to_owned(),
+        ErrorKind::AddrNotAvailable => "not an address of this host".to_owned(),
         ErrorKind::PermissionDenied => "needs root or CAP_NET_BIND_SERVICE".to_owned(),
         _ => {
             let text = error.to_string();

@@ -32,7 +32,7 @@ pub enum CredentialsError {
     #[error("cannot make a certificate: {0}")]
     SelfSigned(String),
     /// Other users have access to the private key.
-    #[error("{path} has mode {mode:03o}, so that other users have access to it: run chmod 600 {path}")]
+    #[error("{path} has mode {mode:03o}, so other users can access it: run chmod 600 {path}")]
     KeyMode {
         /// The key's file.
         path: PathBuf,

@@ -7,7 +7,7 @@ use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 /// The server speaks no TLS.
 pub const PLAIN_TEXT_SERVER: &str = "the server speaks plain text, not TLS";
 /// The server's certificate is from an unknown authority.
-pub const UNKNOWN_AUTHORITY: &str = "the server's certificate is from an authority that is not trusted here";
+pub const UNKNOWN_AUTHORITY: &str = "the server's certificate was issued by an untrusted CA";
 /// The server wants a certificate from us.
 pub const CERTIFICATE_REQUIRED: &str = "the server requires a client certificate";
 
@@ -20,7 +20,7 @@ pub fn handshake_error(error: &(dyn StdError + 'static)) -> Option<String> {
         Error::AlertReceived(alert) => refusal(*alert).to_owned(),
         Error::InvalidCertificate(reason) => certificate(reason),
         Error::PeerIncompatible(_) | Error::NoApplicationProtocol => {
-            "client and server have no version of TLS, cipher or protocol in common".to_owned()
+            "client and server have no TLS version, cipher suite or ALPN protocol in common".to_owned()
         }
         other => other.to_string(),
     })
@@ -37,7 +37,7 @@ fn refusal(alert: AlertDescription) -> &'static str {
     match alert {
         AlertDescription::CertificateRequired => CERTIFICATE_REQUIRED,
         AlertDescription::CertificateExpired => {
-            "the server says that our certificate has expired. Is the clock right, here and there?"
+            "the server says that our certificate has expired. Are the clocks of both hosts correct?"
         }
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
             "the server does not trust our certificate. Was it issued by another mesh or cluster?"
@@ -48,9 +48,9 @@ fn refusal(alert: AlertDescription) -> &'static str {
         | AlertDescription::AccessDenied
         | AlertDescription::UnsupportedCertificate => "the server does not accept our certificate",
         AlertDescription::ProtocolVersion | AlertDescription::HandshakeFailure => {
-            "client and server have no version of TLS or cipher in common"
+            "client and server have no TLS version or cipher suite in common"
         }
-        _ => "the server ended the TLS handshake",
+        _ => "the server aborted the TLS handshake",
     }
 }
 
@@ -59,11 +59,11 @@ fn certificate(error: &CertificateError) -> String {
     match error {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => UNKNOWN_AUTHORITY.to_owned(),
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            "the server's certificate has expired. Is the clock right, here and there?".to_owned()
+            "the server's certificate has expired. Are the clocks of both hosts correct?".to_owned()
         }
         CertificateError::Revoked => "the server's certificate was revoked".to_owned(),
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            "the server's certificate is not valid yet. Is the clock right, here and there?".to_owned()
+            "the server's certificate is not valid yet. Are the clocks of both hosts correct?".to_owned()
         }
         CertificateError::Other(reason) if reason.to_string().contains("CaUsedAsEndEntity") => {
             UNKNOWN_AUTHORITY.to_owned()

@@ -27,13 +27,13 @@ pub enum PeerError {
     #[error("malformed certificate")]
     Malformed,
     /// The certificate must have exactly one URI, the SPIFFE ID.
-    #[error("the certificate has {0} URI names, but needs exactly one, a SPIFFE ID")]
+    #[error("the certificate has {0} URI SANs, but needs exactly one, a SPIFFE ID")]
     UriNames(usize),
     /// The URI is not a SPIFFE ID.
     #[error(transparent)]
     Identity(#[from] IdentityError),
     /// The certificate is that of an authority, not of a workload.
-    #[error("the certificate is an authority's")]
+    #[error("the certificate is a CA certificate")]
     Authority,
     /// The key usage does not allow handshakes, or allows signing certificates.
     #[error("the certificate's key usage must allow digital signatures, and must not allow signing certificates")]

@@ -72,7 +72,7 @@ impl Revocations {
         if !was_refused.swap(true, Relaxed)
             && let Ok(id) = peer::peer_id(chain)
         {
-            tracing::warn!(peer = %id, "refused a connection: the peer's certificate is revoked");
+            tracing::warn!(peer = %id, "rejected a connection: the peer's certificate is revoked");
         }
         true
     }

@@ -62,7 +62,7 @@ pub fn check_certificate(chain: &[u8], key: &[u8]) -> Result<(), CredentialsErro
 /// # Errors
 /// There is none, or one cannot be used.
 pub fn authorities(text: &[u8]) -> Result<RootCertStore, CredentialsError> {
-    root_store(pem::certificates(text, "the authorities")?, "the authorities")
+    root_store(pem::certificates(text, "the CA certificates")?, "the CA certificates")
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ pub(crate) async fn lagging(config: &Config) -> Result<ListLaggingResponse, Stat
     let answers =
         join_all(peers.iter().map(|peer| timeout(dial::COMMAND_TIMEOUT, confirm(config, peer, &digest)))).await;
     let lagging = peers.iter().zip(answers).filter_map(|(peer, answer)| {
-        let reason = answer.unwrap_or_else(|_| Err("it does not answer".to_owned())).err()?;
+        let reason = answer.unwrap_or_else(|_| Err("it does not respond".to_owned())).err()?;
         Some(LaggingPeer { name: peer.name().to_owned(), reason })
     });
     Ok(ListLaggingResponse { lagging: lagging.collect() })

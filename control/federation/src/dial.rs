@@ -33,7 +33,7 @@ pub(crate) async fn peer(config: &Config, peer: &Peer, learned: Vec<String>) -> 
 pub(crate) async fn inviting(servers: Vec<String>, authority: AuthorityHash) -> Result<Channel, String> {
     let connector =
         Connector::tls(tls::pinned_client_config(authority, Namespace::system(), ServiceAccount::server(), tls::H2));
-    let silent = format!("{} does not answer: is a firewall in the way?", servers.join(", "));
+    let silent = format!("{} does not respond: is a firewall blocking it?", servers.join(", "));
     timeout(COMMAND_TIMEOUT, any(servers, &connector)).await.map_err(|_| excerpt(&silent))?
 }
 

@@ -50,7 +50,7 @@ pub(crate) async fn invite(config: &Config, request: InviteRequest) -> Result<St
     let value = [&(now() + ttl.as_secs()).to_be_bytes()[..], &request.encode_to_vec()].concat();
     let record = Put { lease: Some(lease), ..Put::new(key(&secret), value) };
     config.store.put(record).await.map_err(unavailable)?;
-    info!(peer = request.name, "another cluster is invited");
+    info!(peer = request.name, "peer cluster invited");
     Ok(format!("{LINE_PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(invitation.encode_to_vec())))
 }
 

@@ -33,10 +33,10 @@ pub(crate) fn routes(config: &Arc<Config>) -> Routes {
     let admit = move |request: Request<()>| {
         let caller = control::caller(&request)?;
         if caller != SpiffeId::server(caller.trust_domain().clone()) {
-            return Err(Status::permission_denied(format!("{caller} is no server")));
+            return Err(Status::permission_denied(format!("{caller} is not a server")));
         }
         let counted = calls.lock().take(&caller, 1, Instant::now());
-        counted.map(|()| request).map_err(|_| Status::resource_exhausted("too many calls of this cluster"))
+        counted.map(|()| request).map_err(|_| Status::resource_exhausted("too many requests from this cluster"))
     };
     Routes::new(InterceptedService::new(PeeringServer::new(Service(config.clone())), admit.clone()))
         .add_service(InterceptedService::new(ca::proof_service(config.issuer.clone()), admit))

@@ -54,7 +54,7 @@ fn has_work(view: &FederationView) -> bool {
 
 /// Runs one link for each peer, until nothing of any peer is left.
 async fn run_links(config: &Arc<Config>, fence: Comparison) -> Result<(), ClientError> {
-    info!("this member runs the links to other clusters");
+    info!("this member runs the links to peer clusters");
     let (mut configuration, mut links) = (config.configuration.clone(), BTreeMap::new());
     loop {
         let view = configuration.current().await;

@@ -52,11 +52,11 @@ impl Others {
                     )
                     .await;
                     answer.map_or_else(
-                        |_| Err(format!("does not answer within {:?}", self.member_query_timeout)),
+                        |_| Err(format!("does not respond within {:?}", self.member_query_timeout)),
                         |answer| {
                             answer
                                 .map(Response::into_inner)
-                                .map_err(|status| format!("does not answer: {}", call_error(&status)))
+                                .map_err(|status| format!("does not respond: {}", call_error(&status)))
                         },
                     )
                 }

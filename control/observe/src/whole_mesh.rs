@@ -24,7 +24,7 @@ impl Shared {
     /// This member. Without a leader it delivers no changes.
     fn this_member(&self) -> ObservedMember {
         let problem =
-            if self.directory.has_leader() { "" } else { "has no leader: its proxies go on with another member" };
+            if self.directory.has_leader() { "" } else { "has no leader: its proxies fail over to another member" };
         let ServerEntry { name, address } = self.own_server.server.clone();
         ObservedMember { name, address, problem: problem.to_owned(), urls: self.dashboard.urls.clone() }
     }
@@ -84,7 +84,7 @@ impl Shared {
         let extract = self.history.lock().extract(range(&request, now), now, is_wanted);
         // Hours of a large mesh take a while.
         let summed = tokio::task::spawn_blocking(move || extract.sum()).await;
-        let traffic = summed.map_err(|error| Status::internal(format!("adding up the traffic failed: {error}")))?;
+        let traffic = summed.map_err(|error| Status::internal(format!("cannot aggregate the traffic: {error}")))?;
         Ok(TrafficResponse { members, reporting, ..traffic })
     }
 

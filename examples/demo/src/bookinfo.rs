@@ -82,7 +82,7 @@ impl Bookinfo {
         for example in examples::BASE {
             self.apply(example).await?;
         }
-        terminal.done("mesh configured: services, subsets, gateway, strict mTLS, who may call whom", since);
+        terminal.done("mesh configured: services, subsets, gateway, strict mTLS, authorization policies", since);
 
         let since = Instant::now();
         self.start_pods()?;

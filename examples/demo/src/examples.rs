@@ -61,7 +61,7 @@ impl Folder {
     pub(crate) fn write(root: &Path, page: SocketAddr) -> anyhow::Result<Self> {
         for example in BASE.iter().chain(&ROUTES).chain([&SHARED_REVIEWS]) {
             let path = root.join(example.name);
-            let folder = path.parent().context("an example has a folder")?;
+            let folder = path.parent().context("an example has a directory")?;
             let text = example.text.replace(GATEWAY_PORT, &format!("number: {}", page.port()));
             let written = fs::create_dir_all(folder).and_then(|()| fs::write(&path, text));
             written.with_context(|| format!("cannot write {}", path.display()))?;

@@ -163,22 +163,22 @@ fn dashboard_url(bookinfo: &Bookinfo) -> String {
 
 fn print_dashboard(bookinfo: &Bookinfo, terminal: Terminal, has_visitors: bool) {
     terminal.heading(&dashboard_url(bookinfo));
-    terminal.line("  The dashboard: who calls whom, how fast, and what fails.");
+    terminal.line("  The dashboard: the service graph, with request rates, latencies and errors.");
     if has_visitors {
-        terminal.line("  Simulated visitors open the page below some times a second; --no-visitors leaves them out.");
+        terminal.line("  Simulated visitors open the page below a few times a second; --no-visitors turns them off.");
     }
 }
 
 /// Prints the page's address, and commands to try.
 fn print_suggestions(bookinfo: &Bookinfo, terminal: Terminal) {
     let (topology, dir) = (&bookinfo.topology, &bookinfo.dir);
-    let flags = format!("--credentials {} --mesh-endpoint {}", dir.credentials().display(), topology.mesh);
+    let flags = format!("--credentials {} --server {}", dir.credentials().display(), topology.mesh);
     let routes = dir.examples().join("routes");
     terminal.heading(&page_url(bookinfo));
     terminal.line("  Reload the page: the reviews have no stars (v1), black stars (v2) or red stars (v3).");
     terminal.heading("Try");
     for (what, command) in [
-        ("see who calls whom while you reload the page", format!("meshstore mesh graph --watch {flags}")),
+        ("watch the service graph while you reload the page", format!("meshstore mesh graph --watch {flags}")),
         ("route all requests to v1", format!("meshstore mesh apply -f {}/all-v1.yaml {flags}", routes.display())),
         (
             "route 10 % of the reviews to v3",
@@ -189,7 +189,7 @@ fn print_suggestions(bookinfo: &Bookinfo, terminal: Terminal) {
             format!("meshstore mesh apply -f {}/reviews-jason-v2.yaml {flags}", routes.display()),
         ),
         (
-            "let the ratings fail for jason, who is one visitor in three, and find out why in the dashboard",
+            "inject a fault into ratings for jason, who is one visitor in three, and find out why in the dashboard",
             format!("meshstore mesh apply -f {}/ratings-abort.yaml {flags}", routes.display()),
         ),
         (
@@ -224,12 +224,12 @@ impl Folder {
     fn open(given: Option<PathBuf>) -> anyhow::Result<Self> {
         let Some(path) = given else {
             let folder = tempfile::Builder::new().prefix("meshstore-demo-").tempdir();
-            return Ok(Self::Temporary(folder.context("cannot create a temporary folder")?));
+            return Ok(Self::Temporary(folder.context("cannot create a temporary directory")?));
         };
         fs::create_dir_all(&path).with_context(|| format!("cannot create {}", path.display()))?;
         let mut entries = fs::read_dir(&path).with_context(|| format!("cannot read {}", path.display()))?;
         if entries.next().is_some() {
-            bail!("--dir: {} is not empty; give a new or empty folder", path.display());
+            bail!("--dir: {} is not empty; give a new or empty directory", path.display());
         }
         Ok(Self::Given(path.canonicalize().with_context(|| format!("cannot read {}", path.display()))?))
     }

@@ -64,7 +64,7 @@ impl Processes {
         let log = process.log_tail();
         status.map_or_else(
             |error| error,
-            |status| anyhow!("{} stopped unexpectedly ({status}). The end of its log:\n{log}", process.name()),
+            |status| anyhow!("{} exited unexpectedly ({status}). The end of its log:\n{log}", process.name()),
         )
     }
 

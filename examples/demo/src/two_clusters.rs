@@ -81,8 +81,7 @@ async fn reaches_peer(cluster: &Bookinfo) -> anyhow::Result<bool> {
 
 fn print_suggestions(clusters: [(&str, &Bookinfo); 2], terminal: Terminal) {
     for (name, cluster) in clusters {
-        let flags =
-            format!("--credentials {} --mesh-endpoint {}", cluster.dir.credentials().display(), cluster.topology.mesh);
+        let flags = format!("--credentials {} --server {}", cluster.dir.credentials().display(), cluster.topology.mesh);
         terminal.heading(&format!("Cluster {name}"));
         terminal.line(&format!("  page       {}", page_url(cluster)));
         terminal.line(&format!("  dashboard  {}", dashboard_url(cluster)));

@@ -86,7 +86,7 @@ impl Rules {
                 _ => {}
             }
         }
-        Err(io::Error::other("nft has ended"))
+        Err(io::Error::other("nft has exited"))
     }
 }
 

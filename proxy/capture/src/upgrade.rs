@@ -69,7 +69,7 @@ impl Upgrades {
         if !self.has_predecessor {
             systemd::notify(NotifyState::Ready);
         } else if let Err(error) = send(io::stdin(), READY, &[]) {
-            tracing::warn!(%error, "the predecessor has gone");
+            tracing::warn!(%error, "the old process has exited");
         }
         while self.requests.recv().await.is_some() {
             match start_successor(&self.binary, &self.handover).await {
@@ -78,7 +78,9 @@ impl Upgrades {
                     systemd::notify(NotifyState::MainPid(pid));
                     return self.handover.replaced.cancel();
                 }
-                Err(error) => tracing::error!(error = format!("{error:#}"), "upgrade failed, this process goes on"),
+                Err(error) => {
+                    tracing::error!(error = format!("{error:#}"), "upgrade failed, this process keeps serving")
+                }
             }
         }
     }
@@ -88,7 +90,7 @@ fn inherit() -> anyhow::Result<NamedFiles> {
     let mut all = NamedFiles::new();
     loop {
         match receive(io::stdin()).context("cannot take the sockets of the running proxy")? {
-            (name, _) if name.is_empty() => bail!("the running proxy has ended during the upgrade"),
+            (name, _) if name.is_empty() => bail!("the running proxy exited during the upgrade"),
             (name, _) if name == END => return Ok(all),
             (name, files) => all.entry(name).or_default().extend(files),
         }
@@ -117,10 +119,10 @@ async fn start_successor(binary: &Path, handover: &Handover) -> anyhow::Result<u
         .spawn();
     let mut successor = Unproven(Some(started.with_context(|| format!("cannot run {}", binary.display()))?));
     let answer = timeout(READY_DEADLINE, tokio::task::spawn_blocking(move || hand_over(&socket, &files))).await;
-    if !answer.context("the new process does not serve in time")??.is_ok_and(|answer| answer == READY) {
-        bail!("the new process has ended: its own messages say why");
+    if !answer.context("the new process did not become ready in time")??.is_ok_and(|answer| answer == READY) {
+        bail!("the new process has exited: see its log");
     }
-    successor.0.take().and_then(|process| process.id()).context("the new process has ended")
+    successor.0.take().and_then(|process| process.id()).context("the new process has exited")
 }
 
 /// Sends the files, and waits for the answer.

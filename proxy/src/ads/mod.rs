@@ -98,7 +98,7 @@ impl Client {
         for resource in saved.into_iter().filter(|resource| !resource.is_roots()) {
             let name = resource.name.clone();
             if let Err(error) = self.accept(resource) {
-                tracing::warn!(resource = name, %error, "saved resource refused");
+                tracing::warn!(resource = name, %error, "saved resource rejected");
             }
         }
         self.apply();
@@ -113,7 +113,7 @@ impl Client {
             match end {
                 Ok(()) => break,
                 Err(_) if link.has_expired() => {}
-                Err(error) => tracing::warn!(%error, "configuration stream ended, serving the last configuration"),
+                Err(error) => tracing::warn!(%error, "xDS stream ended, serving the last configuration"),
             }
             link.lost.cancel();
         }

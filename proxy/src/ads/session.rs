@@ -61,7 +61,7 @@ pub(super) async fn run(client: &mut Client, link: &Link, stop: &CancellationTok
     let Some(opened) = client.apply_while(opened, stop).await else { return Ok(()) };
     let mut responses = opened?.into_inner();
     client.shared.telemetry.gauges.xds_connected.set(true);
-    tracing::info!("configuration stream open");
+    tracing::info!("xDS stream open");
     let shared = client.shared.clone();
     loop {
         let next = async {
@@ -150,7 +150,7 @@ impl Session {
         let error_detail = (!refused.is_empty()).then(|| {
             let mut message = refused.join("; ");
             message.truncate(message.floor_char_boundary(REASON_BYTES_MAX));
-            tracing::warn!(type_url, error = message, "resources refused");
+            tracing::warn!(type_url, error = message, "xDS resources rejected (NACK)");
             WireStatus { code: INVALID_ARGUMENT, message, ..WireStatus::default() }
         });
         self.send(DeltaDiscoveryRequest {

@@ -52,7 +52,7 @@ pub(crate) enum BodyError {
     Io(#[from] io::Error),
     #[error(transparent)]
     Malformed(#[from] Malformed),
-    #[error("the client sent no more of the body")]
+    #[error("timed out waiting for the request body")]
     Stalled,
     #[error("the route's timeout has expired")]
     Timeout,
@@ -83,7 +83,7 @@ impl BodyFault {
     pub(crate) fn text(self) -> &'static str {
         match self {
             Self::Malformed => "bad request: a chunk of the body is malformed",
-            Self::Stalled => "the client sent no more of the body",
+            Self::Stalled => "timed out waiting for the request body",
         }
     }
 }

@@ -59,7 +59,7 @@ pub(crate) async fn serve_dns(
 ) {
     let server = DnsServer { shared, network, namespace, domain, servers: resolver.servers() };
     if let Err(error) = server.run().await {
-        tracing::error!(%error, "the program's DNS server has ended");
+        tracing::error!(%error, "the DNS proxy has stopped");
     }
 }
 
@@ -175,8 +175,8 @@ impl DnsServer {
                 async { if by_tcp { ask_tcp(*server, question).await } else { ask_udp(*server, question).await } };
             match timeout(SERVER_TIMEOUT, asked).await {
                 Ok(Ok(answer)) => return answer,
-                Ok(Err(error)) => tracing::debug!(%server, %error, "a DNS server cannot be asked"),
-                Err(_) => tracing::debug!(%server, "a DNS server does not answer"),
+                Ok(Err(error)) => tracing::debug!(%server, %error, "cannot query a DNS server"),
+                Err(_) => tracing::debug!(%server, "a DNS server does not respond"),
             }
         }
         failure(question)

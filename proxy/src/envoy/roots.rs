@@ -36,7 +36,7 @@ pub(super) async fn follow(node: Node, trust: Trust, mut links: Links) {
         if let (Err(status), false) = (ended, link.has_expired()) {
             tracing::warn!(
                 error = net::call_error(&status),
-                "the stream of the mesh's roots ended, Envoy keeps the last"
+                "the trust bundle stream ended, Envoy keeps the last bundle"
             );
         }
         link.lost.cancel();
@@ -74,6 +74,6 @@ fn accept(trust: &Trust, response: DeltaDiscoveryResponse) -> Result<(), String>
 }
 
 fn refusal(message: String) -> rpc::Status {
-    tracing::warn!(error = message, "roots refused");
+    tracing::warn!(error = message, "trust bundle rejected (NACK)");
     rpc::Status { code: tonic::Code::InvalidArgument.into(), message, ..rpc::Status::default() }
 }

@@ -25,7 +25,7 @@ pub(super) fn send_copies(connection: &HttpConnection, forward: &Forward, reques
     for mirror in forward.mirrors.iter().filter(|mirror| mirror.share.draw()) {
         let Some(cluster) = shared.snapshot.load().clusters.get(&mirror.cluster).cloned() else { continue };
         let Ok(permit) = shared.mirrors.copies.clone().try_acquire_owned() else {
-            return tracing::debug!(cluster = %mirror.cluster, "request not mirrored: too many copies are on their way");
+            return tracing::debug!(cluster = %mirror.cluster, "request not mirrored: too many mirrored requests are in flight");
         };
         let mut copy = Request::from_parts(head_of(request), RequestBody::Empty);
         if mirror.marks_host {
@@ -45,7 +45,7 @@ async fn send(mut exchange: Exchange, _permit: OwnedSemaphorePermit) {
     match layers::stack().handle(&mut exchange).await {
         // After the whole response, the connection can carry another copy.
         Ok(mut response) => while let Some(Ok(_)) = response.body_mut().frame().await {},
-        Err(failure) => tracing::debug!(?failure, "the mirror did not answer"),
+        Err(failure) => tracing::debug!(?failure, "the mirror did not respond"),
     }
 }
 

@@ -126,7 +126,7 @@ pub enum IdentityError {
     #[error("the join token is malformed")]
     Token,
     /// The authority issued a certificate for another identity.
-    #[error("the certificate authority issued a certificate for {issued}, not for {expected}")]
+    #[error("the CA issued a certificate for {issued}, not for {expected}")]
     OtherIdentity {
         /// The identity in the certificate.
         issued: Box<SpiffeId>,
@@ -134,7 +134,7 @@ pub enum IdentityError {
         expected: Box<SpiffeId>,
     },
     /// The authority's response holds no certificate chain.
-    #[error("the certificate authority's response holds no certificate chain")]
+    #[error("the CA's response holds no certificate chain")]
     Empty,
 }
 
@@ -291,7 +291,7 @@ impl Identity {
 
     /// Replaces the revoked certificate. That takes a new join token.
     async fn join_again(&self, servers: &Servers, gauges: &Gauges) -> Result<(), IdentityError> {
-        tracing::error!("the certificate of this proxy was revoked, so that it needs a new join token");
+        tracing::error!("the certificate of this proxy was revoked, so it needs a new join token");
         // The servers refuse a connection on which it is shown.
         self.credentials.forget_svid();
         self.dir.remove(IDENTITY_FILE)?;

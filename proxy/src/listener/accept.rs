@@ -65,7 +65,7 @@ impl Accept {
         while let Some(accepted) = this.closed.run_until_cancelled(accept(&listener)).await {
             let Some((stream, address)) = accepted else { continue };
             let Some((place, lost)) = this.shared.connections.enter(address.ip()) else {
-                tracing::debug!(peer = %address, "connection refused: all others serve requests");
+                tracing::debug!(peer = %address, "connection refused: the connection limit is reached and none is idle");
                 continue;
             };
             let accept = this.clone();
@@ -76,7 +76,7 @@ impl Accept {
                     served = served.as_mut() => if let Err(error) = served {
                         tracing::debug!(peer = %address, %error, "connection rejected");
                     },
-                    _ = lost => tracing::debug!(peer = %address, "connection closed in favour of a new one"),
+                    _ = lost => tracing::debug!(peer = %address, "connection evicted for a new one"),
                 }
             });
         }

@@ -15,7 +15,7 @@ pub(super) async fn read_client(stream: &mut TcpStream) -> io::Result<Option<Soc
     let parse = |start: &[u8]| match ProxyHeader::parse(start, ParseConfig::default()) {
         Ok((header, length)) => Poll::Ready(Ok((header.proxied_address().map(|proxied| proxied.source), length))),
         Err(Error::BufferTooShort) => Poll::Pending,
-        Err(_) => Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, "no header of the PROXY protocol"))),
+        Err(_) => Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, "no PROXY protocol header"))),
     };
     let (client, length) = peek_until(stream, parse).await??;
     stream.read_exact(&mut vec![0; length]).await?;

@@ -112,7 +112,7 @@ impl ClientCertVerifier for Clients {
         }
         match self.authorities.content() {
             Some(SecretContent::Authorities(verifier)) => verifier.verify_client_cert(end_entity, intermediates, now),
-            _ => Err(Error::General("the authorities of clients are not known yet".to_owned())),
+            _ => Err(Error::General("the client CA certificates are not loaded yet".to_owned())),
         }
     }
 

@@ -58,7 +58,7 @@ pub(super) enum LookupFailure {
     Name(#[from] ProtoError),
     #[error("{}", dns_error(.0))]
     Dns(#[from] NetError),
-    #[error("no answer within {} s", LOOKUP_TIMEOUT.as_secs())]
+    #[error("no response within {} s", LOOKUP_TIMEOUT.as_secs())]
     Timeout,
 }
 
@@ -169,7 +169,7 @@ fn both(first: Lookup, second: Lookup) -> Lookup {
 /// The absolute names to look up, in order.
 fn dns_error(error: &NetError) -> String {
     match error {
-        NetError::NoConnections => "no DNS server answers".to_owned(),
+        NetError::NoConnections => "no DNS server responds".to_owned(),
         other => other.to_string(),
     }
 }

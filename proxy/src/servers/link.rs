@@ -108,7 +108,7 @@ async fn use_connection(servers: &Servers, publish: &watch::Sender<Option<Link>>
     if link.has_expired() {
         return tracing::info!("connecting to the mesh again with the new certificate");
     }
-    tracing::warn!(server = %connection.server, reason = net::call_error(&reason), "lost the mesh server, going on with another");
+    tracing::warn!(server = %connection.server, reason = net::call_error(&reason), "lost the mesh server, failing over to another");
     servers.mark_failed(connection.server);
 }
 

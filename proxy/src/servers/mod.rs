@@ -44,7 +44,7 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// No server can be reached. The text has the reason for each address.
 #[derive(Debug, thiserror::Error)]
-#[error("no mesh server answers: {}", .0.join("; "))]
+#[error("no mesh server responds: {}", .0.join("; "))]
 pub struct ServersUnreachable(Vec<String>);
 
 /// The known servers. Clones share them.
@@ -123,7 +123,7 @@ impl Servers {
             match timeout(STEP_TIMEOUT, self.open(address)).await {
                 Ok(Ok(channel)) => return Ok(Connection { channel, server, address, expires }),
                 Ok(Err(error)) => failure = net::connect_error(&error),
-                Err(_) => failure = format!("{address} does not answer"),
+                Err(_) => failure = format!("{address} does not respond"),
             }
         }
         Err(failure)
@@ -147,7 +147,7 @@ impl Servers {
         let mut answers: FuturesUnordered<_> = self.in_order().into_iter().map(ask).collect();
         while let Some(answer) = answers.next().await {
             if let Err(error) = answer {
-                tracing::debug!(error, "a member does not confirm that its proxies know of the change");
+                tracing::debug!(error, "a member did not confirm that its proxies acknowledged the change");
             }
         }
     }

@@ -36,7 +36,7 @@ impl Telemetry {
     async fn send_to(self: &Arc<Self>, link: &Link, node: &str) {
         loop {
             if let Err(status) = self.exchange(link, node).await {
-                tracing::debug!(error = net::call_error(&status), "sending requests to the server ended");
+                tracing::debug!(error = net::call_error(&status), "the access log stream to the server ended");
             }
             tokio::time::sleep(PAUSE).await;
         }

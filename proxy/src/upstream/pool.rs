@@ -52,7 +52,7 @@ struct FailedAttempt {
 
 #[derive(Default)]
 struct State {
-    #[expect(clippy::vec_box, reason = "a lease takes the box as it is")]
+    #[expect(clippy::vec_box, reason = "a pooled connection takes the box as it is")]
     idle: Vec<Box<H1>>,
     h2: Vec<Arc<H2>>,
 }

@@ -25,7 +25,7 @@ pub(super) async fn open(
     let mut response = httparse::Response::new(&mut headers);
     match response.parse(&head).ok().filter(httparse::Status::is_complete).and(response.code) {
         Some(200..300) => Ok(()),
-        Some(status) => Err(ConnectFailure::Tunnel(format!("it answers with status {status}"))),
+        Some(status) => Err(ConnectFailure::Tunnel(format!("it responds with status {status}"))),
         None => Err(ConnectFailure::Tunnel("its response is malformed".to_owned())),
     }
 }

@@ -89,7 +89,7 @@ impl Identities {
     fn own(&self) -> Result<Svid, Status> {
         let svid = self.own.svid().ok_or_else(|| Status::unavailable("the proxy has no certificate yet"))?;
         if svid.validity().not_after <= SystemTime::now() {
-            return Err(Status::unavailable("the proxy's certificate has expired, and no mesh server answers"));
+            return Err(Status::unavailable("the proxy's certificate has expired, and no mesh server responds"));
         }
         Ok(svid)
     }
@@ -98,7 +98,7 @@ impl Identities {
         if self.log.lock().take(&caller.uid, 1, Instant::now()).is_ok() {
             tracing::warn!(
                 %caller,
-                "refused an identity to a program: to give it one, apply a RegistrationEntry with some of its selectors and \
+                "denied an identity to a program: to give it one, apply a RegistrationEntry with some of its selectors and \
                  'proxies: [{}]'",
                 self.own.id().as_ref().map(account).unwrap_or_default()
             );

@@ -59,7 +59,7 @@ impl Held {
         let state = self.state.lock().clone();
         match state {
             State::Ready(svid) if has_expired(&svid) => {
-                State::Failed(Status::unavailable("the certificate has expired, and no mesh server answers"))
+                State::Failed(Status::unavailable("the certificate has expired, and no mesh server responds"))
             }
             state => state,
         }

@@ -71,7 +71,7 @@ impl Programs {
         let socket = Socket::bind(path, &config.handover)
             .map_err(|source| ProxyError::WorkloadApi { path: path.clone(), source })?;
         let entries = Entries::load(dir.clone()).map_err(cannot("read the state directory"))?;
-        tracing::info!(socket = %path.display(), "the workload API is open");
+        tracing::info!(socket = %path.display(), "the Workload API is listening");
         let issued = Arc::new(Issued::new(servers.clone(), config.supervisor.clone()));
         let stop = tasks.stop_token();
         let identities = Arc::new(Identities::new(own.clone(), entries.known(), issued, stop.clone()));
@@ -104,7 +104,7 @@ async fn serve(socket: Socket, service: WorkloadApi, connections_max: usize, sto
     tokio::select! {
         ended = server.serve_with_incoming_shutdown(connections, stop.cancelled()) => {
             if let Err(error) = ended {
-                tracing::error!(%error, "the workload API has ended");
+                tracing::error!(%error, "the Workload API has stopped");
             }
         }
         () = async { stop.cancelled().await; sleep(GRACE).await } => {}

@@ -76,7 +76,7 @@ impl SpiffeWorkloadApi for WorkloadApi {
         let caller = caller(&request)?;
         let JwtsvidRequest { audience, spiffe_id } = request.into_inner();
         if audience.is_empty() {
-            return Err(Status::invalid_argument("a token needs an audience"));
+            return Err(Status::invalid_argument("a JWT-SVID needs an audience"));
         }
         let current = self.identities.follow(caller.clone()).next().await?;
         let asked = current.svids.iter().map(Svid::id).filter(|id| spiffe_id.is_empty() || id.to_string() == spiffe_id);

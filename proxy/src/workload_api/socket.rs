@@ -58,7 +58,7 @@ impl Socket {
         }
         if let Ok(found) = fs::symlink_metadata(path) {
             if !found.file_type().is_socket() {
-                return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the file exists and is no socket"));
+                return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the file exists and is not a socket"));
             }
             if BlockingStream::connect(path).is_ok() {
                 return Err(io::Error::new(io::ErrorKind::AddrInUse, "another program serves on it"));
@@ -82,7 +82,7 @@ impl Socket {
                         }
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "cannot accept a connection of the workload API");
+                        tracing::warn!(%error, "cannot accept a Workload API connection");
                         sleep(ACCEPT_BACK_OFF).await;
                     }
                 }
@@ -112,7 +112,8 @@ impl Connection {
     /// `None` if the caller is unknown, or has too many connections.
     fn open(stream: UnixStream, open: &OpenByUser, per_user: usize) -> Option<Self> {
         let caller = Caller::of(&stream);
-        let caller = caller.inspect_err(|error| tracing::warn!(%error, "cannot find out who connected")).ok()?;
+        let caller =
+            caller.inspect_err(|error| tracing::warn!(%error, "cannot read the caller's peer credentials")).ok()?;
         {
             let mut users = open.lock();
             let count = users.entry(caller.uid).or_default();

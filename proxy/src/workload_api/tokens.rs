@@ -66,7 +66,7 @@ impl Tokens {
                     REFRESH
                 }
                 Err(error) => {
-                    tracing::debug!(error = net::call_error(&error), "cannot read the keys of tokens");
+                    tracing::debug!(error = net::call_error(&error), "cannot read the JWT bundle");
                     RETRY
                 }
             };
@@ -115,14 +115,14 @@ impl Tokens {
         domain: &TrustDomain,
     ) -> Result<(SpiffeId, Value), Status> {
         let keys = self.keys.borrow();
-        let keys = keys.as_ref().ok_or_else(|| Status::unavailable("the keys of tokens are not known yet"))?;
-        let refused = |reason: &str| Status::invalid_argument(format!("the token is not valid: {reason}"));
+        let keys = keys.as_ref().ok_or_else(|| Status::unavailable("the JWT bundle is not available yet"))?;
+        let refused = |reason: &str| Status::invalid_argument(format!("the JWT-SVID is not valid: {reason}"));
         let id = decode_header(token).map_err(|error| refused(&error.to_string()))?.kid;
         let key = id.and_then(|id| keys.find(&id)).ok_or_else(|| refused("no key of the trust domain signed it"))?;
         let claims = decode_by(key, token, audience).map_err(|error| refused(&error.to_string()))?;
         let identity = claims["sub"].as_str().and_then(|id| SpiffeId::parse(id).ok());
         let identity = identity.filter(|id| id.trust_domain() == domain);
-        Ok((identity.ok_or_else(|| refused("sub is no identity of the trust domain"))?, claims))
+        Ok((identity.ok_or_else(|| refused("sub is not an identity of the trust domain"))?, claims))
     }
 }
 

@@ -48,7 +48,7 @@ async fn a_rollout_that_burns_the_budget_is_set_back() {
     let burned = eventually("the rollback", || async {
         get(details, "ratings:9080", "/ratings/0").await?;
         let objective = objective(&mesh).await?;
-        objective["rollout"].as_str()?.contains("was set back").then_some(objective)
+        objective["rollout"].as_str()?.contains("was rolled back").then_some(objective)
     })
     .await;
     assert_eq!(burned["state"], "fast burn", "{burned}");
@@ -56,7 +56,7 @@ async fn a_rollout_that_burns_the_budget_is_set_back() {
 
     mesh.restart_server().await;
     let after = eventually("the objective after a restart", || objective(&mesh)).await;
-    assert!(after["rollout"].as_str().unwrap().contains("was set back"), "{after}");
+    assert!(after["rollout"].as_str().unwrap().contains("was rolled back"), "{after}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

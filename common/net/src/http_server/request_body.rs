@@ -216,9 +216,7 @@ impl Bounds {
         if let Some(less) = self.held.checked_sub(bytes) {
             self.connection.give_back(less);
         } else if !self.connection.take(bytes - self.held) {
-            return Err(Status::resource_exhausted(
-                "the server holds too many requests that have not arrived completely, try again",
-            ));
+            return Err(Status::resource_exhausted("the server is buffering too many incomplete requests, try again"));
         }
         self.held = bytes;
         Ok(())
@@ -332,7 +330,7 @@ mod tests {
         let mut unfinished: Vec<_> = (0..5).map(|_| request(BodyKind::One, &many)).collect();
         assert!(unfinished.iter_mut().all(|body| receive(body, &[0; 100]).is_ok()));
         let refused = receive(&mut unfinished[0], &[0]).expect_err("more than half");
-        assert!(refused.contains("too many requests"), "{refused}");
+        assert!(refused.contains("too many incomplete requests"), "{refused}");
         let mut small = request(BodyKind::One, &other);
         receive(&mut small, &[0; 100]).expect("others have room");
         drop((unfinished, small));

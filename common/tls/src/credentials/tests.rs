@@ -47,7 +47,7 @@ fn what_is_wrong_is_said_and_secrets_are_not() {
         (cert.clone(), files.write("cert-as-key", &issued.chain, 0o600), ca.clone(), "holds no PRIVATE KEY"),
         (files.write("empty", "", 0o644), key.clone(), ca.clone(), "holds no CERTIFICATE"),
         (files.write("cut", &issued.chain[..100], 0o644), key.clone(), ca.clone(), "not well-formed PEM"),
-        (ca.clone(), key.clone(), ca.clone(), "the certificate is an authority's"),
+        (ca.clone(), key.clone(), ca.clone(), "the certificate is a CA certificate"),
         (cert.clone(), key.clone(), cert.clone(), "unusable root certificate"),
         (cert, key, files.write("foreign", &Authority::new("foreign").pem(), 0o644), "but foreign is expected"),
     ];

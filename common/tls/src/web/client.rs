@@ -68,7 +68,7 @@ pub fn client_config_for(
     let verifier: Arc<dyn ServerCertVerifier> = match trust {
         Trust::File(ca) => Arc::new(trusted(pem::certificate_file(ca)?, &[], &ca.display().to_string())?),
         Trust::Pem { authorities, revocations } => {
-            let origin = "the authorities";
+            let origin = "the CA certificates";
             Arc::new(trusted(pem::certificates(authorities, origin)?, revocations, origin)?)
         }
         Trust::System => system()?,

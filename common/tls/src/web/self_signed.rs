@@ -51,7 +51,7 @@ pub fn self_signed(folder: &Path, hosts: &[String], validity: Duration) -> Resul
 
     let written = write(folder, &files, &certificate.pem(), &Zeroizing::new(key.serialize_pem()));
     written.map_err(|source| CredentialsError::Write { path: folder.to_owned(), source })?;
-    info!(cert = %files.cert.display(), ?hosts, "made a self-signed certificate for TLS");
+    info!(cert = %files.cert.display(), ?hosts, "generated a self-signed TLS certificate");
     Ok(ServerFiles::new(files.cert, files.key))
 }
 

@@ -220,7 +220,7 @@ impl Clients {
 
     fn current(&self) -> Result<Arc<dyn ClientCertVerifier>, Error> {
         let clients = self.loaded.current.load().clients.clone();
-        clients.ok_or_else(|| Error::General("no client authority is loaded".to_owned()))
+        clients.ok_or_else(|| Error::General("no client CA is loaded".to_owned()))
     }
 }
 

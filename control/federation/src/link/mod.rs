@@ -43,7 +43,7 @@ const AUDIT_INTERVAL: Duration = Duration::from_mins(10);
 enum LinkError {
     #[error(transparent)]
     Store(#[from] ClientError),
-    #[error("the peer was changed, or another member has taken over")]
+    #[error("the peer was changed, or another member took over")]
     Replaced,
     #[error("{}: {}", .0.resource, .0.message)]
     Refused(Box<Problem>),
@@ -70,7 +70,7 @@ pub(crate) async fn run(config: Arc<Config>, peer: Peer, has_lock: Comparison) {
     loop {
         let started = Instant::now();
         let Err(error) = Box::pin(run_once(&config, &peer, &has_lock, &budget)).await;
-        warn!(peer = peer.name(), %error, "cannot store what another cluster has sent");
+        warn!(peer = peer.name(), %error, "cannot store a peer cluster's update");
         backoff.reset_if_stable(started.elapsed());
         backoff.sleep().await;
     }
@@ -149,7 +149,10 @@ impl Link<'_> {
         let take =
             || self.budget.lock().take(&(), bytes.min(self.config.limits.peer_written_bytes_max), Instant::now());
         while let Err(wait) = take() {
-            warn!(peer = self.peer.name(), "updates of another cluster wait for the limit peer-written-bytes-max");
+            warn!(
+                peer = self.peer.name(),
+                "updates from a peer cluster are throttled by the limit peer-written-bytes-max"
+            );
             sleep(wait.max(BUDGET_WAIT_MIN)).await;
         }
     }
@@ -163,7 +166,11 @@ impl Link<'_> {
             match self.audit(&known).await {
                 Ok(ledger) => {
                     if ledger.problem != known.problem {
-                        error!(peer = self.peer.name(), problem = ledger.problem, "a peer's ledger is not what it was");
+                        error!(
+                            peer = self.peer.name(),
+                            problem = ledger.problem,
+                            "a peer's ledger failed its consistency proof"
+                        );
                     }
                     change(&self.record, |record| record.ledger = ledger);
                 }

@@ -54,7 +54,7 @@ pub(super) async fn follow(link: &Link<'_>) -> Result<Infallible, LinkError> {
     loop {
         let reason = receiver.receive().await?;
         if link.record.borrow().connected {
-            warn!(peer = link.peer.name(), reason, "lost the link to another cluster, keeping what it has sent");
+            warn!(peer = link.peer.name(), reason, "lost the link to a peer cluster, keeping its last state");
             backoff.reset();
             failures = 0;
         }
@@ -120,7 +120,7 @@ impl Receiver<'_> {
             record.heard_at = Some(now());
             false
         });
-        let problem = self.refused.first_key_value().map(|(part, reason)| format!("refused its {part}: {reason}"));
+        let problem = self.refused.first_key_value().map(|(part, reason)| format!("rejected its {part}: {reason}"));
         change(&link.record, |record| (record.connected, record.problem) = (true, problem.unwrap_or_default()));
         Ok(())
     }

@@ -89,7 +89,7 @@ pub(super) async fn sign_in(
     let Json(SignIn { token }) = body?;
     let accepted = shared.sessions.lock().accept(&token);
     let session = accepted.ok_or_else(|| {
-        let text = "this link was used before, or is too old: 'meshstore dashboard' prints a new one";
+        let text = "this link was already used or has expired: 'meshstore dashboard' prints a new one";
         ApiError::new(StatusCode::UNAUTHORIZED, text)
     })?;
     let cookie = cookie(&cookie_name(&headers, &uri), &session, SESSION_TTL.as_secs(), secure);

@@ -256,14 +256,14 @@ impl Catalog {
         if is_empty && version.is_none() && requests(received) + received.connections > 0 {
             let mut known = self.workloads(service);
             let problem = known.find_map(|(name, workload)| Some(format!("{name}: {}", workload.problem.as_ref()?)));
-            let reason = problem.unwrap_or_else(|| "it is still called, but no workload of it is left".to_owned());
+            let reason = problem.unwrap_or_else(|| "it still receives requests, but has no endpoints".to_owned());
             return Verdict::new(Health::Down, reason);
         }
         let of_version = |workload: &KnownWorkload| version.is_none_or(|version| workload.version == version);
         let all: Vec<_> = self.workloads(service).filter(|(_, workload)| of_version(workload)).collect();
         let gone: Vec<_> = all.iter().filter_map(|(name, workload)| Some((name, workload.gone?))).collect();
         let Some((name, seconds)) = gone.first() else { return judged };
-        let reason = format!("the proxy of {name} has been gone for {seconds} s");
+        let reason = format!("the proxy of {name} has been disconnected for {seconds} s");
         let health = if gone.len() == all.len() { Health::Down } else { Health::Degraded };
         judged.or_worse(Verdict::new(health, reason))
     }

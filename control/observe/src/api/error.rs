@@ -60,9 +60,9 @@ impl From<JsonRejection> for ApiError {
 }
 
 pub(super) async fn not_found() -> ApiError {
-    ApiError::new(StatusCode::NOT_FOUND, "there is nothing at this path")
+    ApiError::new(StatusCode::NOT_FOUND, "no such path")
 }
 
 pub(super) async fn only_get() -> ApiError {
-    ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "this path does not take this method")
+    ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "method not allowed")
 }

@@ -64,7 +64,7 @@ impl Verdict {
         let failed = if unanswered { "get no response" } else { "fail" };
         let checks = [
             (numbers.error_percent, ERRORS, failed),
-            (numbers.client_error_percent, CLIENT_ERRORS, "are refused, with a status from 400 to 499"),
+            (numbers.client_error_percent, CLIENT_ERRORS, "fail with a 4xx status"),
         ];
         let verdicts = checks.map(|(percent, [degraded, failing], what)| {
             let text = || format!("{} of the requests {what}", share(percent));
@@ -105,14 +105,14 @@ mod tests {
                 Verdict::of(&Traffic { succeeded, client_errors, server_errors, unanswered, ..Traffic::default() });
             (health, reason.unwrap_or_default())
         };
-        let refused = "15 % of the requests are refused, with a status from 400 to 499";
+        let refused = "15 % of the requests fail with a 4xx status";
         for (counts, health, reason) in [
             ([0, 0, 0, 0], Health::Idle, ""),
             ([1000, 5, 5, 0], Health::Healthy, ""),
             ([95, 0, 5, 0], Health::Degraded, "5.0 % of the requests fail"),
             ([85, 15, 0, 0], Health::Degraded, refused),
             ([80, 15, 5, 0], Health::Degraded, "5.0 % of the requests fail"),
-            ([70, 30, 0, 0], Health::Failing, "30 % of the requests are refused, with a status from 400 to 499"),
+            ([70, 30, 0, 0], Health::Failing, "30 % of the requests fail with a 4xx status"),
             ([50, 0, 10, 40], Health::Failing, "50 % of the requests get no response"),
         ] {
             assert_eq!(verdict(counts[0], counts[1], counts[2], counts[3]), (health, reason.to_owned()), "{counts:?}");

@@ -37,9 +37,9 @@ impl From<PeerStatus> for PeerDescription {
         let mut problems: Vec<_> =
             [peer.problem, peer.ledger_problem].into_iter().filter(|one| !one.is_empty()).collect();
         let lost = gateways.iter().filter(|gateway| gateway.unreachable);
-        problems.extend(lost.map(|gateway| format!("its gateway {} does not answer", gateway.address)));
+        problems.extend(lost.map(|gateway| format!("its gateway {} is unreachable", gateway.address)));
         if gateways.is_empty() && !imports.is_empty() {
-            problems.push("it exports services, but has no east-west gateway at an address for other hosts".to_owned());
+            problems.push("it exports services, but has no east-west gateway that other hosts can reach".to_owned());
         }
         let state = match (peer.connected, lag_seconds) {
             (true, _) => "connected",

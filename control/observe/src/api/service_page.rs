@@ -205,7 +205,7 @@ fn instances(view: &View, service: &Name, host: &str) -> Vec<Instance> {
         if instances.iter().any(|instance| instance.workload == *name) {
             continue;
         }
-        let gone = |seconds| format!("its proxy has been gone for {seconds} s");
+        let gone = |seconds| format!("its proxy has been disconnected for {seconds} s");
         instances.push(Instance {
             workload: name.clone(),
             version: workload.version.clone(),
@@ -237,7 +237,7 @@ fn endpoint_state(
 ) -> (InstanceState, Option<String>) {
     let gone = catalog.workloads(service).find(|(name, _)| **name == endpoint.workload);
     if let Some(seconds) = gone.and_then(|(_, workload)| workload.gone) {
-        return (InstanceState::Gone, Some(format!("its proxy has been gone for {seconds} s")));
+        return (InstanceState::Gone, Some(format!("its proxy has been disconnected for {seconds} s")));
     }
     let avoided = proxies.proxies.iter().flat_map(|proxy| &proxy.avoided);
     let mut here = avoided.filter(|one| one.service == host && endpoint.addresses.contains(&one.address));

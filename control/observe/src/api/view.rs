@@ -42,7 +42,7 @@ impl Shared {
 }
 
 pub(crate) fn too_many<T>() -> Result<T, Status> {
-    Err(Status::resource_exhausted("there are too many different requests in this second: try again"))
+    Err(Status::resource_exhausted("too many dashboard queries: try again"))
 }
 
 impl View {

@@ -75,14 +75,14 @@ async fn deliver(backend: &Backend, exporter: &dyn Exporter, failures: u32) -> b
     let Some(batch) = backend.queue.take(exporter.batch_bytes()) else { return true };
     let limit = backend.settings.timeout;
     let sent = timeout(limit, exporter.send(batch.signal, batch.body())).await;
-    let sent = sent.unwrap_or_else(|_| Err(ExportError::Failed(format!("no answer within {limit:?}"))));
+    let sent = sent.unwrap_or_else(|_| Err(ExportError::Failed(format!("no response within {limit:?}"))));
     let name = &backend.name;
     match sent {
         Ok(Taken { rejected, reason }) => {
             batch.taken(rejected);
             let reason = if rejected > 0 { backend.secrets.hide(&reason) } else { String::new() };
             if backend.health.set(0, reason) > 0 {
-                info!(backend = %name, "a back end for telemetry answers again");
+                info!(backend = %name, "telemetry backend recovered");
             }
             true
         }
@@ -90,7 +90,7 @@ async fn deliver(backend: &Backend, exporter: &dyn Exporter, failures: u32) -> b
             batch.refused();
             let error = backend.secrets.hide(&error);
             if backend.health.shown().1 != error {
-                warn!(backend = %name, %error, "a back end refuses telemetry, dropping it");
+                warn!(backend = %name, %error, "telemetry backend rejected a batch, dropping it");
             }
             backend.health.set(0, error);
             true
@@ -99,7 +99,7 @@ async fn deliver(backend: &Backend, exporter: &dyn Exporter, failures: u32) -> b
             drop(batch);
             let error = backend.secrets.hide(&error);
             if failures == 0 {
-                warn!(backend = %name, %error, "a back end for telemetry does not answer, will try again");
+                warn!(backend = %name, %error, "telemetry backend is unavailable, will retry");
             }
             backend.health.set(failures + 1, error);
             false

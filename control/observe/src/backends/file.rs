@@ -25,7 +25,7 @@ impl File {
     pub(super) fn new(folder: &Path, path: &Path) -> Result<Self, String> {
         let mut parts = path.components().peekable();
         if parts.peek().is_none() || !parts.all(|part| matches!(part, Component::Normal(_))) {
-            return Err(format!("{} is no path below {}", path.display(), folder.display()));
+            return Err(format!("{} is not a path below {}", path.display(), folder.display()));
         }
         Ok(Self(folder.join(path)))
     }

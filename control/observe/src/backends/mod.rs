@@ -168,7 +168,7 @@ impl Backends {
         let (secrets, health) = (Secrets::of(&settings.target), Health::default());
         let exporter = exporter(&settings.target, &self.settings.folder).map_err(|problem| {
             let problem = secrets.hide(&problem);
-            warn!(backend = name, %problem, "cannot use the settings of a back end for telemetry");
+            warn!(backend = name, %problem, "invalid telemetry backend configuration");
             health.set(0, problem);
         });
         let (name, settings) = (name.to_owned(), settings.clone());
@@ -206,7 +206,7 @@ impl Running {
     async fn leave(self) {
         drop(self.metrics);
         let _late = timeout(LEAVING_MAX, self.backend.queue.empty()).await;
-        info!(backend = %self.backend.name, lost_bytes = self.backend.queue.bytes(), "a back end for telemetry was removed");
+        info!(backend = %self.backend.name, lost_bytes = self.backend.queue.bytes(), "telemetry backend removed");
         drop(self.delivery);
     }
 }

@@ -35,11 +35,11 @@ pub(super) fn url(text: &str) -> Result<Uri, String> {
     let uri: Uri = text.parse().map_err(|_| "the URL is malformed".to_owned())?;
     let authority = uri.authority().ok_or("the URL has no host")?;
     if authority.as_str().contains('@') {
-        Err("credentials belong into a header, not into the URL".to_owned())
+        Err("credentials belong in a header, not in the URL".to_owned())
     } else if matches!(uri.scheme_str(), Some("http" | "https")) {
         Ok(uri)
     } else {
-        Err("the URL begins neither with http:// nor with https://".to_owned())
+        Err("the URL must start with http:// or https://".to_owned())
     }
 }
 
@@ -47,7 +47,7 @@ pub(super) fn url(text: &str) -> Result<Uri, String> {
 pub(super) fn sensitive_headers(headers: &BTreeMap<String, String>) -> Result<HeaderMap, String> {
     let mut all = HeaderMap::new();
     for (name, value) in headers {
-        let key = HeaderName::try_from(name).map_err(|_| format!("{name:?} is no name of a header"))?;
+        let key = HeaderName::try_from(name).map_err(|_| format!("{name:?} is not a valid header name"))?;
         let mut value = HeaderValue::try_from(value)
             .map_err(|_| format!("the value of the header {name} has characters that are not allowed"))?;
         value.set_sensitive(true);

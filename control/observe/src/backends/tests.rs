@@ -146,7 +146,7 @@ async fn a_file_has_a_message_in_each_line() {
         ..otlp(([127, 0, 0, 1], 1).into(), "")
     };
     running.set("file", target("../elsewhere")).await;
-    assert!(running.state().error.contains("is no path below"), "{}", running.state().error);
+    assert!(running.state().error.contains("is not a path below"), "{}", running.state().error);
 
     running.set("file", target("logs/requests.json")).await;
     let request = LoggedRequest { path: "/a".into(), providers: vec!["file".into()], ..LoggedRequest::default() };

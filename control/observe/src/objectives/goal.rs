@@ -73,7 +73,7 @@ pub(super) fn text(settings: &ObjectiveSettings) -> String {
     let percent = (settings.target * 1e6).round() / 1e4;
     let good = match settings.goal {
         Goal::Availability => "succeed".to_owned(),
-        Goal::Latency(limit) => format!("are answered within {limit:?}"),
+        Goal::Latency(limit) => format!("complete within {limit:?}"),
     };
     format!("{percent} % of requests {good} in {}", span_words(settings.window))
 }

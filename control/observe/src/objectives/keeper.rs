@@ -145,7 +145,7 @@ impl Keeper<'_> {
                 kept.sums.close(now.saturating_sub(LATE) / 60, settings.window);
                 kept.from = (now / 60).saturating_sub(RECOUNTED - 1);
             }
-            Err(status) => warn!(error = status.message(), "cannot count the requests of an objective"),
+            Err(status) => warn!(error = status.message(), "cannot count the requests of an SLO"),
         }
     }
 }
@@ -160,9 +160,9 @@ fn note_state((namespace, name): &Id, state: &ObjectiveState, record: &mut Recor
     record.since = now;
     let budget_left = format!("{:.1} %", state.budget_left * 100.0);
     if after.ends_with("burn") {
-        warn!(%namespace, %name, service = %state.service, %before, %after, %budget_left, "an objective has a new state");
+        warn!(%namespace, %name, service = %state.service, %before, %after, %budget_left, "SLO state changed");
     } else if !is_new {
-        info!(%namespace, %name, service = %state.service, %before, %after, %budget_left, "an objective has a new state");
+        info!(%namespace, %name, service = %state.service, %before, %after, %budget_left, "SLO state changed");
     }
     true
 }

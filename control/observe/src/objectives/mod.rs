@@ -90,9 +90,9 @@ fn state_series(state: &ObjectiveState) -> Vec<Series> {
         labels.extend(window.map(|window| ("window", window)));
         Series { name, help, labels, value: Sample::Gauge(value) }
     };
-    let left = "Share of the error budget that is left; below 0 when it is overspent.";
-    let target = "Share of good requests that the objective asks for.";
-    let rate = "How fast the error budget is spent; at 1 it lasts exactly for the objective's window.";
+    let left = "Fraction of the error budget that remains; negative when it is overspent.";
+    let target = "The SLO's target: the required fraction of good requests.";
+    let rate = "Burn rate of the error budget; at 1 the budget lasts exactly for the SLO's window.";
     let rates = state.burn_rates.iter().map(|burn| {
         gauge("meshstore_objective_burn_rate", rate, Some(burn::span_text(burn.window_seconds.into())), burn.rate)
     });

@@ -34,7 +34,7 @@ pub(super) async fn follow(editor: &Editor, objective: &Name, route: &Name, reco
         Ok(Some(current)) => current.version,
         Ok(None) => return false,
         Err(error) => {
-            debug!(%error, "cannot read the VirtualService of an objective, will try again");
+            debug!(%error, "cannot read the VirtualService of an SLO, will try again");
             return false;
         }
     };
@@ -68,7 +68,7 @@ async fn set_back(editor: &Editor, author: Author, route: &Id, current: Version,
         Ok(Some(revision)) => {
             (record.route_revision, record.decided) = (revision, revision);
             let text = format!(
-                "{route} was set back at revision {revision}: its change at revision {changed} burned the error budget"
+                "{route} was rolled back at revision {revision}: its change at revision {changed} burned the error budget"
             );
             warn!(objective = %record.counted, "{text}");
             text
@@ -78,7 +78,7 @@ async fn set_back(editor: &Editor, author: Author, route: &Id, current: Version,
             format!("{route} burns the error budget, but there is no earlier version of it")
         }
         Err(problem) => {
-            let text = format!("{route} burns the error budget, and could not be set back: {problem}");
+            let text = format!("{route} burns the error budget, and could not be rolled back: {problem}");
             if text != record.rollout {
                 error!(objective = %record.counted, "{text}");
             }

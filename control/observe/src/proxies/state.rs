@@ -85,8 +85,8 @@ impl<'a> ProxyNode<'a> {
 pub fn proxy_problems(proxy: &ObservedProxy) -> Vec<String> {
     let types = proxy.state.iter().flat_map(|state| &state.types).filter(|one| one.rejected > 0);
     let refused =
-        types.map(|one| format!("refused {} of revision {}: {}", content(one), one.rejected, one.reject_reason));
-    let gone = (proxy.gone_seconds > 0).then(|| format!("no connection since {} s", proxy.gone_seconds));
+        types.map(|one| format!("rejected {} of revision {}: {}", content(one), one.rejected, one.reject_reason));
+    let gone = (proxy.gone_seconds > 0).then(|| format!("disconnected for {} s", proxy.gone_seconds));
     let stopping = proxy.stopping.then(|| "is stopping".to_owned());
     gone.into_iter().chain(stopping).chain(refused).chain(proxy.problems.iter().cloned()).collect()
 }

@@ -42,7 +42,9 @@ impl TraceService for Spans {
         let names = backends(request.metadata());
         let mut spans = request.into_inner();
         if !self.0.requests.allows(&account, prost::Message::encoded_len(&spans)) {
-            return Err(Status::resource_exhausted(format!("the proxies of {account} send too much: try again later")));
+            return Err(Status::resource_exhausted(format!(
+                "the proxies of {account} send too many spans: try again later"
+            )));
         }
         for resource in &mut spans.resource_spans {
             let attributes = &mut resource.resource.get_or_insert_default().attributes;

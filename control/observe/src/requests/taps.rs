@@ -63,7 +63,7 @@ impl Taps {
         let mut readers = self.readers.lock();
         if readers.open.len() >= self.readers_max {
             let text =
-                format!("{} others tap at this member already: --limit taps-max allows no more", self.readers_max);
+                format!("{} taps are already open on this member: --limit taps-max allows no more", self.readers_max);
             return Err(Status::resource_exhausted(text));
         }
         readers.last_number += 1;

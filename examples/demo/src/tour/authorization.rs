@@ -22,7 +22,7 @@ pub(super) async fn stranger_refused(bookinfo: &Bookinfo) -> anyhow::Result<Row>
     let reason = bookinfo.reason(&["--from", &from, "--to", "ratings", "GET /ratings/0"]).await?;
     Ok(Row {
         step: "ratings called by productpage",
-        expected: "refused by policy; reviews may call it".to_owned(),
+        expected: "denied by policy; reviews may call it".to_owned(),
         measured: format!(
             "productpage: {} {} ({reason}); reviews: {}",
             refused.status.as_u16(),

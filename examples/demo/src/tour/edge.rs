@@ -57,10 +57,10 @@ pub(super) async fn token_required(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
         (ask(API, None).await?, ask(API, Some(&token)).await?, ask(API, Some("e30.e30.")).await?);
     let page = ask("/productpage", None).await?;
     Ok(Row {
-        step: "a user's token for the product API",
-        expected: "403 without a token, 401 with a forged one, 200 with a user's; the page needs none".to_owned(),
+        step: "JWT authentication for the product API",
+        expected: "403 without a JWT, 401 with a forged one, 200 with a valid one; the page needs none".to_owned(),
         measured: format!(
-            "without: {}, forged: {}, a user's: {}, page: {}",
+            "without: {}, forged: {}, valid: {}, page: {}",
             without.as_u16(),
             forged.as_u16(),
             with.as_u16(),
@@ -105,10 +105,10 @@ pub(super) async fn https(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
     let text = serve_https(&made.cert.pem(), &made.signing_key.serialize_pem(), port);
     bookinfo.apply_text("https.yaml", text).await?;
     let visit = async || visit(bookinfo, made.cert.der()).await;
-    eventually("the page by HTTPS", async || Ok(visit().await.is_ok_and(|status| status == StatusCode::OK))).await?;
+    eventually("the page over HTTPS", async || Ok(visit().await.is_ok_and(|status| status == StatusCode::OK))).await?;
     let status = visit().await?;
     Ok(Row {
-        step: "the page by HTTPS",
+        step: "the page over HTTPS",
         expected: format!("the certificate of {HOST}, and the page"),
         measured: format!("the client accepts the certificate; {status}"),
         effect: None,
@@ -171,5 +171,5 @@ async fn visit(bookinfo: &Bookinfo, root: &CertificateDer<'_>) -> anyhow::Result
             ended = connection => { ended?; anyhow::bail!("the gateway closed the connection") }
         }
     };
-    timeout(DEADLINE, answer).await.context("the gateway did not answer in time")?
+    timeout(DEADLINE, answer).await.context("the gateway did not respond in time")?
 }

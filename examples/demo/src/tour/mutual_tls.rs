@@ -114,7 +114,7 @@ pub(super) async fn plain_text_refused(bookinfo: &Bookinfo) -> anyhow::Result<Ro
         let outcome = match client.get(call).await {
             Err(HttpError::Connection(_)) => continue,
             Err(error) => error.to_string(),
-            Ok(response) => format!("answered {}", response.status),
+            Ok(response) => format!("responded {}", response.status),
         };
         answered.push(format!("{}: {outcome}", pod.workload.name()));
     }

@@ -82,9 +82,9 @@ async fn answers(stream: &mut TlsStream<TcpStream>) -> anyhow::Result<bool> {
 fn row(visits: &Visits, ended: Duration) -> Row {
     Row {
         step: "stolen certificate revoked under traffic",
-        expected: "its connection ends, it gets no other, and no visit fails".to_owned(),
+        expected: "its connection is closed, new ones are rejected, and no visit fails".to_owned(),
         measured: format!(
-            "its connection ended {} after the command; {} visits, {} failed",
+            "its connection was closed {} after the command; {} visits, {} failed",
             types::rounded_duration(ended),
             visits.total(),
             visits.failed()

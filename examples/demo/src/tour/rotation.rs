@@ -27,10 +27,10 @@ fn row(visits: &Visits, printed: &str, took: Duration) -> Row {
     let is_removed = printed.contains("is removed");
     let earlier = if is_removed { "removed" } else { "still in use" };
     Row {
-        step: "certificate authority replaced under traffic",
-        expected: "no failed visit; the earlier root is removed".to_owned(),
+        step: "CA rotated under traffic",
+        expected: "no failed visit; the old root is removed".to_owned(),
         measured: format!(
-            "{} visits, {} failed; the earlier root is {earlier} after {}",
+            "{} visits, {} failed; the old root is {earlier} after {}",
             visits.total(),
             visits.failed(),
             types::rounded_duration(took)

@@ -102,7 +102,7 @@ fn prepare(args: &Args) -> anyhow::Result<Vec<OwnedFd>> {
     let (udp, tcp) = (UdpSocket::bind(dns)?, TcpListener::bind(dns)?);
     udp.set_nonblocking(true)?;
     tcp.set_nonblocking(true)?;
-    files.extend([udp.into(), tcp.into(), folder().context("cannot make a folder in memory")?]);
+    files.extend([udp.into(), tcp.into(), folder().context("cannot mount a tmpfs")?]);
     Ok(files)
 }
 

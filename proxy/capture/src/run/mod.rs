@@ -122,7 +122,7 @@ async fn follow(
 fn early(ended: Result<Result<(), ProxyError>, tokio::task::JoinError>) -> anyhow::Error {
     match ended {
         Ok(Err(error)) => error.into(),
-        Ok(Ok(())) => anyhow!("the proxy has ended early"),
+        Ok(Ok(())) => anyhow!("the proxy exited early"),
         Err(error) => anyhow::Error::from(error).context("the proxy has failed"),
     }
 }

@@ -96,8 +96,8 @@ impl Network {
             let _guard = guard;
             pass_on(&other, ready, queue);
         })?;
-        let first = timeout(READY_DEADLINE, first).await.context("the network is not ready in time")?;
-        let (text, files) = first.context("the keeper of the network does not answer")??;
+        let first = timeout(READY_DEADLINE, first).await.context("timed out waiting for the network namespace")?;
+        let (text, files) = first.context("the namespace holder does not respond")??;
         if text != "ready" {
             return Err(if text.is_empty() { refusal(&mut keeper).await } else { anyhow!(text) });
         }
@@ -106,8 +106,8 @@ impl Network {
             let mut errors = io::PipeReader::from(errors.into_owned_fd()?);
             thread::spawn(move || io::copy(&mut errors, &mut io::stderr()));
         }
-        let id = keeper.id().context("the keeper of the network has ended")?;
-        let (capture, folder) = sort(files, requests).context("the keeper of the network has sent too little")?;
+        let id = keeper.id().context("the namespace holder has exited")?;
+        let (capture, folder) = sort(files, requests).context("the namespace holder sent too few sockets")?;
         let identity = processes::network_of(&id.to_string())?;
         Ok(Self { keeper, socket, passing_ended, identity, has_users, capture: Arc::new(capture), folder })
     }
@@ -153,8 +153,8 @@ pub(super) async fn lost(network: Option<&mut Network>) -> anyhow::Error {
     let Some(network) = network else { return std::future::pending().await };
     let reason = tokio::select! {
         biased;
-        _status = network.keeper.wait() => "somebody has killed the keeper of the program's network",
-        () = network.passing_ended.cancelled() => "task program-sockets exited early, or the keeper was killed",
+        _status = network.keeper.wait() => "the process that holds the program's network namespace was killed",
+        () = network.passing_ended.cancelled() => "task program-sockets exited early, or the namespace holder was killed",
     };
     let identity = network.identity.clone();
     drop(tokio::task::spawn_blocking(move || processes::end_all(&identity)));
@@ -173,7 +173,7 @@ fn pass_on(keeper: &OwnedFd, ready: First, mut requests: mpsc::Receiver<SocketRe
         if sockets.is_empty() {
             match send(keeper, "sockets", &[]).and_then(|()| receive(keeper)) {
                 Ok((_, more)) => sockets = more,
-                Err(error) => return tracing::debug!(%error, "the program's network has gone"),
+                Err(error) => return tracing::debug!(%error, "the program's network namespace is gone"),
             }
         }
         let Some(socket) = sockets.pop() else { return };

@@ -27,25 +27,37 @@ impl Telemetry {
         let gauges = &self.gauges;
         for (name, help, value) in [
             ("meshstore_xds_accepted_total", "xDS resources accepted.", gauges.xds_accepted.get()),
-            ("meshstore_xds_rejected_total", "xDS resources refused.", gauges.xds_rejected.get()),
+            ("meshstore_xds_rejected_total", "xDS resources rejected (NACK).", gauges.xds_rejected.get()),
             ("meshstore_certificates_issued_total", "Certificates obtained.", gauges.certificates_issued.get()),
             (
                 "meshstore_certificate_failures_total",
                 "Certificate requests that failed.",
                 gauges.certificate_failures.get(),
             ),
-            ("meshstore_tokens_issued_total", "Tokens obtained for programs.", gauges.tokens_issued.get()),
-            ("meshstore_dns_failures_total", "DNS lookups without an address.", gauges.dns_failures.get()),
+            (
+                "meshstore_tokens_issued_total",
+                "JWT-SVIDs obtained for Workload API clients.",
+                gauges.tokens_issued.get(),
+            ),
+            ("meshstore_dns_failures_total", "DNS lookups that returned no address.", gauges.dns_failures.get()),
             ("meshstore_audited_total", "Requests and connections that AUDIT policies match.", gauges.audited.get()),
             ("meshstore_access_log_dropped_total", "Access log lines dropped.", self.logs.dropped()),
-            ("meshstore_requests_dropped_total", "Logged requests not sent to the server.", self.logged.dropped()),
-            ("meshstore_spans_dropped_total", "Spans not sent to the server.", self.spans.dropped()),
+            (
+                "meshstore_requests_dropped_total",
+                "Access log entries dropped before they reached the control plane.",
+                self.logged.dropped(),
+            ),
+            (
+                "meshstore_spans_dropped_total",
+                "Spans dropped before they reached the control plane.",
+                self.spans.dropped(),
+            ),
         ] {
             page.counter(name, help).is(value);
         }
         page.gauge("meshstore_dns_unresolved", "DNS names that did not resolve at the last lookup.")
             .is(self.dns_failures.count());
-        page.gauge("meshstore_xds_connected", "1 while connected to the server.")
+        page.gauge("meshstore_xds_connected", "1 while connected to the control plane.")
             .is(u8::from(gauges.xds_connected.get()));
         let build = [("component", "proxy"), ("tag", env!("CARGO_PKG_VERSION"))];
         page.gauge("istio_build", "Release of the proxy.").with(&build, 1);

@@ -99,9 +99,12 @@ enum Sample<'a> {
 type Family<C> = (Metric, &'static str, &'static str, fn(&C) -> Sample<'_>);
 const REQUEST_FAMILIES: [Family<RequestCounts>; 4] = [
     (Metric::RequestCount, "istio_requests_total", "Requests.", |counts| Sample::Counter(counts.duration.count())),
-    (Metric::RequestDuration, "istio_request_duration_milliseconds", "Time until the response was sent.", |counts| {
-        Sample::Histogram(&counts.duration)
-    }),
+    (
+        Metric::RequestDuration,
+        "istio_request_duration_milliseconds",
+        "Request duration, until the response was sent.",
+        |counts| Sample::Histogram(&counts.duration),
+    ),
     (Metric::RequestSize, "istio_request_bytes", "Request body sizes.", |counts| Sample::Histogram(&counts.received)),
     (Metric::ResponseSize, "istio_response_bytes", "Response body sizes.", |counts| Sample::Histogram(&counts.sent)),
 ];

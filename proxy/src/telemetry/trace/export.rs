@@ -53,7 +53,7 @@ impl Telemetry {
             match timeout(TIMEOUT, export(channel, target, message.clone())).await {
                 Ok(Ok(())) => return true,
                 Ok(Err(status)) if !is_temporary(&status) => {
-                    tracing::debug!(error = net::call_error(&status), "the server refuses spans");
+                    tracing::debug!(error = net::call_error(&status), "the server rejects spans");
                     return false;
                 }
                 _ => sleep(PAUSE).await,

@@ -132,7 +132,7 @@ fn what_is_down_has_a_reason() {
         let node = nodes.iter().find(|node| node.id == id).expect("it is shown");
         (node.health, node.reason.clone().unwrap_or_default())
     };
-    let gone = "the proxy of reviews-v2 has been gone for 7 s".to_owned();
+    let gone = "the proxy of reviews-v2 has been disconnected for 7 s".to_owned();
     assert_eq!(verdict("version/default/reviews/v2"), (Health::Down, gone.clone()));
     assert_eq!(verdict("service/default/reviews"), (Health::Degraded, gone));
     assert_eq!(verdict("version/default/reviews/v1").0, Health::Healthy);

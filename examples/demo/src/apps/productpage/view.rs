@@ -45,7 +45,7 @@ pub(super) fn page(page: &Page<'_>) -> String {
          <main><h1>{title}</h1>\n<p class=\"lead\">{description}</p>\n\
          <div class=\"columns\">\n{details}{reviews}</div></main>\n\
          <footer>This page was put together by <span class=\"pod\">{pod}</span>. \
-         Reload it to see which reviews answer.</footer>\n\
+         Reload it to see which version of reviews responds.</footer>\n\
          </body>\n</html>\n",
         title = Text(page.title),
         description = Text(page.description),
