@@ -285,7 +285,7 @@ impl Issuer {
         let spiffe_id = SpiffeId::new(self.trust_domain()?, namespace, service_account);
         let (token, time) = (JoinToken::random()?, Time::now());
         let expires = time.plus(ttl);
-        // During an upgrade, tokens without labels are created as the previous release does.
+        // A new cluster accepts only the basic commands until its members have agreed on a cluster version.
         let labels = Some(labels).filter(|labels| !labels.is_empty() || self.log.release() >= WITH_LABELS);
         let command = CreateToken { time, token_hash: token.hash(), spiffe_id: spiffe_id.clone(), expires, labels };
         self.log.propose(LedgerCommand::CreateToken(command)).await??;

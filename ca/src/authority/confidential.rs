@@ -6,9 +6,7 @@ use std::fmt;
 
 use aws_lc_rs::{
     aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey},
-    encoding::{AsBigEndian, EcPrivateKeyBin},
-    hkdf::{HKDF_SHA256, KeyType, Salt},
-    signature::EcdsaKeyPair,
+    hkdf::{HKDF_SHA256, Salt},
 };
 use sha2::{Digest, Sha256};
 use zeroize::Zeroizing;
@@ -17,7 +15,6 @@ use super::{Authority, AuthorityError, random};
 
 /// Separate the uses of a secret.
 const ENCRYPTION: &[u8] = b"meshstore confidential values 2";
-const DERIVATION: &[u8] = b"meshstore members' secret 1";
 const IDENTIFIER: &[u8] = b"meshstore members' secret's name 1";
 
 const ID_BYTES: usize = 20;
@@ -32,17 +29,6 @@ impl SharedSecret {
     /// `None` if the length is wrong.
     pub(super) fn of(bytes: &[u8]) -> Option<Self> {
         bytes.try_into().ok().map(|bytes| Self(Zeroizing::new(bytes)))
-    }
-
-    /// The secret of a cluster that has none of its own, which all members derive from the first issuing key.
-    pub(super) fn derived_from(key: &EcdsaKeyPair) -> Result<Self, AuthorityError> {
-        let scalar: Option<EcPrivateKeyBin<'_>> = key.private_key().as_be_bytes().ok();
-        let mut secret = Zeroizing::new([0; Self::BYTES]);
-        let derived = scalar.and_then(|scalar| {
-            let derived = Salt::new(HKDF_SHA256, &[]).extract(scalar.as_ref());
-            derived.expand(&[DERIVATION], Length).and_then(|derived| derived.fill(&mut *secret)).ok()
-        });
-        derived.map(|()| Self(secret)).ok_or(AuthorityError::Crypto("derive the members' secret"))
     }
 
     pub(super) fn as_bytes(&self) -> &[u8] {
@@ -64,15 +50,6 @@ impl SharedSecret {
 impl fmt::Debug for SharedSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("SharedSecret([redacted])")
-    }
-}
-
-/// The length of a derived secret.
-struct Length;
-
-impl KeyType for Length {
-    fn len(&self) -> usize {
-        SharedSecret::BYTES
     }
 }
 

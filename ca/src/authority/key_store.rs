@@ -66,7 +66,7 @@ pub struct AuthorityKeys {
     pub issuing: Bytes,
     /// The issuing key, PKCS#8.
     pub issuing_key: Zeroizing<Vec<u8>>,
-    /// The secret that all members share. Empty if the other member runs the first release.
+    /// The secret that all members share.
     pub shared_secret: Zeroizing<Vec<u8>>,
 }
 
@@ -127,11 +127,6 @@ impl KeyStore {
         let kek = self.read_kek()?;
         let folder = self.dir.join(const_hex::encode(active.issuer_key));
         if self.current()? != folder {
-            let shared = self.dir.join(SHARED_SECRET);
-            if shared.symlink_metadata().is_err() {
-                // Until now, it was derived from the key that is deleted below.
-                write_new(&shared, &seal(&kek, SHARED_SECRET, self.shared_secret()?.as_bytes())?)?;
-            }
             if folder.symlink_metadata().is_err() {
                 create_folder(&folder, |building| {
                     write_new(&building.join(ROOT_CERTIFICATE), &active.root)?;
@@ -169,13 +164,10 @@ impl KeyStore {
         folder.ok_or(AuthorityError::Content { path, expected: "the name of an issuing key" })
     }
 
-    /// The secret that all members share. The first release had none: then it is derived from the first issuing key.
+    /// The secret that all members share.
     pub(super) fn shared_secret(&self) -> Result<SharedSecret, AuthorityError> {
         check_dir(&self.dir)?;
         let path = self.dir.join(SHARED_SECRET);
-        if path.symlink_metadata().is_err() {
-            return SharedSecret::derived_from(&self.issuing_key()?);
-        }
         let bytes = unseal(&self.read_kek()?, SHARED_SECRET, &path)?;
         SharedSecret::of(&bytes).ok_or(AuthorityError::Content { path, expected: "the members' secret" })
     }
@@ -210,13 +202,12 @@ impl KeyStore {
         if IssuerFacts::of(&given.issuing).is_none_or(|facts| facts.key != key) {
             return Err(malformed());
         }
+        let shared = SharedSecret::of(&given.shared_secret).ok_or_else(malformed)?;
         let kek = self.make_kek()?;
         create_folder(&self.dir, |building| {
             write_new(&building.join(ROOT_CERTIFICATE), &given.root)?;
             write_new(&building.join(ISSUING_CERTIFICATE), &given.issuing)?;
-            if !given.shared_secret.is_empty() {
-                write_new(&building.join(SHARED_SECRET), &seal(&kek, SHARED_SECRET, &given.shared_secret)?)?;
-            }
+            write_new(&building.join(SHARED_SECRET), &seal(&kek, SHARED_SECRET, shared.as_bytes())?)?;
             write_new(&building.join(ISSUING_KEY), &seal(&kek, ISSUING_KEY, &given.issuing_key)?)
         })
     }

@@ -5,10 +5,7 @@ use std::time::Duration;
 use types::SpiffeId;
 
 use super::{Certificate, IssueError, Issuer};
-use crate::{
-    ledger::{Caller, Program, WITH_LABELS},
-    log::LogError,
-};
+use crate::ledger::{Caller, Program};
 
 impl Issuer {
     /// Issues a certificate to a program on the host of a proxy. The caller has checked that the registration entry in
@@ -20,10 +17,6 @@ impl Issuer {
         csr: String,
         ttl: Option<Duration>,
     ) -> Result<Certificate, IssueError> {
-        if self.log.release() < WITH_LABELS {
-            let text = "identities for programs need the release 0.2 on all members".to_owned();
-            return Err(LogError::Unavailable(text).into());
-        }
         self.rates.admit_renewal(&evidence.proxy, self.ttl_for(&identity, ttl))?;
         let _request = self.request()?;
         self.answer_csr(Caller::Program(evidence), identity, csr, ttl).await

@@ -57,7 +57,7 @@ impl Issuer {
                 let (entry, path) = (ledger.entry(entry_number)?, ledger.inclusion_proof(entry_number, size)?);
                 let (Some(entry), Some(path)) = (entry, path) else {
                     return Err(IssueError::NotFound(format!(
-                        "this server cannot prove entry {entry_number}: it was recorded by an earlier release. Renew the certificate"
+                        "the ledger cannot prove entry {entry_number}: its record or its hashes were pruned"
                     )));
                 };
                 Ok(Inclusion { entry_number, entry, path })

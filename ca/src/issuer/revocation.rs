@@ -5,7 +5,7 @@ use types::SpiffeId;
 
 use super::{IssueError, Issuer};
 use crate::{
-    ledger::{LedgerAnswer, LedgerCommand, RevocationTarget, Revoke, WITH_LABELS},
+    ledger::{LedgerAnswer, LedgerCommand, RevocationTarget, Revoke},
     time::Time,
 };
 
@@ -29,9 +29,6 @@ impl Issuer {
         reason: String,
         administrator: &SpiffeId,
     ) -> Result<Revoked, IssueError> {
-        if self.log.release() < WITH_LABELS {
-            return Err(IssueError::Invalid("some members run an earlier release: upgrade them first".to_owned()));
-        }
         let (ledger, wanted) = (self.ledger.clone(), target.clone());
         let (found, searched) = self.compute(move || ledger.find(&wanted)).await??;
         let revoke = Revoke {

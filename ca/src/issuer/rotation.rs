@@ -18,10 +18,7 @@ use tracing::{info, warn};
 use super::{IssueError, Issuer};
 use crate::{
     authority::KeyStore,
-    ledger::{
-        AuthorityPhase, AuthorityStep, IssuedRecord, LedgerCommand, Refusal, StepAuthority, TrustedAuthority,
-        WITH_LABELS,
-    },
+    ledger::{AuthorityPhase, AuthorityStep, IssuedRecord, LedgerCommand, Refusal, StepAuthority, TrustedAuthority},
     time::Time,
 };
 
@@ -112,9 +109,6 @@ impl Issuer {
     /// # Errors
     /// [`Refusal::RotationUnderWay`] if there is one already; otherwise see [`IssueError`].
     pub async fn publish_authority(&self, asked: bool, reason: String) -> Result<(), IssueError> {
-        if self.log.release() < WITH_LABELS {
-            return Err(IssueError::Invalid("some members run an earlier release: upgrade them first".to_owned()));
-        }
         let (genesis, authority) = (self.genesis()?, Arc::clone(&self.authority));
         let new = self.compute(move || authority.successor(&genesis, Time::now(), asked, reason)).await??;
         let (key, reason) = (const_hex::encode(new.issuer_key), new.reason.clone());

@@ -7,7 +7,7 @@ use types::{Namespace, SYSTEM_NAMESPACE, ServiceAccount, SpiffeId};
 use super::{Certificate, IssueError, Issuer, Order};
 use crate::{
     csr,
-    ledger::{Caller, DeleteToken, LedgerCommand, Refusal, TokenId, WITH_LABELS},
+    ledger::{Caller, DeleteToken, LedgerCommand, Refusal, TokenId},
     time::Time,
 };
 
@@ -30,9 +30,6 @@ impl Issuer {
         let id = SpiffeId::new(self.trust_domain()?, namespace, account);
         if is_system {
             return Err(Refusal::IdentityNotAllowed(id).into());
-        }
-        if self.log.release() < WITH_LABELS {
-            return Err(IssueError::Invalid(format!("all members must run release {WITH_LABELS} for this")));
         }
         let (shortest, longest) = (self.limits.svid_ttl_min, self.limits.admin_ttl);
         let ttl = ttl.unwrap_or(self.limits.svid_ttl);

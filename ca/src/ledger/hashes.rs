@@ -4,8 +4,6 @@
 //!   are computed when a proof needs them.
 //! - The hashes of a group's entries are deleted [`KEPT`] after its last one, unless one of its certificates is still valid. The
 //!   larger subtrees stay, so that later entries can always be proven.
-//! - Earlier releases stored no hashes. After them the frontier of the tree is stored, which is all that the proofs of later
-//!   entries need.
 //! - The entry of a certificate is kept as long as its record, since a verifier has to hash it.
 
 use std::time::Duration;
@@ -30,14 +28,6 @@ const GROUPS_MAX: usize = 2;
 impl Ledger {
     /// Appends an entry to the tree, and stores its hash.
     pub(super) fn append(&mut self, batch: &mut Batch, entry: &[u8]) -> Result<(), LedgerError> {
-        let last = self.head.tree.size().checked_sub(1).map(|last| key::hash(Subtree { level: 0, index: last }));
-        if let Some(last) = last
-            && self.rows.get(&last)?.is_none()
-        {
-            for (subtree, hash) in self.head.tree.frontier() {
-                self.rows.put(batch, key::hash(subtree), hash.to_vec());
-            }
-        }
         for (subtree, hash) in self.head.tree.append(entry) {
             if subtree.level == 0 || subtree.level >= GROUP_LEVEL {
                 self.rows.put(batch, key::hash(subtree), hash.to_vec());

@@ -32,7 +32,7 @@ pub struct IssuedQuery {
 pub struct Issued {
     /// The record.
     pub record: IssuedRecord,
-    /// The caller; `None` if an earlier release wrote the record.
+    /// The caller; `None` if the entry is no longer stored.
     pub caller: Option<Caller>,
     /// Why it is not valid any more, if it was revoked.
     pub revocation: Option<Revocation>,

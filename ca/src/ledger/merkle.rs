@@ -54,13 +54,6 @@ impl Tree {
         complete
     }
 
-    /// The perfect subtrees that the tree consists of, largest first.
-    pub(super) fn frontier(&self) -> Vec<(Subtree, Hash)> {
-        let levels = (0..u64::BITS).rev().filter(|level| self.size >> level & 1 == 1).map(level);
-        let subtrees = levels.map(|level| Subtree { level, index: (self.size >> level) - 1 });
-        subtrees.zip(self.frontier.iter().copied()).collect()
-    }
-
     pub(super) fn head(&self) -> TreeHead {
         let joined = self.frontier.iter().rev().copied().reduce(|right, left| node(&left, &right));
         TreeHead { size: self.size, root: joined.unwrap_or_else(|| Sha256::digest([]).into()) }

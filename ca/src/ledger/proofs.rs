@@ -13,8 +13,7 @@ use super::{
 };
 
 impl LedgerView {
-    /// The bytes of a certificate's entry, whose hash is a leaf of the tree. `None` if the record was deleted, or if an earlier
-    /// release wrote it.
+    /// The bytes of a certificate's entry, whose hash is a leaf of the tree. `None` if the record was deleted.
     ///
     /// # Errors
     /// [`LedgerError`] if the ledger cannot be read.

@@ -71,8 +71,8 @@ pub struct IssuedRecord {
     pub tbs: Bytes,
     /// The labels that a workload with this certificate must have.
     pub labels: Labels,
-    /// The join token that it was issued for, or that a certificate before it was. `None` also for what the first release has
-    /// issued.
+    /// The join token that it was issued for, or that a certificate before it was. `None` also if it was issued before the
+    /// members agreed on a cluster version.
     pub token: Option<TokenId>,
 }
 
@@ -87,7 +87,7 @@ impl IssuedRecord {
         out.u64(self.entry_number.0).u64(self.log_index).array(serial).text(&self.spiffe_id);
         out.array(&self.spki_hash).array(&self.request).array(issuer_key);
         out.time(self.not_before).time(self.not_after).bytes(&self.tbs).array(&self.tbs_hash());
-        // Without labels and token, the previous release can read the row.
+        // The trailing fields are optional in the stored format.
         if !self.labels.is_empty() || self.token.is_some() {
             out.labels(&self.labels);
         }
@@ -142,7 +142,7 @@ impl Token {
     pub(super) fn encode(&self) -> Bytes {
         let mut out = Writer::default();
         out.text(&self.spiffe_id).time(self.expires).byte(self.used.into());
-        // Without labels, the previous release can read the row.
+        // The trailing field is optional in the stored format.
         if !self.labels.is_empty() {
             out.labels(&self.labels);
         }

@@ -1,7 +1,5 @@
 use std::time::Duration;
 
-use engine::{Batch, Durability};
-
 use super::*;
 use crate::{
     EntryNumber, Labels, Ledger, LedgerCommand, LedgerView,
@@ -29,14 +27,6 @@ fn ledger(size: u32) -> (TestLog, LedgerView, Vec<TreeHead>) {
         heads.push(view.tree_head().unwrap());
     }
     (log, view, heads)
-}
-
-fn delete(log: &TestLog, is_deleted: impl Fn(&[u8]) -> bool) {
-    let mut batch = Batch::new();
-    for (key, _) in log.rows().into_iter().filter(|(key, _)| is_deleted(key)) {
-        batch.delete(Ledger::SPACES[0], key);
-    }
-    log.engine.write(batch, Durability::Buffered).unwrap();
 }
 
 #[test]
@@ -102,28 +92,6 @@ async fn a_tree_head_is_signed_by_a_key_of_the_mesh() {
     let workload = setup.issuer.renew(id("default", "a"), None, csr(), None).await.unwrap();
     let forged = SignedTreeHead { issuing: workload.leaf, ..signed };
     assert_eq!(forged.verify(&root), Err(ProofError::Signer));
-}
-
-#[test]
-fn after_an_earlier_release_later_entries_can_be_proven() {
-    for earlier in [1, 5, 256, 300] {
-        let (log, view, mut heads) = ledger(earlier);
-        delete(&log, |key| key.starts_with(b"n") || key.starts_with(b"w"));
-        for number in earlier..700 {
-            add(&log, number, START);
-            heads.push(view.tree_head().unwrap());
-        }
-        let (earlier, head) = (u64::from(earlier), heads[700]);
-        for number in earlier..700 {
-            let proof = view.inclusion_proof(EntryNumber::new(number), 700).unwrap();
-            assert!(proof.is_some_and(|proof| proof.len() <= 10), "{number} after {earlier}");
-        }
-        let proof = view.consistency_proof(earlier, 700).unwrap().unwrap();
-        verify_consistency(&heads[usize::try_from(earlier).unwrap()], &head, &proof).unwrap();
-        if earlier > 2 {
-            assert_eq!(view.inclusion_proof(EntryNumber::new(0), 700).unwrap(), None, "{earlier}");
-        }
-    }
 }
 
 #[test]
