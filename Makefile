@@ -82,6 +82,7 @@ fmt: ## Formats all code
 
 lint: setup $(dashboard) ## Format, clippy and the types of the dashboard, warnings are errors
 	control/dashboard/node_modules/.bin/tsc --project control/dashboard
+	cd control/dashboard && node_modules/.bin/biome ci --error-on-warnings
 	cargo fmt --all --check
 	cargo clippy $(CARGO_FLAGS) --all-targets -- -D warnings
 

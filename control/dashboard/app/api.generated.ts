@@ -187,11 +187,11 @@ export type BurnRate = { windowSeconds: number, rate: number, };
 /**
  * `GET /v1/mesh/status`
  */
-export type MeshStatus = { revision: number, trustDomain: string, members: Array<Member>, peers: Array<Peer>, proxies: Array<Proxy>, backends: Array<Backend>, objectives: Array<Objective>, };
+export type MeshStatus = { revision: number, trustDomain: string, members: Array<Member>, peers: Array<Peer>, proxies: Array<ProxyStatus>, backends: Array<Backend>, objectives: Array<Objective>, };
 
 export type Member = { name: string, address: string, problem: string, };
 
-export type Proxy = { namespace: string, name: string, kind: string, spiffeId: string, member: string,
+export type ProxyStatus = { namespace: string, name: string, kind: string, spiffeId: string, member: string,
 /**
  * "synced", "updating", "refused", "stopping" or "gone".
  */

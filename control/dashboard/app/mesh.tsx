@@ -1,6 +1,6 @@
 // The mesh itself: members, proxies, certificates, telemetry backends, SLOs.
 import { useMemo, useState } from "preact/hooks";
-import type { Backend, MeshStatus, Proxy } from "./api.generated";
+import type { Backend, MeshStatus, ProxyStatus } from "./api.generated";
 import { usePolled } from "./client";
 import { duration, plural, short, size } from "./format";
 import { Command } from "./parts/command";
@@ -66,12 +66,12 @@ const tones: Record<string, string> = {
   refused: "failing",
   gone: "failing",
 };
-const hasProblem = (proxy: Proxy) => proxy.problems.length > 0 || tones[proxy.state] === "failing";
+const hasProblem = (proxy: ProxyStatus) => proxy.problems.length > 0 || tones[proxy.state] === "failing";
 /** Certificates are renewed long before they expire; one that expires this soon was not. */
 const ENDS_SOON = 3600;
-const secondsLeft = (proxy: Proxy) => (proxy.certificateEnds ?? Infinity) - Date.now() / 1000;
+const secondsLeft = (proxy: ProxyStatus) => (proxy.certificateEnds ?? Infinity) - Date.now() / 1000;
 
-const proxyColumns: Column<Proxy>[] = [
+const proxyColumns: Column<ProxyStatus>[] = [
   {
     title: "Proxy",
     cell: (one) => (
@@ -100,7 +100,7 @@ const proxyColumns: Column<Proxy>[] = [
 ];
 const STATE_COLUMN = 2;
 
-function Certificate({ proxy }: { proxy: Proxy }) {
+function Certificate({ proxy }: { proxy: ProxyStatus }) {
   if (proxy.certificateEnds === null) return <span class="soft">not reported</span>;
   const left = secondsLeft(proxy);
   if (left <= 0) return <span class="bad">expired</span>;

@@ -32,7 +32,7 @@ export function Search() {
   };
   const isShown = isOpen && text.trim() !== "" && results !== undefined;
   return (
-    <div class="search" role="search">
+    <search class="search">
       <Icon name="search" />
       <input
         ref={input}
@@ -56,13 +56,14 @@ export function Search() {
         onBlur={() => setOpen(false)}
       />
       <kbd>/</kbd>
+      {/* biome-ignore lint/a11y/noNoninteractiveElementToInteractiveRole: ARIA's combobox pattern */}
       <ul id="results" role="listbox" aria-label="Results" hidden={!isShown}>
         {results?.map((result, at) => (
           <ResultRow result={result} at={at} isChosen={at === chosen} onOpen={open} />
         ))}
         {results?.length === 0 && <li class="none">Nothing matches “{text.trim()}”.</li>}
       </ul>
-    </div>
+    </search>
   );
 }
 
@@ -80,7 +81,8 @@ function ResultRow({ result, at, isChosen, onOpen }: RowProperties) {
     onOpen(result);
   };
   return (
-    <li id={`result-${at}`} role="option" aria-selected={isChosen} onPointerDown={open}>
+    // biome-ignore lint/a11y/noNoninteractiveElementToInteractiveRole: ARIA's combobox pattern
+    <li tabIndex={-1} id={`result-${at}`} role="option" aria-selected={isChosen} onPointerDown={open}>
       <b>{result.name}</b> <span class="soft">{result.namespace}</span>
       <small>
         {result.kind} {result.detail}

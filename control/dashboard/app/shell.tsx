@@ -82,6 +82,7 @@ function Header() {
   );
   return (
     <header class="top">
+      {/* biome-ignore lint/a11y/useValidAnchor: a skip link; the fragment is taken by the router */}
       <a class="skip" href="#content" onClick={skipToContent}>
         Skip to the content
       </a>

@@ -25,11 +25,15 @@ export function GraphView({ graph }: { graph: Graph }) {
     const place = layout && placeOf(selected.value, graph, drawing, layout);
     if (place) view.reveal(place);
   }, [selected.value, layout === undefined]);
+  const deselect = (event: MouseEvent) => {
+    if (event.target === event.currentTarget) selected.value = null;
+  };
   return (
+    // biome-ignore lint/a11y/noStaticElementInteractions lint/a11y/useKeyWithClickEvents: Escape deselects too, see MapPage
     <div
       class={`canvas ${direction}`}
       ref={box}
-      onClick={(event) => event.target === event.currentTarget && (selected.value = null)}
+      onClick={deselect}
     >
       {layout ? <Sheet drawing={drawing} layout={layout} view={view} /> : <p class="waiting">Arranging the map …</p>}
       <div class="zoom">

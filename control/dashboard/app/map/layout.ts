@@ -112,7 +112,7 @@ function routes(graph: dagre.Graph, request: LayoutRequest): Record<string, Rout
   for (const links of groups.values()) {
     const free = links.map((link) => route(graph.edge(link.from, link.to, link.id))).sort((a, b) => across(a) - across(b));
     const byRow = [...links].sort((a, b) => a.fromRow - b.fromRow || a.toRow - b.toRow);
-    byRow.forEach((link, at) => (found[link.id] = free[at]!));
+    for (const [at, link] of byRow.entries()) found[link.id] = free[at]!;
   }
   return found;
 }

@@ -29,6 +29,7 @@ export function LinkLine({ link, drawing, layout, emphasis }: LineProperties) {
   const { numbers, health } = link.edge;
   const calls = numbers.requestsPerSecond + numbers.connectionsPerSecond;
   return (
+    // biome-ignore lint/a11y/noStaticElementInteractions: the link's label is a button that does the same
     <g class={`line ${health} ${emphasis}`} stroke-width={width(calls)} onClick={() => (selected.value = link.id)}>
       <path class="reach" d={path} />
       <path class="way" d={path} />

@@ -15,8 +15,12 @@ import { Timeline } from "./timeline";
 export function MapPage() {
   const { value: graph, refused } = usePolled<Graph>(usePath());
   if (!graph) return <Waiting refused={refused} />;
+  const deselect = (event: KeyboardEvent) => {
+    if (event.key === "Escape") selected.value = null;
+  };
   return (
-    <div class="map" onKeyDown={(event) => event.key === "Escape" && (selected.value = null)}>
+    // biome-ignore lint/a11y/noStaticElementInteractions: handles keys that bubble up from the map's buttons
+    <div class="map" onKeyDown={deselect}>
       <h1 class="hidden">Map of the mesh</h1>
       <Summary graph={graph} />
       <Attention graph={graph} />

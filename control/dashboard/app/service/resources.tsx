@@ -14,6 +14,7 @@ export function Resources({ resources }: { resources: AppliedResource[] }) {
               <b>{name}</b>
               <span class="effect">{effect}</span>
             </summary>
+            {/* biome-ignore lint/a11y/noNoninteractiveTabindex: keyboard users must be able to scroll it */}
             <pre tabIndex={0}>{yaml}</pre>
           </details>
         ))}

@@ -4,7 +4,7 @@ use proto::mesh::{ObservedProxy, ProxiesResponse};
 
 use super::{
     telemetry,
-    types::{Member, MeshStatus, Proxy},
+    types::{Member, MeshStatus, ProxyStatus},
 };
 use crate::{
     Shared,
@@ -37,10 +37,10 @@ pub(super) async fn status(shared: &Shared, all: &ProxiesResponse) -> MeshStatus
     }
 }
 
-fn describe(proxy: &ObservedProxy, revisions: &[i64]) -> Proxy {
+fn describe(proxy: &ObservedProxy, revisions: &[i64]) -> ProxyStatus {
     let state = proxy.state.clone().unwrap_or_default();
     let node = ProxyNode::parse(&state.id);
-    Proxy {
+    ProxyStatus {
         namespace: node.namespace.to_owned(),
         name: node.name.to_owned(),
         kind: node.kind.to_owned(),

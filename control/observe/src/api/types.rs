@@ -305,7 +305,7 @@ pub(crate) struct MeshStatus {
     pub(crate) trust_domain: String,
     pub(crate) members: Vec<Member>,
     pub(crate) peers: Vec<super::peer::PeerDescription>,
-    pub(crate) proxies: Vec<Proxy>,
+    pub(crate) proxies: Vec<ProxyStatus>,
     pub(crate) backends: Vec<Backend>,
     pub(crate) objectives: Vec<Objective>,
 }
@@ -321,7 +321,7 @@ pub(crate) struct Member {
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Proxy {
+pub(crate) struct ProxyStatus {
     pub(crate) namespace: String,
     pub(crate) name: String,
     pub(crate) kind: String,
@@ -471,7 +471,7 @@ mod tests {
             declaration::<BurnRate>(),
             declaration::<MeshStatus>(),
             declaration::<Member>(),
-            declaration::<Proxy>(),
+            declaration::<ProxyStatus>(),
             declaration::<Backend>(),
             declaration::<SearchResults>(),
             declaration::<Found>(),
