@@ -32,7 +32,9 @@ const server = createServer(async (incoming, response) => {
   if (!url.pathname.startsWith("/dashboard/")) return response.writeHead(302, { location: "/dashboard/" }).end();
   await sendFile(response, url.pathname.slice("/dashboard/".length) || "index.html");
 });
-server.listen(Number(flags.port), "127.0.0.1", () => console.log(`http://127.0.0.1:${server.address().port}/dashboard/`));
+server.listen(Number(flags.port), "127.0.0.1", () =>
+  console.log(`http://127.0.0.1:${server.address().port}/dashboard/`),
+);
 
 function sendJson(response, value) {
   response.writeHead(value ? 200 : 404, { "content-type": "application/json" });
@@ -44,7 +46,11 @@ async function sendFile(response, name) {
   if (!content) return response.writeHead(404).end();
   const type = types[name.split(".").pop()] ?? "application/octet-stream";
   // The same policy as a member's.
-  response.writeHead(200, { "content-type": type, "content-security-policy": "default-src 'self'", "cache-control": "no-cache" });
+  response.writeHead(200, {
+    "content-type": type,
+    "content-security-policy": "default-src 'self'",
+    "cache-control": "no-cache",
+  });
   response.end(content);
 }
 

@@ -32,7 +32,10 @@ export async function ask<T>(path: string, options: RequestInit = {}): Promise<T
 async function send(path: string, options: RequestInit): Promise<Response> {
   try {
     // The member answers DELETE and the like only with a header that other sites cannot send.
-    const response = await fetch(path, { ...options, headers: { ...options.headers, "x-requested-with": "dashboard" } });
+    const response = await fetch(path, {
+      ...options,
+      headers: { ...options.headers, "x-requested-with": "dashboard" },
+    });
     // A member explains its errors in JSON. Any other 5xx is from a proxy in front of a member that has stopped.
     const isExplained = response.headers.get("content-type")?.startsWith("application/json");
     if (response.status >= 500 && !isExplained) throw new Error(response.statusText);
@@ -59,7 +62,10 @@ export interface Polled<T> {
 /** Asks again and again while the page is visible. After a change of the path, the last answer stays until the next one. */
 export function usePolled<T>(path: string, everyMs = 2000): Polled<T> {
   const [state, setState] = useState<Polled<T>>({});
-  useEffect(() => poll<T>(path, everyMs, (next) => setState((last) => ({ value: last.value, ...next }))), [path, everyMs]);
+  useEffect(
+    () => poll<T>(path, everyMs, (next) => setState((last) => ({ value: last.value, ...next }))),
+    [path, everyMs],
+  );
   return state;
 }
 

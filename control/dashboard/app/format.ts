@@ -45,7 +45,8 @@ export function duration(seconds: number): string {
     [100, "min"],
   ];
   const unit = { days: 86400, h: 3600, min: 60 } as Record<string, number>;
-  for (const [from, name] of steps) if (seconds >= from) return `${Math.floor(seconds / unit[name]!)}${THIN_SPACE}${name}`;
+  for (const [from, name] of steps)
+    if (seconds >= from) return `${Math.floor(seconds / unit[name]!)}${THIN_SPACE}${name}`;
   return `${Math.floor(seconds)}${THIN_SPACE}s`;
 }
 

@@ -49,7 +49,8 @@ function Members({ members }: { members: MeshStatus["members"] }) {
       <ul class="members">
         {members.map(({ name, address, problem }) => (
           <li key={name} class={problem ? "failing" : "healthy"}>
-            <b>{name}</b> <span class={`pill ${problem ? "failing" : "healthy"}`}>{problem ? "Problem" : "Working"}</span>
+            <b>{name}</b>{" "}
+            <span class={`pill ${problem ? "failing" : "healthy"}`}>{problem ? "Problem" : "Working"}</span>
             <code>{address}</code>
             {problem && <p>{problem}</p>}
           </li>
@@ -120,7 +121,11 @@ function Proxies({ proxies }: { proxies: Proxy[] }) {
           {plural(proxies.length, "proxy", "proxies")}, {withProblems.length} with problems
         </span>
         <label>
-          <input type="checkbox" checked={onlyProblems} onChange={(event) => setOnlyProblems(event.currentTarget.checked)} />
+          <input
+            type="checkbox"
+            checked={onlyProblems}
+            onChange={(event) => setOnlyProblems(event.currentTarget.checked)}
+          />
           Only with problems
         </label>
       </div>

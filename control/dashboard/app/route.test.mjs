@@ -23,6 +23,10 @@ test("a link that signs in leads to the map", () => {
 
 test("a service's link leads to its page, whatever its name", () => {
   const place = { namespace: "default", name: "a/b c" };
-  assert.deepEqual(parse(serviceLink(place.namespace, place.name)), { page: "service", ...place, showsFailures: false });
+  assert.deepEqual(parse(serviceLink(place.namespace, place.name)), {
+    page: "service",
+    ...place,
+    showsFailures: false,
+  });
   assert.deepEqual(parse("#/nowhere"), { page: "unknown" });
 });

@@ -1,6 +1,6 @@
 // All services in a table.
 import { useMemo, useState } from "preact/hooks";
-import type { Health, Services, ServiceSummary } from "./api.generated";
+import type { Health, ServiceSummary, Services } from "./api.generated";
 import { usePolled } from "./client";
 import { milliseconds, percent, plural, rate } from "./format";
 import { HealthMark } from "./parts/health";
@@ -32,7 +32,9 @@ const columns: Column<ServiceSummary>[] = [
   },
   {
     title: "Error rate",
-    cell: ({ numbers }) => <span class={numbers.errorPercent > 0 ? "bad" : "soft"}>{percent(numbers.errorPercent)}</span>,
+    cell: ({ numbers }) => (
+      <span class={numbers.errorPercent > 0 ? "bad" : "soft"}>{percent(numbers.errorPercent)}</span>
+    ),
     order: (one) => one.numbers.errorPercent,
     isNumber: true,
   },

@@ -11,7 +11,8 @@ export function answer(mesh, url) {
   if (path[0] === "session") return { member: "sample", release: "0.2.0" };
   if (path[1] === "graph") return graph(mesh, until, new Set((url.searchParams.get("expand") ?? "").split(",")));
   if (path[1] === "services" && path[3]) return servicePage(mesh, path[2], path[3], until);
-  if (path[1] === "services") return { services: mesh.services.filter(isService).map((one) => summary(mesh, one, until)) };
+  if (path[1] === "services")
+    return { services: mesh.services.filter(isService).map((one) => summary(mesh, one, until)) };
   if (path[1] === "status") return status(mesh, until);
   if (path[1] === "search") return { results: search(mesh, url.searchParams.get("q") ?? "") };
   return undefined;
@@ -19,7 +20,9 @@ export function answer(mesh, url) {
 
 /** An endless list of requests, for the tap. */
 export function tapped(mesh, name, onlyFailed) {
-  const calls = mesh.calls.filter((one) => one.rate > 0 && [one.from, one.to].some((party) => party.startsWith(`${name}@`)));
+  const calls = mesh.calls.filter(
+    (one) => one.rate > 0 && [one.from, one.to].some((party) => party.startsWith(`${name}@`)),
+  );
   const failing = calls.filter((one) => one.errors > 0);
   const from = onlyFailed ? failing : calls;
   const one = from[Math.floor(Math.random() * from.length)];
@@ -58,8 +61,7 @@ function health(seen, isDown) {
   const errors = seen.errorPercent;
   if (errors > 10) return { health: "failing", reason: `${errors.toFixed(0)} % of requests fail` };
   if (errors > 1) return { health: "degraded", reason: `${errors.toFixed(1)} % of requests fail` };
-  if (seen.clientErrorPercent > 10)
-    return { health: "degraded", reason: "many requests fail with a 4xx status" };
+  if (seen.clientErrorPercent > 10) return { health: "degraded", reason: "many requests fail with a 4xx status" };
   return { health: "healthy" };
 }
 
@@ -92,7 +94,14 @@ function graph(mesh, until, expanded) {
   const ofServices = groups((call) => call.to.split("@")[0]);
   const node = (one) => {
     const seen = numbers(ofServices.get(id(one)) ?? [], until);
-    return { id: id(one), kind: one.kind, name: one.name, namespace: one.namespace, numbers: seen, ...health(seen, one.isDown) };
+    return {
+      id: id(one),
+      kind: one.kind,
+      name: one.name,
+      namespace: one.namespace,
+      numbers: seen,
+      ...health(seen, one.isDown),
+    };
   };
   const version = (one, name) => {
     const seen = numbers(received.get(`${id(one)}@${name}`) ?? [], until);
@@ -108,7 +117,9 @@ function graph(mesh, until, expanded) {
   const hidden = [...new Set(mesh.services.map((one) => one.namespace))].filter((name) => !isShown(name));
   const nodes = [...shown.map(node), ...hidden.map(namespace)];
   if (!isLarge) nodes.push(...shown.flatMap((one) => one.versions.map((name) => version(one, name))));
-  const pairs = groups((call) => (nodeId(call.from) === nodeId(call.to) ? "" : `${nodeId(call.from)} ${nodeId(call.to)}`));
+  const pairs = groups((call) =>
+    nodeId(call.from) === nodeId(call.to) ? "" : `${nodeId(call.from)} ${nodeId(call.to)}`,
+  );
   const edges = [...pairs].map(([key, calls]) => {
     const [from, to] = key.split(" ");
     const seen = numbers(calls, until);
@@ -136,7 +147,9 @@ function series(calls, until, seconds) {
 }
 
 function servicePage(mesh, namespace, name, until) {
-  const one = mesh.services.find((service) => service.namespace === namespace && service.name === name && isService(service));
+  const one = mesh.services.find(
+    (service) => service.namespace === namespace && service.name === name && isService(service),
+  );
   if (!one) return undefined;
   const received = mesh.calls.filter((call) => call.to.startsWith(`${id(one)}@`));
   const neighbours = (calls, side) => {
@@ -146,7 +159,14 @@ function servicePage(mesh, namespace, name, until) {
       const seen = numbers(between, until);
       const [namespace, name] = party.split("/");
       const isPage = mesh.services.some((service) => id(service) === party && isService(service));
-      return { namespace, name, isService: isPage, mutualTls: between[0].mutualTls, numbers: seen, health: health(seen).health };
+      return {
+        namespace,
+        name,
+        isService: isPage,
+        mutualTls: between[0].mutualTls,
+        numbers: seen,
+        health: health(seen).health,
+      };
     });
   };
   const instance = (version, at) => ({
@@ -223,10 +243,18 @@ function status(mesh, until) {
       { name: "b", address: "https://127.0.0.1:2382", problem: "" },
       { name: "c", address: "https://127.0.0.1:2383", problem: "no response for 12 s: connection refused" },
     ],
-    proxies: workloads.flatMap((one) => (one.versions.length ? one.versions : [""]).map((version) => proxy(one, version, until))),
+    proxies: workloads.flatMap((one) =>
+      (one.versions.length ? one.versions : [""]).map((version) => proxy(one, version, until)),
+    ),
     backends: [
       { ...backend, name: "collector", state: "working", queued: 5200 },
-      { ...backend, name: "archive", state: "failing", queued: 4_210_000, error: "http://127.0.0.1:9009: connection refused" },
+      {
+        ...backend,
+        name: "archive",
+        state: "failing",
+        queued: 4_210_000,
+        error: "http://127.0.0.1:9009: connection refused",
+      },
     ],
     objectives,
   };
@@ -259,7 +287,13 @@ function search(mesh, text) {
   }));
   if ("reviews-v3".includes(text)) {
     const detail = "spiffe://cluster.local/ns/default/sa/bookinfo-reviews";
-    results.push({ kind: "workload", name: "reviews-v3", namespace: "default", detail, link: "#/service/default/reviews" });
+    results.push({
+      kind: "workload",
+      name: "reviews-v3",
+      namespace: "default",
+      detail,
+      link: "#/service/default/reviews",
+    });
   }
   return results;
 }

@@ -26,7 +26,11 @@ export function splits(service, numbers, received, until) {
     {
       ...route,
       match: "all requests",
-      destinations: Object.entries(all).map(([name, askedPercent]) => ({ name, askedPercent, seenPercent: seen(name) })),
+      destinations: Object.entries(all).map(([name, askedPercent]) => ({
+        name,
+        askedPercent,
+        seenPercent: seen(name),
+      })),
     },
   ];
 }

@@ -3,7 +3,16 @@
 // A mesh is { services, calls }. A call's parties are `NAMESPACE/NAME@VERSION`; its numbers are those of a quiet moment.
 
 const service = (namespace, name, versions, more) => ({ namespace, name, versions, kind: "service", ...more });
-const call = (from, to, rate, p50, more) => ({ from, to, rate, p50, errors: 0, clientErrors: 0, mutualTls: true, ...more });
+const call = (from, to, rate, p50, more) => ({
+  from,
+  to,
+  rate,
+  p50,
+  errors: 0,
+  clientErrors: 0,
+  mutualTls: true,
+  ...more,
+});
 
 /** The demo's mesh, with a slow version, a failing one and one that is down. */
 export function bookinfo() {
@@ -53,7 +62,9 @@ export function large() {
   const namespaces = teams.map((tier) => tier.flatMap((team) => regions.map((region) => `${team}-${region}`)));
   const servicesOf = (namespace) =>
     parts.map((tier) =>
-      [1, 2, 3, 4, 5].flatMap((at) => tier.map((part) => service(namespace, at === 1 ? part : `${part}-${at}`, ["v1"]))),
+      [1, 2, 3, 4, 5].flatMap((at) =>
+        tier.map((part) => service(namespace, at === 1 ? part : `${part}-${at}`, ["v1"])),
+      ),
     );
   const tiers = new Map(namespaces.flat().map((namespace) => [namespace, servicesOf(namespace)]));
   const made = (from, to) => {

@@ -41,7 +41,9 @@ function needingAttention(nodes: GraphNode[]): GraphNode[] {
   }
   const services = new Map(nodes.map((node) => [node.id, severityOf(node)]));
   const isWorst = (node: GraphNode) =>
-    node.parent ? severityOf(node) > (services.get(node.parent) ?? 0) : severityOf(node) >= (worstVersion.get(node.id) ?? 0);
+    node.parent
+      ? severityOf(node) > (services.get(node.parent) ?? 0)
+      : severityOf(node) >= (worstVersion.get(node.id) ?? 0);
   const worst = nodes.filter((node) => severityOf(node) > 0 && isWorst(node));
   return worst.sort((a, b) => severityOf(b) - severityOf(a) || b.numbers.errorPercent - a.numbers.errorPercent);
 }

@@ -71,7 +71,8 @@ export function CardView({ card, left, top, emphasis, view }: CardProperties) {
 function about(node: GraphNode): string {
   if (node.health === "down") return "no healthy endpoint";
   const failed = failures(node.numbers);
-  if (node.kind === "namespace") return [plural(node.services ?? 0, "service"), failed ?? traffic(node.numbers)].join(" · ");
+  if (node.kind === "namespace")
+    return [plural(node.services ?? 0, "service"), failed ?? traffic(node.numbers)].join(" · ");
   const hasNumbers = node.numbers.requestsPerSecond + node.numbers.connectionsPerSecond > 0;
   if (!hasNumbers) return kinds[node.kind]?.text ?? "no requests";
   return [traffic(node.numbers), failed ?? p99(node.numbers)].filter(Boolean).join(" · ");

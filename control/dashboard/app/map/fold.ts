@@ -1,7 +1,8 @@
 // Large meshes have few steps of calls, but many services in each: one column of them would be unreadably long. This folds each
 // step into several columns, so that the map has the shape of the window.
-import type { Layout, LayoutRequest, Point, Route } from "./layout";
+
 import { groupBy } from "./group";
+import type { Layout, LayoutRequest, Point, Route } from "./layout";
 
 const GAP = 16;
 /** Between two steps, for the lines. */
@@ -32,7 +33,10 @@ export function fold(layout: Layout, { cards: sizes, links, direction, window }:
     const columns = Math.ceil(step.length / rows);
     const top = MARGIN + ((rows - Math.ceil(step.length / columns)) * cell.y) / 2;
     step.forEach((id, at) => {
-      cards[id] = turned({ x: left + ((at % columns) + 0.5) * cell.x, y: top + (Math.floor(at / columns) + 0.5) * cell.y });
+      cards[id] = turned({
+        x: left + ((at % columns) + 0.5) * cell.x,
+        y: top + (Math.floor(at / columns) + 0.5) * cell.y,
+      });
     });
     left += columns * cell.x + STEP_GAP;
   }
@@ -51,6 +55,9 @@ function stepsOf(places: { id: string; x: number; y: number }[]): string[][] {
 
 /** Lines go directly from card to card, with their numbers in the middle. */
 function direct(links: LayoutRequest["links"], cards: Layout["cards"]): Layout["links"] {
-  const route = (from: Point, to: Point): Route => ({ points: [], label: { x: (from.x + to.x) / 2, y: (from.y + to.y) / 2 } });
+  const route = (from: Point, to: Point): Route => ({
+    points: [],
+    label: { x: (from.x + to.x) / 2, y: (from.y + to.y) / 2 },
+  });
   return Object.fromEntries(links.map(({ id, from, to }) => [id, route(cards[from]!, cards[to]!)]));
 }

@@ -3,7 +3,7 @@ import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import type { Graph } from "../api.generated";
 import { Icon, type IconName } from "../parts/icons";
 import { CardView } from "./card";
-import { type Direction, draw, type Drawing, focus, type Link } from "./cards";
+import { type Direction, type Drawing, draw, focus, type Link } from "./cards";
 import type { Layout, LayoutRequest } from "./layout";
 import { LABEL, LinkLabel, LinkLine } from "./link";
 import { expanded, selected } from "./state";
@@ -30,11 +30,7 @@ export function GraphView({ graph }: { graph: Graph }) {
   };
   return (
     // biome-ignore lint/a11y/noStaticElementInteractions lint/a11y/useKeyWithClickEvents: Escape deselects too, see MapPage
-    <div
-      class={`canvas ${direction}`}
-      ref={box}
-      onClick={deselect}
-    >
+    <div class={`canvas ${direction}`} ref={box} onClick={deselect}>
       {layout ? <Sheet drawing={drawing} layout={layout} view={view} /> : <p class="waiting">Arranging the map …</p>}
       <div class="zoom">
         <ZoomButton icon="plus" text="Zoom in" onClick={() => view.zoomBy(1.3)} />
@@ -73,7 +69,8 @@ function useLayout(drawing: Drawing, box: { current: HTMLElement | null }): Layo
     const started = new Worker("layout.js", { type: "module" });
     started.onmessage = (event: MessageEvent<Layout>) => setLayout(event.data);
     // A script that cannot be loaded gives an event without a message.
-    started.onerror = (event) => setFailure(new Error(`cannot arrange the map: ${event.message ?? "layout.js did not load"}`));
+    started.onerror = (event) =>
+      setFailure(new Error(`cannot arrange the map: ${event.message ?? "layout.js did not load"}`));
     worker.current = started;
     return () => started.terminate();
   }, []);
@@ -103,7 +100,9 @@ interface SheetProperties {
 function Sheet({ drawing, layout, view }: SheetProperties) {
   const { x, y, scale, isGliding } = view.position.value;
   const near = neighbours(drawing, selected.value);
-  const links = drawing.links.filter((link) => layout.links[link.id] && layout.cards[link.from] && layout.cards[link.to]);
+  const links = drawing.links.filter(
+    (link) => layout.links[link.id] && layout.cards[link.from] && layout.cards[link.to],
+  );
   return (
     <div
       class={`sheet ${isGliding ? "gliding" : ""} ${scale < OVERVIEW ? "overview" : ""}`}
@@ -150,7 +149,14 @@ function placeOf(id: string | null, { nodes }: Graph, { cards }: Drawing, layout
   const cardId = nodes.find((node) => node.id === id)?.parent ?? id;
   const size = cards.get(cardId) ?? LABEL;
   const center = layout.cards[cardId] ?? layout.links[id]?.label;
-  return center && { left: center.x - size.width / 2, top: center.y - size.height / 2, width: size.width, height: size.height };
+  return (
+    center && {
+      left: center.x - size.width / 2,
+      top: center.y - size.height / 2,
+      width: size.width,
+      height: size.height,
+    }
+  );
 }
 
 /** The selected card or link, and what it touches. */

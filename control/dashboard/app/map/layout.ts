@@ -110,7 +110,9 @@ function routes(graph: dagre.Graph, request: LayoutRequest): Record<string, Rout
   const groups = groupBy(request.links, (link) => `${link.from} ${link.to}`);
   const found: Record<string, Route> = {};
   for (const links of groups.values()) {
-    const free = links.map((link) => route(graph.edge(link.from, link.to, link.id))).sort((a, b) => across(a) - across(b));
+    const free = links
+      .map((link) => route(graph.edge(link.from, link.to, link.id)))
+      .sort((a, b) => across(a) - across(b));
     const byRow = [...links].sort((a, b) => a.fromRow - b.fromRow || a.toRow - b.toRow);
     for (const [at, link] of byRow.entries()) found[link.id] = free[at]!;
   }

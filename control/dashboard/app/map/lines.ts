@@ -1,5 +1,5 @@
 // The line of a link: from its row, through the points of the layout, to the other row.
-import { type Card, CARD_WIDTH, COLUMN_WIDTH, type Direction, HEAD_HEIGHT, type Link, ROW_HEIGHT } from "./cards";
+import { CARD_WIDTH, type Card, COLUMN_WIDTH, type Direction, HEAD_HEIGHT, type Link, ROW_HEIGHT } from "./cards";
 import type { Layout, Point, Route } from "./layout";
 
 const ARROW = 7;

@@ -30,7 +30,8 @@ test("cards do not overlap, in small and large meshes", () => {
       const boxes = sizes.map(({ id, width, height }) => ({ id, ...layout.cards[id], width, height }));
       for (const [at, a] of boxes.entries()) {
         for (const b of boxes.slice(at + 1)) {
-          const isApart = Math.abs(a.x - b.x) >= (a.width + b.width) / 2 || Math.abs(a.y - b.y) >= (a.height + b.height) / 2;
+          const isApart =
+            Math.abs(a.x - b.x) >= (a.width + b.width) / 2 || Math.abs(a.y - b.y) >= (a.height + b.height) / 2;
           assert.ok(isApart, `${direction}: ${a.id} and ${b.id}`);
         }
       }

@@ -89,14 +89,17 @@ function Empty({ graph }: { graph: Graph }) {
       </div>
     );
   }
-  return <p class="note">No requests in the last minute. Send one through a proxy, and it shows here two seconds later.</p>;
+  return (
+    <p class="note">No requests in the last minute. Send one through a proxy, and it shows here two seconds later.</p>
+  );
 }
 
 /** What the numbers on the map are. */
 function Legend() {
   return (
     <small class="soft">
-      {minutesAgo.value === 0 ? "Last minute" : "This minute"} · <b>/s</b>: requests per second · <b>p99</b>: 99th percentile latency
+      {minutesAgo.value === 0 ? "Last minute" : "This minute"} · <b>/s</b>: requests per second · <b>p99</b>: 99th
+      percentile latency
     </small>
   );
 }

@@ -74,8 +74,11 @@ export class View {
   listen(element: HTMLElement): () => void {
     this.element = element;
     const stop = new AbortController();
-    const on = <K extends keyof HTMLElementEventMap>(name: K, handle: (event: HTMLElementEventMap[K]) => void, options = {}) =>
-      element.addEventListener(name, handle, { signal: stop.signal, ...options });
+    const on = <K extends keyof HTMLElementEventMap>(
+      name: K,
+      handle: (event: HTMLElementEventMap[K]) => void,
+      options = {},
+    ) => element.addEventListener(name, handle, { signal: stop.signal, ...options });
     on("wheel", this.onWheel, { passive: false });
     on("pointerdown", this.onDown);
     on("pointermove", this.onMove);

@@ -1,8 +1,8 @@
 // A line or area chart over time.
 import { useEffect, useRef, useState } from "preact/hooks";
 import uPlot from "uplot";
-import { color, isDark } from "../theme";
 import { time } from "../format";
+import { color, isDark } from "../theme";
 
 export interface Line {
   label: string;

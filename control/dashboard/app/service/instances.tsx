@@ -27,7 +27,12 @@ const columns: Column<Instance>[] = [
     order: (one) => one.numbers.requestsPerSecond,
     isNumber: true,
   },
-  { title: "Error rate", cell: (one) => percent(one.numbers.errorPercent), order: (one) => one.numbers.errorPercent, isNumber: true },
+  {
+    title: "Error rate",
+    cell: (one) => percent(one.numbers.errorPercent),
+    order: (one) => one.numbers.errorPercent,
+    isNumber: true,
+  },
   {
     title: "p99",
     cell: (one) => milliseconds(one.numbers.p99Ms),
@@ -42,7 +47,13 @@ export function Instances({ instances }: { instances: Instance[] }) {
   return (
     <section>
       <h2>Endpoints</h2>
-      <Table label="Endpoints" columns={columns} rows={instances} rowKey={(one) => one.workload + one.address} empty={empty} />
+      <Table
+        label="Endpoints"
+        columns={columns}
+        rows={instances}
+        rowKey={(one) => one.workload + one.address}
+        empty={empty}
+      />
     </section>
   );
 }

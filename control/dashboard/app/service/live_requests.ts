@@ -48,7 +48,11 @@ export function useTap(service: string, onlyFailed: boolean, isRunning: boolean,
 }
 
 /** Receives requests until the returned function is called. */
-function listen(path: string, onBroken: (isBroken: boolean) => void, onRequest: (request: TappedRequest) => void): () => void {
+function listen(
+  path: string,
+  onBroken: (isBroken: boolean) => void,
+  onRequest: (request: TappedRequest) => void,
+): () => void {
   let source: EventSource;
   let timer: ReturnType<typeof setTimeout>;
   const open = () => {

@@ -33,7 +33,8 @@ function Party({ party }: { party: Neighbour }) {
     <li>
       <HealthMark health={party.health} />
       <span class="who">
-        {party.isService ? <a href={serviceLink(namespace, name)}>{name}</a> : name} <span class="soft">{namespace}</span>
+        {party.isService ? <a href={serviceLink(namespace, name)}>{name}</a> : name}{" "}
+        <span class="soft">{namespace}</span>
       </span>
       <Lock mutualTls={party.mutualTls} />
       <span class="figures">

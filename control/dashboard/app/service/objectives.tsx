@@ -43,7 +43,9 @@ function ObjectiveView({ objective, withService }: { objective: Objective; withS
       {objective.rollout && <p>Rollout: {objective.rollout}.</p>}
       <p class="soft" title="At a burn rate of 1, the error budget lasts exactly for the SLO's window">
         Burn rate:{" "}
-        {objective.burnRates.map(({ windowSeconds, rate }) => `${rate.toFixed(1)} in ${duration(windowSeconds)}`).join(", ")}
+        {objective.burnRates
+          .map(({ windowSeconds, rate }) => `${rate.toFixed(1)} in ${duration(windowSeconds)}`)
+          .join(", ")}
       </p>
     </li>
   );

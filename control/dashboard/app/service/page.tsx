@@ -12,7 +12,15 @@ import { Resources } from "./resources";
 import { Splits } from "./splits";
 import { Tap } from "./tap";
 
-export function ServicePage({ namespace, name, showsFailures }: { namespace: string; name: string; showsFailures: boolean }) {
+export function ServicePage({
+  namespace,
+  name,
+  showsFailures,
+}: {
+  namespace: string;
+  name: string;
+  showsFailures: boolean;
+}) {
   const path = `/v1/mesh/services/${encodeURIComponent(namespace)}/${encodeURIComponent(name)}?seconds=900`;
   const { value: service, refused } = usePolled<Service>(path);
   if (refused?.status === 404) return <Missing namespace={namespace} name={name} />;

@@ -58,7 +58,8 @@ function SplitView({ split }: { split: Split }) {
       </ul>
       {lost > 0 && (
         <p class="lost">
-          <b>{percent(lost)}</b> of the requests reached none of these, for example because fault injection aborted them.
+          <b>{percent(lost)}</b> of the requests reached none of these, for example because fault injection aborted
+          them.
         </p>
       )}
     </div>

@@ -23,7 +23,11 @@ export function Tap({ service, startsWithFailures }: { service: string; startsWi
           {isRunning ? "Stop" : "Start"}
         </button>
         <label>
-          <input type="checkbox" checked={onlyFailed} onChange={(event) => setOnlyFailed(event.currentTarget.checked)} />
+          <input
+            type="checkbox"
+            checked={onlyFailed}
+            onChange={(event) => setOnlyFailed(event.currentTarget.checked)}
+          />
           Only failures
         </label>
         {isRunning && waiting > 0 && <span class="soft">{waiting} more when you leave the list</span>}
@@ -32,7 +36,9 @@ export function Tap({ service, startsWithFailures }: { service: string; startsWi
       {isRunning && requests.length === 0 && (
         <p class="empty">Waiting for {onlyFailed ? "a request that fails" : "requests"} …</p>
       )}
-      {!isRunning && requests.length === 0 && <p class="empty">Shows each request with its response, and why it failed.</p>}
+      {!isRunning && requests.length === 0 && (
+        <p class="empty">Shows each request with its response, and why it failed.</p>
+      )}
       <div class="requests" ref={list}>
         {requests.map((request) => (
           <RequestRow key={request.key} request={request} />
