@@ -34,7 +34,7 @@ pub enum Action {
     /// Answer with a redirect.
     Redirect(Redirect),
     /// Answer with a fixed response.
-    Direct(Direct),
+    DirectResponse(DirectResponse),
 }
 
 /// Forwards the request to a cluster.
@@ -120,7 +120,7 @@ enum RedirectPath {
 
 /// Answers with a fixed response.
 #[derive(Debug)]
-pub struct Direct {
+pub struct DirectResponse {
     /// The response's status.
     pub status: StatusCode,
     /// It may be empty.
@@ -141,7 +141,7 @@ impl Action {
                 Targets::One(target) => (Some(target), &[][..]),
                 Targets::Weighted { targets, .. } => (None, &targets[..]),
             },
-            Self::Redirect(_) | Self::Direct(_) => (None, &[][..]),
+            Self::Redirect(_) | Self::DirectResponse(_) => (None, &[][..]),
         };
         one.into_iter().chain(many.iter().map(|(_, target)| target))
     }
@@ -364,7 +364,7 @@ pub(crate) fn direct(mut wire: DirectResponseAction, body_bytes_max: usize) -> R
         return Err(Invalid::bad("body", format!("is longer than {body_bytes_max} bytes")));
     }
     reject_unread_fields(&wire)?;
-    Ok(Action::Direct(Direct { status, body }))
+    Ok(Action::DirectResponse(DirectResponse { status, body }))
 }
 
 /// Redirects plain-text requests of a virtual host with `require_tls`.

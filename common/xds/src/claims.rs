@@ -3,14 +3,14 @@
 use std::mem;
 
 use proto::envoy::r#type::matcher::v3::{
-    MetadataMatcher, ValueMatcher, list_matcher,
+    MetadataMatcher, ValueMatcher as WireValueMatcher, list_matcher,
     metadata_matcher::{PathSegment, path_segment::Segment},
     value_matcher::MatchPattern,
 };
 use serde_json::Value;
 
 use super::{
-    matcher::{Claims, Text},
+    matcher::{Claims, StringMatcher},
     wire::{Invalid, reject_unread_fields},
 };
 
@@ -22,13 +22,13 @@ pub(crate) const CLAIMS: &str = "payload";
 pub(crate) struct ClaimMatch {
     /// The names that lead to it.
     path: Vec<String>,
-    test: Test,
+    test: ValueMatcher,
     invert: bool,
 }
 
 #[derive(Debug)]
-enum Test {
-    Text(Text),
+enum ValueMatcher {
+    String(StringMatcher),
     /// An element of a list.
     Element(Box<Self>),
     Any(Vec<Self>),
@@ -48,7 +48,7 @@ impl ClaimMatch {
             return Err(Invalid::Unsupported("metadata other than the claims of tokens".to_owned()));
         }
         path.remove(0);
-        let test = Test::compile(matcher.value.take().ok_or(Invalid::Missing("value"))?)?;
+        let test = ValueMatcher::compile(matcher.value.take().ok_or(Invalid::Missing("value"))?)?;
         let invert = mem::take(&mut matcher.invert);
         reject_unread_fields(&matcher)?;
         Ok(Self { path, test, invert })
@@ -61,10 +61,10 @@ impl ClaimMatch {
     }
 }
 
-impl Test {
-    fn compile(matcher: ValueMatcher) -> Result<Self, Invalid> {
+impl ValueMatcher {
+    fn compile(matcher: WireValueMatcher) -> Result<Self, Invalid> {
         match matcher.match_pattern {
-            Some(MatchPattern::StringMatch(text)) => Text::compile(text).map(Self::Text),
+            Some(MatchPattern::StringMatch(text)) => StringMatcher::compile(text).map(Self::String),
             Some(MatchPattern::ListMatch(list)) => match list.match_pattern {
                 Some(list_matcher::MatchPattern::OneOf(element)) => {
                     Ok(Self::Element(Box::new(Self::compile(*element)?)))
@@ -80,7 +80,7 @@ impl Test {
 
     fn matches(&self, claim: &Value) -> bool {
         match self {
-            Self::Text(text) => claim.as_str().is_some_and(|claim| text.matches(claim.as_bytes())),
+            Self::String(text) => claim.as_str().is_some_and(|claim| text.matches(claim.as_bytes())),
             Self::Element(test) => claim.as_array().is_some_and(|list| list.iter().any(|claim| test.matches(claim))),
             Self::Any(tests) => tests.iter().any(|test| test.matches(claim)),
         }

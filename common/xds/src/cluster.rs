@@ -45,8 +45,8 @@ pub use self::{
     balancing::{Algorithm, Balancing, HashTable},
     dns::{Dns, DnsType, Family, HostPort, Refresh},
     hash_key::{hash_of_ip, xxhash},
-    health_check::{ActiveCheck, CheckMethod, HttpCheck},
-    limits::{Outlier, RetryBudget, Thresholds},
+    health_check::{CheckMethod, HealthCheckConfig, HttpCheck},
+    limits::{OutlierDetection, RetryBudget, Thresholds},
     options::{Protocol, TcpTimeouts},
 };
 
@@ -82,9 +82,9 @@ pub struct ClusterConfig {
     /// Its circuit breakers.
     pub thresholds: Thresholds,
     /// `None` without outlier detection.
-    pub outlier: Option<Outlier>,
+    pub outlier: Option<OutlierDetection>,
     /// `None` without active health checks.
-    pub health_check: Option<Arc<ActiveCheck>>,
+    pub health_check: Option<Arc<HealthCheckConfig>>,
     /// The service that it belongs to.
     pub service: Service,
 }
@@ -183,7 +183,7 @@ impl ClusterConfig {
             http: HttpOptions::compile(&mut wire, &discovery)?,
             discovery,
             tcp: TcpOptions::compile(wire.metadata.as_ref())?,
-            health_check: ActiveCheck::compile(&mut wire).within(|| "health_checks".to_owned())?.map(Arc::new),
+            health_check: HealthCheckConfig::compile(&mut wire).within(|| "health_checks".to_owned())?.map(Arc::new),
             transport_matches: transport_matches(&mut wire)?,
             proxy_protocol: ProxyProtocol::take(&mut wire.transport_socket)?,
             transport: wire.transport_socket.take().map_or(Ok(Transport::Plain), tls_context::upstream)?,

@@ -24,7 +24,7 @@ pub struct EdgeTls {
     /// At least one.
     pub certificates: Vec<SecretSource>,
     /// `None`: the proxy asks clients for no certificate.
-    pub clients: Option<ClientRules>,
+    pub clients: Option<ClientValidation>,
     /// The allowed versions and algorithms.
     pub parameters: TlsParameters,
     /// The protocols that the proxy accepts.
@@ -51,7 +51,7 @@ pub enum SecretFiles {
         key: PathBuf,
     },
     /// The CAs of clients.
-    Authorities {
+    CaCertificates {
         /// Their certificates.
         roots: PathBuf,
         /// Their revocation lists.
@@ -61,9 +61,9 @@ pub enum SecretFiles {
 
 /// Which certificates of clients are accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct ClientRules {
+pub struct ClientValidation {
     /// The CAs that may issue them.
-    pub authorities: SecretSource,
+    pub ca_certificates: SecretSource,
     /// Whether a client without a certificate is refused.
     pub is_required: bool,
     /// Whether a certificate that fails the checks is accepted all the same.
@@ -92,7 +92,7 @@ impl EdgeTls {
             certificates: secrets
                 .chain(wire.tls_certificates.drain(..).map(certificate_files))
                 .collect::<Result<_, _>>()?,
-            clients: validation.map(|wire| ClientRules::compile(wire, requires_certificate)).transpose()?,
+            clients: validation.map(|wire| ClientValidation::compile(wire, requires_certificate)).transpose()?,
             parameters: TlsParameters::compile(wire.tls_params.take().unwrap_or_default())?,
             alpn: wire.alpn_protocols.drain(..).map(String::into_bytes).collect(),
         };
@@ -102,14 +102,14 @@ impl EdgeTls {
 
     /// The secrets that it needs from ADS.
     pub(super) fn secret_names(&self) -> impl Iterator<Item = &Arc<str>> {
-        let all = self.certificates.iter().chain(self.clients.as_ref().map(|clients| &clients.authorities));
+        let all = self.certificates.iter().chain(self.clients.as_ref().map(|clients| &clients.ca_certificates));
         all.filter_map(|source| if let SecretSource::Named(name) = source { Some(name) } else { None })
     }
 }
 
-impl ClientRules {
+impl ClientValidation {
     fn compile(wire: ValidationContextType, requires_certificate: bool) -> Result<Self, Invalid> {
-        let (authorities, mut wire) = authorities(wire)?;
+        let (ca_certificates, mut wire) = ca_certificates(wire)?;
         let names: Vec<_> = wire.match_typed_subject_alt_names.drain(..).map(exact_name).collect::<Result<_, _>>()?;
         let fingerprints = wire.verify_certificate_hash.drain(..);
         let fingerprints: Vec<_> = fingerprints.map(|hash| hash.replace(':', "").to_ascii_lowercase()).collect();
@@ -120,7 +120,7 @@ impl ClientRules {
         // As in Envoy, a client without a certificate is on no list.
         let has_lists = !(names.is_empty() && fingerprints.is_empty() && key_hashes.is_empty());
         let is_required = requires_certificate || (has_lists && !accepts_untrusted);
-        Ok(Self { authorities, is_required, accepts_untrusted, names, fingerprints, key_hashes })
+        Ok(Self { ca_certificates, is_required, accepts_untrusted, names, fingerprints, key_hashes })
     }
 
     /// Whether a certificate has one of the names, and one of the hashes. Without a list, any will do.
@@ -145,7 +145,7 @@ fn covers(shown: &str, name: &str) -> bool {
 }
 
 /// Separates the authorities from the other checks.
-fn authorities(wire: ValidationContextType) -> Result<(SecretSource, CertificateValidationContext), Invalid> {
+fn ca_certificates(wire: ValidationContextType) -> Result<(SecretSource, CertificateValidationContext), Invalid> {
     match wire {
         ValidationContextType::ValidationContextSdsSecretConfig(secret) => {
             Ok((named(secret)?, CertificateValidationContext::default()))
@@ -159,7 +159,7 @@ fn authorities(wire: ValidationContextType) -> Result<(SecretSource, Certificate
         ValidationContextType::ValidationContext(mut checks) => {
             let roots = file("trusted_ca", checks.trusted_ca.take())?;
             let revocations = checks.crl.take().map(|lists| file("crl", Some(lists))).transpose()?;
-            Ok((SecretSource::Files(SecretFiles::Authorities { roots, revocations }), checks))
+            Ok((SecretSource::Files(SecretFiles::CaCertificates { roots, revocations }), checks))
         }
         _ => Err(Invalid::Unsupported("authorities from a certificate provider".to_owned())),
     }

@@ -99,9 +99,9 @@ impl Expression {
 
 /// Collects the attributes that have a value.
 #[derive(Default)]
-struct Known(Attributes);
+struct AttributeBuilder(Attributes);
 
-impl Known {
+impl AttributeBuilder {
     fn and(mut self, name: &'static str, value: Option<impl Into<Value>>) -> Self {
         if let Some(value) = value {
             self.0.insert(name.into(), value.into());
@@ -117,7 +117,7 @@ impl Known {
 fn request(record: &Record) -> Attributes {
     let Some(http) = &record.http else { return Attributes::new() };
     let header = |name| http.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let known = Known::default()
+    let known = AttributeBuilder::default()
         .text("path", &http.path)
         .text("url_path", http.url_path())
         .and("query", Some(http.query().unwrap_or_default()))
@@ -135,7 +135,9 @@ fn request(record: &Record) -> Attributes {
 }
 
 fn response(record: &Record) -> Attributes {
-    let known = Known::default().and("flags", Some(record.flags.text())).and("size", Some(integer(record.bytes_sent)));
+    let known = AttributeBuilder::default()
+        .and("flags", Some(record.flags.text()))
+        .and("size", Some(integer(record.bytes_sent)));
     let Some(http) = &record.http else { return known.0 };
     known
         .and("code", (http.status != 0).then_some(i64::from(http.status)))
@@ -148,7 +150,7 @@ fn response(record: &Record) -> Attributes {
 
 fn connection(record: &Record) -> Attributes {
     let connection = &record.connection;
-    Known::default()
+    AttributeBuilder::default()
         .and("mtls", Some(connection.peer_identity.is_some()))
         .and("requested_server_name", connection.server_name.as_deref())
         .and("uri_san_peer_certificate", connection.peer_identity.as_deref())
@@ -156,13 +158,13 @@ fn connection(record: &Record) -> Attributes {
 }
 
 fn endpoint(address: Option<SocketAddr>) -> Attributes {
-    let known = Known::default().and("address", address.map(|address| address.to_string()));
+    let known = AttributeBuilder::default().and("address", address.map(|address| address.to_string()));
     known.and("port", address.map(|address| i64::from(address.port()))).0
 }
 
 fn upstream(record: &Record) -> Attributes {
     let outbound = record.direction == Direction::Outbound;
-    Known(endpoint(record.upstream))
+    AttributeBuilder(endpoint(record.upstream))
         .text("uri_san_peer_certificate", if outbound { &record.destination.principal } else { "" })
         .and("request_attempt_count", Some(i64::from(record.attempts)))
         .0
@@ -175,7 +177,7 @@ fn xds(record: &Record) -> Attributes {
         Direction::Outbound => 2,
     };
     let route = record.http.as_ref().map_or("", |http: &HttpRecord| http.route.as_str());
-    let known = Known::default().text("cluster_name", &record.cluster).text("route_name", route);
+    let known = AttributeBuilder::default().text("cluster_name", &record.cluster).text("route_name", route);
     known.and("listener_direction", Some(direction)).0
 }
 

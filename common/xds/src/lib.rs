@@ -50,32 +50,34 @@ mod verdict;
 mod wire;
 
 pub use access_log::{LogConfig, LogTarget};
-pub use action::{Action, Direct, Forward, Redirect, Target};
+pub use action::{Action, DirectResponse, Forward, Redirect, Target};
 pub use check::{CheckError, UnknownName, check_expression, check_log_format};
 pub use client_certificate::ClientCertificate;
 pub use cluster::{
-    ActiveCheck, Algorithm, Balancing, CheckMethod, ClusterConfig, Discovery, Dns, DnsType, EndpointConfig, Family,
-    HashTable, HostPort, HttpCheck, Keepalive, Locality, Outlier, Protocol, Refresh, RetryBudget, Service, TcpTimeouts,
-    Thresholds, Workload, endpoints, hash_of_ip, xxhash,
+    Algorithm, Balancing, CheckMethod, ClusterConfig, Discovery, Dns, DnsType, EndpointConfig, Family, HashTable,
+    HealthCheckConfig, HostPort, HttpCheck, Keepalive, Locality, OutlierDetection, Protocol, Refresh, RetryBudget,
+    Service, TcpTimeouts, Thresholds, Workload, endpoints, hash_of_ip, xxhash,
 };
 pub use connection::{ConnectionInfo, Direction};
-pub use edge_tls::{ClientRules, EdgeTls, SecretFiles, SecretSource};
-pub use ext_authz::{AskedCluster, Authorizer, ConnectionAuthorizer, Failed, Reply, ShownBody, change_response};
+pub use edge_tls::{ClientValidation, EdgeTls, SecretFiles, SecretSource};
+pub use ext_authz::{
+    Authorizer, AuthzCluster, AuthzError, AuthzResponse, BufferedBody, ConnectionAuthorizer, change_response,
+};
 pub use flags::Flags;
 pub use hosts::without_port;
-pub use http_filters::{Audited, Decision, GrpcWebCall, Question, WebEncoding};
+pub use http_filters::{AuditedRules, Decision, ExtAuthzCheck, GrpcWebCall, WebEncoding};
 pub use listener::{
-    ClientStart, Codec, EscapedSlashes, FilterChain, HttpConfig, ListenerConfig, PathRules, Routes, TcpConfig,
+    Codec, EscapedSlashes, FilterChain, HttpConfig, InspectedConnection, ListenerConfig, PathRules, Routes, TcpConfig,
     TerminalFilter, TransportProtocol,
 };
 pub use matcher::{RequestView, X_FORWARDED_PROTO};
 pub use metrics::{Labels, Metric, MetricOverrides};
-pub use network_filters::{Admission, Notes};
+pub use network_filters::{Admission, FilterState};
 pub use normalize::{Malformed, RequestRules, URI_BYTES_MAX, normalize};
 pub use peer::PeerLabels;
 pub use proxy_protocol::ProxyProtocol;
 pub use record::{HttpRecord, Record};
-pub use request::{Answer, DryRun, FilterRequest};
+pub use request::{DryRun, FilterRequest, LocalReply};
 pub use retry::RetryPolicy;
 pub use route::{Route, RouteTable, is_grpc};
 pub use secret::{MeshRoots, Secret, SecretContent};

@@ -80,7 +80,7 @@ struct ChainMatch {
 
 /// What a client shows before the proxy answers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ClientStart {
+pub struct InspectedConnection {
     /// What its first byte shows.
     pub protocol: TransportProtocol,
     /// The name that it asks for by TLS, in lower case; `None` if no chain depends on it.
@@ -238,14 +238,14 @@ impl ListenerConfig {
     }
 
     /// The chain for a connection: the one with the most specific server name, and of several the one for its protocol.
-    pub fn chain(&self, start: &ClientStart) -> Option<&Arc<FilterChain>> {
+    pub fn chain(&self, start: &InspectedConnection) -> Option<&Arc<FilterChain>> {
         let fitting = self.chains.iter().filter_map(|chain| Some((chain.matches.rank(start)?, chain)));
         let best = fitting.min_by_key(|(rank, _)| *rank).map(|(_, chain)| chain);
         best.or(self.default_chain.as_ref())
     }
 
     /// Whether a chain depends on more than a client's first byte.
-    pub fn needs_whole_start(&self) -> bool {
+    pub fn needs_inspection(&self) -> bool {
         let mut all = self.chains.iter().map(|chain| &chain.matches);
         all.any(|matches| !matches.server_names.is_empty() || !matches.application_protocols.is_empty())
     }
@@ -341,7 +341,7 @@ impl FilterChain {
 
 impl ChainMatch {
     /// How well a connection fits; the least is the best. `None`: not at all.
-    fn rank(&self, start: &ClientStart) -> Option<impl Ord + Copy + use<>> {
+    fn rank(&self, start: &InspectedConnection) -> Option<impl Ord + Copy + use<>> {
         if self.protocol.is_some_and(|protocol| protocol != start.protocol) {
             return None;
         }

@@ -16,7 +16,7 @@ use proto::envoy::{
         },
     },
     r#type::{
-        matcher::v3::{RegexMatcher, StringMatcher, string_matcher::MatchPattern},
+        matcher::v3::{RegexMatcher, StringMatcher as WireStringMatcher, string_matcher::MatchPattern},
         v3::FractionalPercent,
     },
 };
@@ -74,7 +74,7 @@ impl<'a> RequestView<'a> {
 
 /// Matches text.
 #[derive(Clone, Debug)]
-pub(crate) struct Text {
+pub(crate) struct StringMatcher {
     pattern: Pattern,
     ignore_case: bool,
 }
@@ -88,12 +88,12 @@ enum Pattern {
     Regex(Regex),
 }
 
-impl Text {
+impl StringMatcher {
     pub(crate) fn exact(text: &str) -> Self {
         Self { pattern: Pattern::Exact(text.into()), ignore_case: false }
     }
 
-    pub(crate) fn compile(matcher: StringMatcher) -> Result<Self, Invalid> {
+    pub(crate) fn compile(matcher: WireStringMatcher) -> Result<Self, Invalid> {
         let ignore_case = matcher.ignore_case;
         let pattern = match matcher.match_pattern.ok_or(Invalid::Missing("match_pattern"))? {
             MatchPattern::Exact(text) => Pattern::Exact(text.into()),
@@ -136,7 +136,7 @@ pub(crate) fn part_regex(matcher: &RegexMatcher) -> Result<Regex, Invalid> {
 #[derive(Clone, Debug)]
 pub(crate) struct HeaderMatch {
     of: Source,
-    test: Test,
+    test: ValueMatcher,
     invert: bool,
     missing_is_empty: bool,
 }
@@ -151,9 +151,9 @@ enum Source {
 }
 
 #[derive(Clone, Debug)]
-enum Test {
+enum ValueMatcher {
     Present(bool),
-    Text(Text),
+    String(StringMatcher),
     /// A number in this range, without its end.
     Range(i64, i64),
 }
@@ -162,17 +162,17 @@ impl HeaderMatch {
     #[expect(deprecated, reason = "control planes still send the old forms")]
     pub(crate) fn compile(mut matcher: HeaderMatcher) -> Result<Self, Invalid> {
         let specifier = matcher.header_match_specifier.take();
-        let plain = |pattern| Test::Text(Text { pattern, ignore_case: false });
+        let plain = |pattern| ValueMatcher::String(StringMatcher { pattern, ignore_case: false });
         let test = match specifier {
-            None => Test::Present(true),
-            Some(HeaderMatchSpecifier::PresentMatch(present)) => Test::Present(present),
-            Some(HeaderMatchSpecifier::ExactMatch(exact)) => Test::Text(Text::exact(&exact)),
+            None => ValueMatcher::Present(true),
+            Some(HeaderMatchSpecifier::PresentMatch(present)) => ValueMatcher::Present(present),
+            Some(HeaderMatchSpecifier::ExactMatch(exact)) => ValueMatcher::String(StringMatcher::exact(&exact)),
             Some(HeaderMatchSpecifier::PrefixMatch(part)) => plain(Pattern::Prefix(part.into())),
             Some(HeaderMatchSpecifier::SuffixMatch(part)) => plain(Pattern::Suffix(part.into())),
             Some(HeaderMatchSpecifier::ContainsMatch(part)) => plain(Pattern::Contains(part.into())),
             Some(HeaderMatchSpecifier::SafeRegexMatch(regex)) => plain(Pattern::Regex(whole_regex(&regex)?)),
-            Some(HeaderMatchSpecifier::StringMatch(matcher)) => Test::Text(Text::compile(matcher)?),
-            Some(HeaderMatchSpecifier::RangeMatch(range)) => Test::Range(range.start, range.end),
+            Some(HeaderMatchSpecifier::StringMatch(matcher)) => ValueMatcher::String(StringMatcher::compile(matcher)?),
+            Some(HeaderMatchSpecifier::RangeMatch(range)) => ValueMatcher::Range(range.start, range.end),
         };
         let of = match matcher.name.as_str() {
             ":method" => Source::Method,
@@ -212,16 +212,16 @@ impl HeaderMatch {
 
     fn test<'a>(&self, mut values: impl Iterator<Item = &'a [u8]>) -> bool {
         let passes = |value: &[u8]| match &self.test {
-            Test::Present(_) => true,
-            Test::Text(text) => text.matches(value),
-            Test::Range(start, end) => {
+            ValueMatcher::Present(_) => true,
+            ValueMatcher::String(text) => text.matches(value),
+            ValueMatcher::Range(start, end) => {
                 let number = std::str::from_utf8(value).ok().and_then(|text| text.parse::<i64>().ok());
                 number.is_some_and(|number| (*start..*end).contains(&number))
             }
         };
         let first = values.next();
         let matched = match (&self.test, first) {
-            (Test::Present(present), first) => first.is_some() == *present,
+            (ValueMatcher::Present(present), first) => first.is_some() == *present,
             (_, Some(first)) => passes(first) || values.any(passes),
             (_, None) if self.missing_is_empty => passes(b""),
             // As in Envoy, an absent header does not match, so an inverted matcher does.
@@ -235,14 +235,14 @@ impl HeaderMatch {
 #[derive(Clone, Debug)]
 pub(crate) struct QueryMatch {
     name: Box<str>,
-    text: Option<Text>,
+    text: Option<StringMatcher>,
 }
 
 impl QueryMatch {
     pub(crate) fn compile(mut matcher: QueryParameterMatcher) -> Result<Self, Invalid> {
         let text = match matcher.query_parameter_match_specifier.take() {
             None | Some(QueryParameterMatchSpecifier::PresentMatch(true)) => None,
-            Some(QueryParameterMatchSpecifier::StringMatch(matcher)) => Some(Text::compile(matcher)?),
+            Some(QueryParameterMatchSpecifier::StringMatch(matcher)) => Some(StringMatcher::compile(matcher)?),
             Some(QueryParameterMatchSpecifier::PresentMatch(false)) => {
                 return Err(Invalid::Unsupported("QueryParameterMatcher.present_match: false".to_owned()));
             }
@@ -406,7 +406,7 @@ mod tests {
     #[test]
     fn the_first_parameter_of_a_name_decides() {
         let exact = |text: &str| {
-            Some(QueryParameterMatchSpecifier::StringMatch(StringMatcher {
+            Some(QueryParameterMatchSpecifier::StringMatch(WireStringMatcher {
                 match_pattern: Some(MatchPattern::Exact(text.into())),
                 ignore_case: false,
             }))

@@ -16,7 +16,7 @@ use proto::{
 use super::{
     ConnectionInfo,
     ext_authz::ConnectionAuthorizer,
-    rbac::{Authorization, Denied, MarkMatch, Marks, Subject},
+    rbac::{Authorization, Denied, DynamicMetadata, MetadataMatcher, RbacInput},
     wire::{Invalid, Within, reject_unread_fields, unpack},
 };
 
@@ -30,12 +30,12 @@ const FILTERS: [(&str, Compile); 2] = [
 ];
 
 /// The filter whose rules mark the connections about which another service decides.
-const MARKED_BY: &str = "envoy.filters.network.rbac";
+const RBAC_FILTER: &str = "envoy.filters.network.rbac";
 
 /// One filter with its configuration.
 pub trait NetworkFilter: Debug + Send + Sync {
     /// Decides about a connection.
-    fn admits(&self, connection: &ConnectionInfo, notes: &mut Notes) -> Admission;
+    fn admits(&self, connection: &ConnectionInfo, notes: &mut FilterState) -> Admission;
 
     /// The cluster that it asks.
     fn cluster(&self) -> Option<&Arc<str>> {
@@ -51,14 +51,14 @@ pub enum Admission {
     /// It is closed.
     Refused,
     /// Another service decides.
-    Ask(Arc<ConnectionAuthorizer>),
+    ExtAuthz(Arc<ConnectionAuthorizer>),
 }
 
 /// What filters found out about a connection.
 #[derive(Debug, Default)]
-pub struct Notes {
+pub struct FilterState {
     /// For later filters.
-    marks: Marks,
+    metadata: DynamicMetadata,
     /// The `LOG` rules that it matches.
     pub audited: Vec<Arc<str>>,
     /// The `ALLOW` rule that it matches.
@@ -85,11 +85,11 @@ fn authorization(config: &Any) -> Result<Arc<dyn NetworkFilter>, Invalid> {
 }
 
 impl NetworkFilter for Authorization {
-    fn admits(&self, connection: &ConnectionInfo, notes: &mut Notes) -> Admission {
-        let subject = Subject { connection, request: None };
+    fn admits(&self, connection: &ConnectionInfo, notes: &mut FilterState) -> Admission {
+        let subject = RbacInput { connection, request: None };
         let peer = connection.peer_address;
-        let on_trial = self.without_effect.as_ref().and_then(|rules| rules.check(subject, &mut notes.marks));
-        if let Some(denied) = on_trial {
+        let shadow_denial = self.shadow_rules.as_ref().and_then(|rules| rules.check(subject, &mut notes.metadata));
+        if let Some(denied) = shadow_denial {
             tracing::debug!(%peer, verdict = %denied, "a policy on trial would refuse this connection");
         }
         match self.enforced.as_ref().map(|rules| rules.check(subject)).transpose() {
@@ -112,26 +112,26 @@ impl NetworkFilter for Authorization {
 #[derive(Debug)]
 struct ExternalAuthorization {
     /// The connections about which the service decides. `None` means all.
-    marked: Option<MarkMatch>,
+    enabled_by: Option<MetadataMatcher>,
     authorizer: Arc<ConnectionAuthorizer>,
 }
 
 fn external_authorization(config: &Any) -> Result<Arc<dyn NetworkFilter>, Invalid> {
     let mut wire: ExtAuthz = unpack(config)?;
-    let marked = wire.filter_enabled_metadata.take().map(|matcher| MarkMatch::compile(matcher, MARKED_BY));
-    let marked = marked.transpose().within(|| "filter_enabled_metadata".to_owned())?;
-    Ok(Arc::new(ExternalAuthorization { marked, authorizer: Arc::new(ConnectionAuthorizer::compile(wire)?) }))
+    let enabled_by = wire.filter_enabled_metadata.take().map(|matcher| MetadataMatcher::compile(matcher, RBAC_FILTER));
+    let enabled_by = enabled_by.transpose().within(|| "filter_enabled_metadata".to_owned())?;
+    Ok(Arc::new(ExternalAuthorization { enabled_by, authorizer: Arc::new(ConnectionAuthorizer::compile(wire)?) }))
 }
 
 impl NetworkFilter for ExternalAuthorization {
-    fn admits(&self, _connection: &ConnectionInfo, notes: &mut Notes) -> Admission {
-        match &self.marked {
-            Some(marked) if marked.find(&notes.marks).is_none() => Admission::Admitted,
-            _ => Admission::Ask(self.authorizer.clone()),
+    fn admits(&self, _connection: &ConnectionInfo, notes: &mut FilterState) -> Admission {
+        match &self.enabled_by {
+            Some(enabled_by) if enabled_by.find(&notes.metadata).is_none() => Admission::Admitted,
+            _ => Admission::ExtAuthz(self.authorizer.clone()),
         }
     }
 
     fn cluster(&self) -> Option<&Arc<str>> {
-        Some(&self.authorizer.asks.name)
+        Some(&self.authorizer.cluster.name)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! - The same rules serve HTTP requests and connections. On a connection, tests of a request fail.
 //! - Rules without effect are of two kinds. Those of a policy on trial only tell what they would refuse. The others leave a
-//!   [mark](Marks), by which a later filter knows that it has to ask another service.
+//!   [mark](DynamicMetadata), by which a later filter knows that it has to ask another service.
 
 use std::{
     collections::BTreeMap,
@@ -18,7 +18,7 @@ use proto::envoy::{
         rbac::v3::{Permission, Policy as WirePolicy, Principal, Rbac, permission::Rule, principal::Identifier, rbac},
     },
     r#type::matcher::v3::{
-        MetadataMatcher, PathMatcher, metadata_matcher::path_segment::Segment, path_matcher,
+        MetadataMatcher as WireMetadataMatcher, PathMatcher, metadata_matcher::path_segment::Segment, path_matcher,
         value_matcher::MatchPattern,
     },
 };
@@ -27,7 +27,7 @@ use types::names::EXT_AUTHZ_PREFIX;
 use super::{
     ConnectionInfo,
     claims::ClaimMatch,
-    matcher::{HeaderMatch, RequestView, Text},
+    matcher::{HeaderMatch, RequestView, StringMatcher},
     wire::{Invalid, Within, number, reject_unread_fields},
 };
 
@@ -57,15 +57,15 @@ enum Condition {
     Not(Box<Self>),
     Header(HeaderMatch),
     /// Without the query.
-    Path(Text),
+    Path(StringMatcher),
     PeerIp(IpNet),
     ClientIp(IpNet),
     LocalIp(IpNet),
     LocalPort(u16),
     /// The name that the client asked for by TLS.
-    ServerName(Text),
+    ServerName(StringMatcher),
     /// Without a text, any identity.
-    Identity(Option<Text>),
+    Identity(Option<StringMatcher>),
     /// Of the user's token.
     Claim(ClaimMatch),
 }
@@ -76,23 +76,23 @@ pub(crate) struct ShadowRules {
     rules: Rules,
     /// The name under which others find the rule that matched.
     name: String,
-    is_trial: bool,
+    is_dry_run: bool,
 }
 
 /// The rules without effect that matched, by the names under which Envoy's filter tells them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Marks(BTreeMap<String, Arc<str>>);
+pub(crate) struct DynamicMetadata(BTreeMap<String, Arc<str>>);
 
 /// The condition that a rule without effect has matched.
 #[derive(Debug)]
-pub(crate) struct MarkMatch {
+pub(crate) struct MetadataMatcher {
     name: String,
-    rule: Text,
+    rule: StringMatcher,
 }
 
 /// What the rules are about.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Subject<'a> {
+pub(crate) struct RbacInput<'a> {
     pub(crate) connection: &'a ConnectionInfo,
     /// The request, and the client's address. `None` for a connection.
     pub(crate) request: Option<(RequestView<'a>, IpAddr)>,
@@ -135,7 +135,7 @@ impl Rules {
     }
 
     /// Decides about a request or connection.
-    pub(crate) fn check(&self, subject: Subject<'_>) -> Result<Admitted, Denied> {
+    pub(crate) fn check(&self, subject: RbacInput<'_>) -> Result<Admitted, Denied> {
         let matched = self.matched(subject);
         match (self.action, matched) {
             (rbac::Action::Log, audited) => Ok(Admitted { by: None, audited }),
@@ -145,7 +145,7 @@ impl Rules {
         }
     }
 
-    fn matched(&self, subject: Subject<'_>) -> Option<Arc<str>> {
+    fn matched(&self, subject: RbacInput<'_>) -> Option<Arc<str>> {
         self.policies.iter().find(|(_, policy)| policy.matches(subject)).map(|(name, _)| name.clone())
     }
 }
@@ -154,16 +154,16 @@ impl ShadowRules {
     /// `prefix`: that of the names under which the filter tells its results.
     pub(crate) fn compile(rules: Rbac, prefix: &str) -> Result<Self, Invalid> {
         let name = format!("{prefix}{EFFECTIVE_POLICY}");
-        Ok(Self { rules: Rules::compile(rules)?, name, is_trial: prefix != EXT_AUTHZ_PREFIX })
+        Ok(Self { rules: Rules::compile(rules)?, name, is_dry_run: prefix != EXT_AUTHZ_PREFIX })
     }
 
     /// Returns the refusal by a policy on trial. Other rules leave a mark if they match.
-    pub(crate) fn check(&self, subject: Subject<'_>, marks: &mut Marks) -> Option<Denied> {
-        if self.is_trial {
+    pub(crate) fn check(&self, subject: RbacInput<'_>, metadata: &mut DynamicMetadata) -> Option<Denied> {
+        if self.is_dry_run {
             return self.rules.check(subject).err();
         }
         if let Some(rule) = self.rules.matched(subject) {
-            marks.0.insert(self.name.clone(), rule);
+            metadata.0.insert(self.name.clone(), rule);
         }
         None
     }
@@ -173,21 +173,21 @@ impl ShadowRules {
 #[derive(Debug)]
 pub(crate) struct Authorization {
     pub(crate) enforced: Option<Rules>,
-    pub(crate) without_effect: Option<ShadowRules>,
+    pub(crate) shadow_rules: Option<ShadowRules>,
 }
 
 impl Authorization {
     /// Reads the fields that the HTTP filter and the network filter share.
     pub(crate) fn compile(rules: Option<Rbac>, shadow_rules: Option<Rbac>, prefix: &str) -> Result<Self, Invalid> {
         let enforced = rules.map(Rules::compile).transpose().within(|| "rules".to_owned())?;
-        let without_effect = shadow_rules.map(|rules| ShadowRules::compile(rules, prefix)).transpose();
-        Ok(Self { enforced, without_effect: without_effect.within(|| "shadow_rules".to_owned())? })
+        let shadow_rules = shadow_rules.map(|rules| ShadowRules::compile(rules, prefix)).transpose();
+        Ok(Self { enforced, shadow_rules: shadow_rules.within(|| "shadow_rules".to_owned())? })
     }
 }
 
-impl MarkMatch {
+impl MetadataMatcher {
     /// Reads a condition on the results of `filter`.
-    pub(crate) fn compile(mut matcher: MetadataMatcher, filter: &str) -> Result<Self, Invalid> {
+    pub(crate) fn compile(mut matcher: WireMetadataMatcher, filter: &str) -> Result<Self, Invalid> {
         let unsupported =
             || Invalid::Unsupported(format!("a condition on other than the {EFFECTIVE_POLICY} of {filter}"));
         let path = mem::take(&mut matcher.path).into_iter().map(|segment| segment.segment).collect::<Vec<_>>();
@@ -199,12 +199,12 @@ impl MarkMatch {
             return Err(unsupported());
         };
         reject_unread_fields(&matcher)?;
-        Ok(Self { name: name.clone(), rule: Text::compile(rule)? })
+        Ok(Self { name: name.clone(), rule: StringMatcher::compile(rule)? })
     }
 
     /// The rule that matched, if it fits.
-    pub(crate) fn find(&self, marks: &Marks) -> Option<Arc<str>> {
-        marks.0.get(&self.name).filter(|rule| self.rule.matches(rule.as_bytes())).cloned()
+    pub(crate) fn find(&self, metadata: &DynamicMetadata) -> Option<Arc<str>> {
+        metadata.0.get(&self.name).filter(|rule| self.rule.matches(rule.as_bytes())).cloned()
     }
 }
 
@@ -216,7 +216,7 @@ impl Policy {
         Ok(Self { permissions, principals })
     }
 
-    fn matches(&self, subject: Subject<'_>) -> bool {
+    fn matches(&self, subject: RbacInput<'_>) -> bool {
         let any = |conditions: &[Condition]| conditions.iter().any(|condition| condition.matches(subject));
         any(&self.permissions) && any(&self.principals)
     }
@@ -239,7 +239,7 @@ fn permission(wire: Permission) -> Result<Condition, Invalid> {
         Rule::DestinationPort(port) => {
             Condition::LocalPort(u16::try_from(port).map_err(|error| Invalid::bad("destination_port", error))?)
         }
-        Rule::RequestedServerName(name) => Condition::ServerName(Text::compile(name)?),
+        Rule::RequestedServerName(name) => Condition::ServerName(StringMatcher::compile(name)?),
         Rule::DestinationPortRange(_) => return unsupported("destination_port_range"),
         #[expect(deprecated, reason = "it is refused")]
         Rule::Metadata(_) => return unsupported("metadata"),
@@ -256,7 +256,9 @@ fn principal(wire: Principal) -> Result<Condition, Invalid> {
         Identifier::AndIds(set) => Condition::All(all(set.ids.into_iter().map(principal))?),
         Identifier::OrIds(set) => Condition::Any(all(set.ids.into_iter().map(principal))?),
         Identifier::NotId(inner) => Condition::Not(Box::new(principal(*inner)?)),
-        Identifier::Authenticated(name) => Condition::Identity(name.principal_name.map(Text::compile).transpose()?),
+        Identifier::Authenticated(name) => {
+            Condition::Identity(name.principal_name.map(StringMatcher::compile).transpose()?)
+        }
         Identifier::DirectRemoteIp(range) => Condition::PeerIp(network(&range)?),
         Identifier::RemoteIp(range) => Condition::ClientIp(network(&range)?),
         Identifier::Header(matcher) => Condition::Header(HeaderMatch::compile(matcher)?),
@@ -271,9 +273,9 @@ fn principal(wire: Principal) -> Result<Condition, Invalid> {
     })
 }
 
-fn path(matcher: PathMatcher) -> Result<Text, Invalid> {
+fn path(matcher: PathMatcher) -> Result<StringMatcher, Invalid> {
     match matcher.rule {
-        Some(path_matcher::Rule::Path(text)) => Text::compile(text),
+        Some(path_matcher::Rule::Path(text)) => StringMatcher::compile(text),
         None => Err(Invalid::Missing("path")),
     }
 }
@@ -286,8 +288,8 @@ fn network(range: &CidrRange) -> Result<IpNet, Invalid> {
 }
 
 impl Condition {
-    fn matches(&self, subject: Subject<'_>) -> bool {
-        let Subject { connection, request } = subject;
+    fn matches(&self, subject: RbacInput<'_>) -> bool {
+        let RbacInput { connection, request } = subject;
         let within = |net: &IpNet, address: SocketAddr| net.contains(&address.ip().to_canonical());
         match self {
             Self::Always(always) => *always,

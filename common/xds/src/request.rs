@@ -31,7 +31,7 @@ impl FilterRequest<'_> {
 
 /// An answer that a filter gives in place of an endpoint.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct LocalReply {
     /// The response's status.
     pub status: StatusCode,
     /// It may be empty.
@@ -46,7 +46,7 @@ pub struct Answer {
     pub details: Option<Arc<str>>,
 }
 
-impl Answer {
+impl LocalReply {
     /// An answer with a text.
     pub fn new(status: StatusCode, body: &'static str) -> Self {
         Self {

@@ -24,7 +24,7 @@ use proto::envoy::config::{
 };
 
 use super::{
-    action::{self, Action, Direct},
+    action::{self, Action, DirectResponse},
     claims::ClaimMatch,
     hosts::{HostIndex, without_port},
     http_filters::RouteFilters,
@@ -222,7 +222,7 @@ impl VirtualHost {
         };
         let body =
             "the proxy does not support a setting of this host's routes: its log and `meshstore mesh status` say which";
-        let answer = Action::Direct(Direct {
+        let answer = Action::DirectResponse(DirectResponse {
             status: StatusCode::SERVICE_UNAVAILABLE,
             body: Bytes::from_static(body.as_bytes()),
         });
@@ -470,8 +470,8 @@ mod tests {
             second.route(&request).expect("a route")
         };
         assert_eq!((&*route("a").name, &*route("b").name), ("new a", "b"));
-        let unavailable = |direct: &Direct| direct.status == StatusCode::SERVICE_UNAVAILABLE;
-        assert!(matches!(&route("c").action, Action::Direct(direct) if unavailable(direct)));
+        let unavailable = |direct: &DirectResponse| direct.status == StatusCode::SERVICE_UNAVAILABLE;
+        assert!(matches!(&route("c").action, Action::DirectResponse(direct) if unavailable(direct)));
         assert_eq!(second.refused.len(), 2);
         let reason = second.refused[0].to_string();
         let place = "virtual host \"b\": route 0 \"new b\" of VirtualService default/shop: ";

@@ -59,7 +59,7 @@ pub enum SecretContent {
     /// A certificate chain with its private key.
     Certificate(Arc<CertifiedKey>),
     /// Checks that one of some authorities issued a client's certificate.
-    Authorities(Arc<dyn ClientCertVerifier>),
+    CaCertificates(Arc<dyn ClientCertVerifier>),
     /// The roots and revocations of another trust domain.
     Federated(TrustBundle),
 }
@@ -76,7 +76,7 @@ impl Secret {
         }
         let content = match wire.r#type.take() {
             Some(Type::TlsCertificate(certificate)) => SecretContent::certificate(certificate)?,
-            Some(Type::ValidationContext(context)) => SecretContent::authorities(context)?,
+            Some(Type::ValidationContext(context)) => SecretContent::ca_certificates(context)?,
             _ => return Err(Invalid::Unsupported("a secret other than a certificate or authorities".to_owned())),
         };
         Ok(Self { name: mem::take(&mut wire.name).into(), content })
@@ -89,24 +89,24 @@ impl SecretContent {
         if let Self::Federated(bundle) = self { Some(bundle) } else { None }
     }
 
-    fn authorities(mut wire: CertificateValidationContext) -> Result<Self, Invalid> {
+    fn ca_certificates(mut wire: CertificateValidationContext) -> Result<Self, Invalid> {
         let roots = inline("trusted_ca", wire.trusted_ca.take())?;
         let revocations = wire.crl.take().map(|lists| inline("crl", Some(lists))).transpose()?;
         reject_unread_fields(&wire)?;
-        Self::authorities_of_pem(&roots, revocations.as_deref())
+        Self::ca_certificates_of_pem(&roots, revocations.as_deref())
     }
 
     /// As in Envoy, revocation lists must be current, and there must be one of each authority of a chain, or none at all.
-    pub fn authorities_of_pem(roots: &[u8], revocations: Option<&[u8]>) -> Result<Self, Invalid> {
+    pub fn ca_certificates_of_pem(roots: &[u8], revocations: Option<&[u8]>) -> Result<Self, Invalid> {
         let lists = CertificateRevocationListDer::pem_slice_iter(revocations.unwrap_or_default());
         let lists = lists.collect::<Result<Vec<_>, _>>().unwrap_or_default();
         if revocations.is_some() && lists.is_empty() {
             return Err(Invalid::bad("crl", "is not a PEM revocation list"));
         }
-        let roots = tls::web::authorities(roots).map_err(|error| Invalid::bad("trusted_ca", error))?;
+        let roots = tls::web::ca_certificates(roots).map_err(|error| Invalid::bad("trusted_ca", error))?;
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), tls::provider());
         let verifier = verifier.with_crls(lists).enforce_revocation_expiration().build();
-        verifier.map(Self::Authorities).map_err(|error| Invalid::bad("trusted_ca", error))
+        verifier.map(Self::CaCertificates).map_err(|error| Invalid::bad("trusted_ca", error))
     }
 
     fn certificate(mut certificate: TlsCertificate) -> Result<Self, Invalid> {

@@ -7,9 +7,9 @@ use proto::envoy::{
 };
 
 use crate::{
-    Admission, Audited, ConnectionInfo, Decision, Direction, FilterRequest, HttpConfig, Invalid, Malformed, Notes,
-    Question,
-    http_filters::Decisive,
+    Admission, AuditedRules, ConnectionInfo, Decision, Direction, ExtAuthzCheck, FilterRequest, FilterState,
+    HttpConfig, Invalid, Malformed,
+    http_filters::MatchedRules,
     network_filters,
     normalize::{RequestRules, URI_BYTES_MAX, normalize},
 };
@@ -49,39 +49,39 @@ pub fn request_verdict(
     let config = HttpConfig::compile(manager, Direction::Inbound)?;
     let rules = RequestRules { uri_bytes_max: URI_BYTES_MAX, paths: config.paths };
     normalize(&mut head, rules)?;
-    head.extensions.insert(Decisive::default());
+    head.extensions.insert(MatchedRules::default());
     let (mut is_allowed, mut asking) = (true, Vec::new());
     for filter in config.filters.of_route(None) {
         let mut request = FilterRequest { head: &mut head, connection, client: |_| None };
         match filter.request(&mut request) {
-            Decision::Answer(answer) => {
+            Decision::LocalReply(answer) => {
                 is_allowed = false;
                 let details = answer.details.as_deref().map(str::to_owned);
-                head.extensions.get_or_insert_default::<Decisive>().0.extend(details);
+                head.extensions.get_or_insert_default::<MatchedRules>().0.extend(details);
                 break;
             }
-            Decision::Ask(Question { authorizer, rule }) if !authorizer.is_trial => {
-                asking.push(rule.map_or_else(|| authorizer.asks.name.to_string(), |rule| rule.to_string()));
+            Decision::ExtAuthz(ExtAuthzCheck { authorizer, rule }) if !authorizer.is_dry_run => {
+                asking.push(rule.map_or_else(|| authorizer.cluster.name.to_string(), |rule| rule.to_string()));
             }
-            Decision::Ask(_) | Decision::Continue | Decision::Delay(..) | Decision::RouteAgain => {}
+            Decision::ExtAuthz(_) | Decision::Continue | Decision::Delay(..) | Decision::RouteAgain => {}
         }
     }
-    let rules = head.extensions.remove::<Decisive>().unwrap_or_default().0;
-    let audited = head.extensions.remove::<Audited>().unwrap_or_default().0;
+    let rules = head.extensions.remove::<MatchedRules>().unwrap_or_default().0;
+    let audited = head.extensions.remove::<AuditedRules>().unwrap_or_default().0;
     let auditing = audited.iter().map(ToString::to_string).collect();
     Ok(Verdict { is_allowed, rules, asking, auditing })
 }
 
 /// Shows a connection to the network filters that precede a port's TCP proxy. No service is asked.
 pub fn connection_verdict(filters: &[Filter], connection: &ConnectionInfo) -> Result<Verdict, VerdictError> {
-    let mut notes = Notes::default();
+    let mut notes = FilterState::default();
     let mut asking = Vec::new();
     for filter in filters {
         let Some(ConfigType::TypedConfig(config)) = &filter.config_type else { continue };
         match network_filters::compile(config)?.admits(connection, &mut notes) {
             Admission::Admitted => {}
             Admission::Refused => break,
-            Admission::Ask(authorizer) => asking.push(authorizer.asks.name.to_string()),
+            Admission::ExtAuthz(authorizer) => asking.push(authorizer.cluster.name.to_string()),
         }
     }
     let allowed_by = notes.allowed_by.iter().map(ToString::to_string);

@@ -123,7 +123,7 @@ fn request_route(table: &RouteTable, authority: &str, path: &str) {
         RequestView { method: &method, scheme: "http", authority, path, query, headers: &headers, claims: None };
     let Some(route) = table.route(&request).cloned() else { return };
     match &route.action {
-        Action::Direct(_) => {}
+        Action::DirectResponse(_) => {}
         Action::Redirect(to) => {
             let _location = to.location("http", authority, path, query);
         }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use tokio::time::Instant;
-use xds::{AskedCluster, Failed, Reply};
+use xds::{AuthzCluster, AuthzError, AuthzResponse};
 
 use super::{
     exchange::Exchange,
@@ -17,9 +17,9 @@ use crate::{body::RequestBody, worker::Shared};
 pub(crate) async fn ask(
     shared: &Shared,
     worker: usize,
-    cluster: &AskedCluster,
+    cluster: &AuthzCluster,
     question: Request<Bytes>,
-) -> Result<Reply, Failed> {
+) -> Result<AuthzResponse, AuthzError> {
     let deadline = cluster.timeout.map(|timeout| Instant::now() + timeout);
     let cluster = shared.snapshot.load().clusters.get(&cluster.name).cloned();
     let mut is_repeated = false;
@@ -33,12 +33,12 @@ pub(crate) async fn ask(
                 is_repeated = true;
                 continue;
             }
-            Err(failure) => return Err(Failed::NoAnswer(failure.reason())),
+            Err(failure) => return Err(AuthzError::Unavailable(failure.reason())),
         };
         let (head, body) = response.into_parts();
         let body = Limited::new(body, shared.limits.ext_authz_response_bytes_max).collect().await;
-        let body = body.map_err(|error| Failed::NoAnswer(error.to_string()))?;
+        let body = body.map_err(|error| AuthzError::Unavailable(error.to_string()))?;
         let trailers = body.trailers().cloned().unwrap_or_default();
-        return Ok(Reply { status: head.status, headers: head.headers, trailers, body: body.to_bytes() });
+        return Ok(AuthzResponse { status: head.status, headers: head.headers, trailers, body: body.to_bytes() });
     }
 }

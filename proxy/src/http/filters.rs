@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use http::{Extensions, Response, StatusCode, header::SERVER, request::Parts};
 use xds::{
-    Answer, Decision, FilterRequest, Flags, GrpcWebCall, Question, RequestView, Route, RouteTable, ShownBody,
-    change_response,
+    BufferedBody, Decision, ExtAuthzCheck, FilterRequest, Flags, GrpcWebCall, LocalReply, RequestView, Route,
+    RouteTable, change_response,
 };
 
 use super::{
@@ -40,14 +40,14 @@ pub(super) async fn run(
         loop {
             decision = match decision {
                 Decision::Continue => break,
-                Decision::Answer(answer) => return Err(Failure::Filter(Box::new(answer))),
+                Decision::LocalReply(answer) => return Err(Failure::Filter(Box::new(answer))),
                 Decision::Delay(time, next) => {
                     report.flag(Flags::DELAYED);
                     tokio::time::sleep(time).await;
                     *next
                 }
                 // Even without a route, unlike in Envoy: a later filter may find one, such as a route for a user's claims.
-                Decision::Ask(question) => decide(connection, &question, &mut request, body).await?,
+                Decision::ExtAuthz(question) => decide(connection, &question, &mut request, body).await?,
                 Decision::RouteAgain => {
                     route = table.and_then(|table| table.route(&RequestView::new(request.head, info))).cloned();
                     break;
@@ -80,7 +80,7 @@ pub(super) fn respond(
 /// Lets a service decide about a request.
 async fn decide(
     connection: &HttpConnection,
-    question: &Question,
+    question: &ExtAuthzCheck,
     request: &mut FilterRequest<'_>,
     body: &mut RequestBody,
 ) -> Result<Decision, Failure> {
@@ -90,14 +90,14 @@ async fn decide(
             let read = upload.peek(rules.bytes_max, rules.allow_partial).await;
             let (bytes, is_whole) = read.map_err(|_| upload.fault().map_or(Failure::Reset, Failure::Body))?;
             if !is_whole && !rules.allow_partial {
-                return Ok(Decision::Answer(Answer::new(StatusCode::PAYLOAD_TOO_LARGE, "Payload Too Large")));
+                return Ok(Decision::LocalReply(LocalReply::new(StatusCode::PAYLOAD_TOO_LARGE, "Payload Too Large")));
             }
-            Some(ShownBody { bytes, received: upload.received(), is_partial: !is_whole })
+            Some(BufferedBody { bytes, received: upload.received(), is_partial: !is_whole })
         }
         _ => None,
     };
-    let reply = match authorizer.question(request, &shared.own_id, shown) {
-        Ok(question) => ask(shared, connection.worker, &authorizer.asks, question).await,
+    let reply = match authorizer.check_request(request, &shared.own_id, shown) {
+        Ok(question) => ask(shared, connection.worker, &authorizer.cluster, question).await,
         Err(failed) => Err(failed),
     };
     Ok(question.decide(request, reply))

@@ -6,8 +6,8 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header, 
 use http_body::Body;
 use types::names::BLOCK_ALL_ROUTE;
 use xds::{
-    Action, Direct, Flags, Forward, GrpcWebCall, Malformed, Redirect, RequestRules, RequestView, Route, Routes, Target,
-    is_grpc, normalize,
+    Action, DirectResponse, Flags, Forward, GrpcWebCall, Malformed, Redirect, RequestRules, RequestView, Route, Routes,
+    Target, is_grpc, normalize,
 };
 
 use super::{
@@ -202,7 +202,7 @@ async fn act(
     report: &mut Report,
 ) -> Outcome {
     match (&route.action, destination) {
-        (Action::Direct(direct), _) => {
+        (Action::DirectResponse(direct), _) => {
             Ok(direct_reply(direct.status, answer_text(route, direct, &received.head), is_grpc(&received.head.headers)))
         }
         (Action::Redirect(to), _) => redirect(to, &RequestView::new(&received.head, &connection.downstream.info)),
@@ -212,7 +212,7 @@ async fn act(
 }
 
 /// The body of a direct response. Istio's route for hosts that may not be reached has none: it gets a text.
-fn answer_text(route: &Route, direct: &Direct, head: &Parts) -> bytes::Bytes {
+fn answer_text(route: &Route, direct: &DirectResponse, head: &Parts) -> bytes::Bytes {
     if !direct.body.is_empty() || &*route.name != BLOCK_ALL_ROUTE {
         return direct.body.clone();
     }

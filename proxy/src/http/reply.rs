@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
-use xds::{Answer, Flags};
+use xds::{Flags, LocalReply};
 
 use super::response_body::ResponseBody;
 use crate::{body::BodyFault, resolve::HostFailure, upstream::ConnectFailure};
@@ -30,7 +30,7 @@ pub(crate) enum Failure {
     /// The timeout of one attempt has expired.
     TryTimeout,
     /// A filter answered instead.
-    Filter(Box<Answer>),
+    Filter(Box<LocalReply>),
     UpgradeRefused,
     /// The client did not send the whole body.
     Body(BodyFault),

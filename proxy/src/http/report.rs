@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Instant};
 
 use http::{Extensions, HeaderMap, Method, Request, StatusCode, Uri, Version, header, request::Parts};
-use xds::{Audited, DryRun, Flags, HttpRecord, Record, is_grpc};
+use xds::{AuditedRules, DryRun, Flags, HttpRecord, Record, is_grpc};
 
 use super::{
     connection::HttpConnection,
@@ -198,13 +198,13 @@ impl Report {
     /// Records what filters found out about the request: that a policy on trial would have refused it, and which ones
     /// audit it.
     pub(crate) fn noted(&mut self, notes: &Extensions) {
-        let audited = notes.get::<Audited>();
+        let audited = notes.get::<AuditedRules>();
         if audited.is_some() {
             self.telemetry().gauges.audited.add();
         }
         if let Some(http) = self.http() {
             http.dry_run = notes.get().map(|DryRun(details)| details.clone());
-            http.audit = audited.map(|Audited(rules)| rules.join(", "));
+            http.audit = audited.map(|AuditedRules(rules)| rules.join(", "));
         }
     }
 

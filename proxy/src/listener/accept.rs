@@ -12,8 +12,8 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use types::SpiffeId;
 use xds::{
-    Admission, ClientCertificate, ClientStart, ConnectionInfo, FilterChain, Notes, PeerLabels, TerminalFilter,
-    TransportProtocol,
+    Admission, ClientCertificate, ConnectionInfo, FilterChain, FilterState, InspectedConnection, PeerLabels,
+    TerminalFilter, TransportProtocol,
 };
 
 use super::{
@@ -93,9 +93,9 @@ impl Accept {
         }
         let start = match config.only_chain() {
             Some(chain) if chain.tls.is_some() => {
-                ClientStart { protocol: TransportProtocol::Tls, ..ClientStart::default() }
+                InspectedConnection { protocol: TransportProtocol::Tls, ..InspectedConnection::default() }
             }
-            Some(_) => ClientStart::default(),
+            Some(_) => InspectedConnection::default(),
             None => detect(&stream, config, limit).await?,
         };
         let chain = config.chain(&start).ok_or(Rejected::NoChain)?;
@@ -133,14 +133,14 @@ impl Accept {
 
     /// Shows a connection to the chain's filters.
     pub(super) async fn admit(&self, chain: &FilterChain, connection: &ConnectionInfo) -> Result<(), Rejected> {
-        let mut notes = Notes::default();
+        let mut notes = FilterState::default();
         for filter in &chain.filters {
             let is_admitted = match filter.admits(connection, &mut notes) {
                 Admission::Admitted => true,
                 Admission::Refused => false,
-                Admission::Ask(authorizer) => {
-                    let question = authorizer.question(connection, &self.shared.own_id);
-                    authorizer.admits(http::ask(&self.shared, self.worker, &authorizer.asks, question).await)
+                Admission::ExtAuthz(authorizer) => {
+                    let question = authorizer.check_request(connection, &self.shared.own_id);
+                    authorizer.admits(http::ask(&self.shared, self.worker, &authorizer.cluster, question).await)
                 }
             };
             if !is_admitted {

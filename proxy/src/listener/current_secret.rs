@@ -88,7 +88,7 @@ impl Loaded {
 fn stamps(files: &SecretFiles) -> Vec<Option<(SystemTime, u64)>> {
     let paths = match files {
         SecretFiles::Certificate { chain, key } => [Some(chain), Some(key)],
-        SecretFiles::Authorities { roots, revocations } => [Some(roots), revocations.as_ref()],
+        SecretFiles::CaCertificates { roots, revocations } => [Some(roots), revocations.as_ref()],
     };
     let stamp = |path| fs::metadata(path).and_then(|file| Ok((file.modified()?, file.len()))).ok();
     paths.into_iter().flatten().map(stamp).collect()
@@ -97,9 +97,9 @@ fn stamps(files: &SecretFiles) -> Vec<Option<(SystemTime, u64)>> {
 fn load(files: &SecretFiles) -> Result<SecretContent, String> {
     let content = match files {
         SecretFiles::Certificate { chain, key } => SecretContent::certificate_of_pem(&read(chain)?, &read(key)?),
-        SecretFiles::Authorities { roots, revocations } => {
+        SecretFiles::CaCertificates { roots, revocations } => {
             let revocations = revocations.as_deref().map(read).transpose()?;
-            SecretContent::authorities_of_pem(&read(roots)?, revocations.as_deref())
+            SecretContent::ca_certificates_of_pem(&read(roots)?, revocations.as_deref())
         }
     };
     content.map_err(|error| error.to_string())

@@ -5,7 +5,7 @@ use std::{io, task::Poll, time::Duration};
 use tasks::Backoff;
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::rustls::server::Acceptor;
-use xds::{ClientStart, ListenerConfig, TransportProtocol};
+use xds::{InspectedConnection, ListenerConfig, TransportProtocol};
 
 /// The first byte of a TLS record that carries a handshake.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -23,12 +23,16 @@ const LINE_TIMEOUT: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// The connection failed, ended, or timed out too early.
-pub(super) async fn detect(stream: &TcpStream, config: &ListenerConfig, limit: Duration) -> io::Result<ClientStart> {
+pub(super) async fn detect(
+    stream: &TcpStream,
+    config: &ListenerConfig,
+    limit: Duration,
+) -> io::Result<InspectedConnection> {
     match timeout(config.protocol_detection_timeout.unwrap_or(limit), transport_protocol(stream)).await {
-        Err(_) if config.silent_is_plain => Ok(ClientStart::default()),
+        Err(_) if config.silent_is_plain => Ok(InspectedConnection::default()),
         Err(elapsed) => Err(elapsed.into()),
-        Ok(protocol) if config.needs_whole_start() => read_start(stream, protocol?, limit).await,
-        Ok(protocol) => Ok(ClientStart { protocol: protocol?, ..ClientStart::default() }),
+        Ok(protocol) if config.needs_inspection() => read_start(stream, protocol?, limit).await,
+        Ok(protocol) => Ok(InspectedConnection { protocol: protocol?, ..InspectedConnection::default() }),
     }
 }
 
@@ -47,14 +51,14 @@ pub(super) async fn read_start(
     stream: &TcpStream,
     protocol: TransportProtocol,
     limit: Duration,
-) -> io::Result<ClientStart> {
+) -> io::Result<InspectedConnection> {
     if protocol == TransportProtocol::Tls {
         return timeout(limit, peek_until(stream, client_hello)).await?;
     }
     let version = timeout(LINE_TIMEOUT, peek_until(stream, http_version)).await.unwrap_or(Ok(None))?;
-    Ok(ClientStart {
+    Ok(InspectedConnection {
         application_protocols: version.into_iter().map(str::to_owned).collect(),
-        ..ClientStart::default()
+        ..InspectedConnection::default()
     })
 }
 
@@ -79,8 +83,8 @@ pub(super) async fn peek_until<T>(stream: &TcpStream, read: impl Fn(&[u8]) -> Po
 }
 
 /// What a TLS client asks for. An unreadable hello asks for nothing: its server may still understand it.
-fn client_hello(mut start: &[u8]) -> Poll<ClientStart> {
-    let unreadable = ClientStart { protocol: TransportProtocol::Tls, ..ClientStart::default() };
+fn client_hello(mut start: &[u8]) -> Poll<InspectedConnection> {
+    let unreadable = InspectedConnection { protocol: TransportProtocol::Tls, ..InspectedConnection::default() };
     let mut acceptor = Acceptor::default();
     while !start.is_empty() {
         let accepted = acceptor.read_tls(&mut start).ok().and_then(|_| acceptor.accept().ok());
@@ -88,7 +92,7 @@ fn client_hello(mut start: &[u8]) -> Poll<ClientStart> {
         if let Some(accepted) = accepted {
             let hello = accepted.client_hello();
             let offered = hello.alpn().into_iter().flatten();
-            return Poll::Ready(ClientStart {
+            return Poll::Ready(InspectedConnection {
                 server_name: hello.server_name().map(str::to_ascii_lowercase),
                 application_protocols: offered.map(|name| String::from_utf8_lossy(name).into_owned()).collect(),
                 ..unreadable

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use xds::{ClientStart, FilterChain, HttpConfig, TcpConfig, TerminalFilter};
+use xds::{FilterChain, HttpConfig, InspectedConnection, TcpConfig, TerminalFilter};
 
 use super::accept::Accept;
 use crate::{
@@ -26,7 +26,7 @@ const LAST_REQUEST: Duration = Duration::from_secs(1);
 pub(super) struct Admitted<'a> {
     pub(super) listener: &'a Accept,
     pub(super) place: &'a net::Slot,
-    pub(super) start: ClientStart,
+    pub(super) start: InspectedConnection,
     pub(super) downstream: Downstream,
     pub(super) chain: Arc<FilterChain>,
     /// Cancelled when `chain` is out of date.

@@ -16,7 +16,7 @@ use tokio_rustls::{
         sign::CertifiedKey,
     },
 };
-use xds::{ClientCertificate, ClientRules, DownstreamTls, EdgeTls, SecretContent};
+use xds::{ClientCertificate, ClientValidation, DownstreamTls, EdgeTls, SecretContent};
 
 use super::current_secret::CurrentSecret;
 use crate::worker::Shared;
@@ -41,7 +41,7 @@ fn edge_config(context: &EdgeTls, shared: &Arc<Shared>) -> ServerConfig {
     let builder = match &context.clients {
         None => builder.with_no_client_auth(),
         Some(rules) => {
-            let authorities = CurrentSecret::new(&rules.authorities, shared);
+            let authorities = CurrentSecret::new(&rules.ca_certificates, shared);
             builder.with_client_cert_verifier(Arc::new(Clients { authorities, rules: rules.clone() }))
         }
     };
@@ -65,7 +65,7 @@ impl ResolvesServerCert for Certificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let all = self.0.iter().filter_map(|secret| match secret.content()? {
             SecretContent::Certificate(certificate) => Some(certificate),
-            SecretContent::Authorities(_) | SecretContent::Federated(_) => None,
+            SecretContent::CaCertificates(_) | SecretContent::Federated(_) => None,
         });
         let rank = |certificate: &CertifiedKey| {
             let is_usable = certificate.key.choose_scheme(hello.signature_schemes()).is_some();
@@ -85,7 +85,7 @@ fn is_valid_for(certificate: &CertifiedKey, name: &str) -> bool {
 #[derive(Debug)]
 struct Clients {
     authorities: CurrentSecret,
-    rules: ClientRules,
+    rules: ClientValidation,
 }
 
 impl ClientCertVerifier for Clients {
@@ -111,7 +111,9 @@ impl ClientCertVerifier for Clients {
             return Err(CertificateError::ApplicationVerificationFailure.into());
         }
         match self.authorities.content() {
-            Some(SecretContent::Authorities(verifier)) => verifier.verify_client_cert(end_entity, intermediates, now),
+            Some(SecretContent::CaCertificates(verifier)) => {
+                verifier.verify_client_cert(end_entity, intermediates, now)
+            }
             _ => Err(Error::General("the authorities of clients are not known yet".to_owned())),
         }
     }

@@ -9,7 +9,7 @@ use http::uri::Scheme;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::DropGuard;
-use xds::{ActiveCheck, CheckMethod, Transport};
+use xds::{CheckMethod, HealthCheckConfig, Transport};
 
 use super::{Endpoint, balancer::HealthChanges, pool::HttpVersion};
 use crate::probe::{self, Failure, Streak};
@@ -17,7 +17,7 @@ use crate::probe::{self, Failure, Streak};
 /// Checks an endpoint until it is dropped.
 #[derive(Debug)]
 pub(super) struct Checker {
-    pub(super) settings: Arc<ActiveCheck>,
+    pub(super) settings: Arc<HealthCheckConfig>,
     verdict: Arc<Mutex<Verdict>>,
     _task: DropGuard,
 }
@@ -35,7 +35,11 @@ pub(super) enum Verdict {
 }
 
 impl Checker {
-    pub(super) fn start(settings: Arc<ActiveCheck>, endpoint: Arc<Endpoint>, changes: Arc<HealthChanges>) -> Self {
+    pub(super) fn start(
+        settings: Arc<HealthCheckConfig>,
+        endpoint: Arc<Endpoint>,
+        changes: Arc<HealthChanges>,
+    ) -> Self {
         let verdict = Arc::new(Mutex::new(Verdict::Pending));
         let supervisor = endpoint.telemetry.supervisor.clone();
         let task = supervisor.spawn_guarded("endpoint-health-check", {
@@ -52,7 +56,7 @@ impl Checker {
 }
 
 async fn repeat(
-    settings: Arc<ActiveCheck>,
+    settings: Arc<HealthCheckConfig>,
     endpoint: Arc<Endpoint>,
     verdict: Arc<Mutex<Verdict>>,
     changes: Arc<HealthChanges>,
@@ -82,7 +86,7 @@ async fn repeat(
 }
 
 /// How often an outcome must occur in a row. An endpoint that says itself that it does not serve is believed at once.
-fn threshold(settings: &ActiveCheck, outcome: &Result<(), Failure>) -> u32 {
+fn threshold(settings: &HealthCheckConfig, outcome: &Result<(), Failure>) -> u32 {
     match outcome {
         Ok(()) => settings.healthy_threshold,
         Err(Failure::NotServing) => 1,

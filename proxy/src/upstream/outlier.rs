@@ -9,7 +9,7 @@ use std::{
 };
 
 use http::StatusCode;
-use xds::Outlier;
+use xds::OutlierDetection;
 
 /// The failures and ejections of one endpoint. Times are milliseconds since `epoch`.
 #[derive(Debug)]
@@ -120,7 +120,7 @@ impl Health {
     }
 
     /// Records a result. Returns true if the endpoint has failed often enough to be ejected.
-    pub(crate) fn note(&self, outlier: &Outlier, result: RequestResult) -> bool {
+    pub(crate) fn note(&self, outlier: &OutlierDetection, result: RequestResult) -> bool {
         // Requests that were under way at the ejection must not make it longer.
         if result != RequestResult::Success && self.is_ejected(Instant::now()) {
             return false;
@@ -148,7 +148,7 @@ impl Health {
 
     /// Ejects the endpoint for the base time multiplied by its ejections so far. Each interval without an ejection
     /// reduces that number by one.
-    pub(crate) fn eject(&self, outlier: &Outlier, now: Instant) {
+    pub(crate) fn eject(&self, outlier: &OutlierDetection, now: Instant) {
         let now = self.millis(now);
         let since = now.saturating_sub(self.ejected_until.load(Relaxed));
         let interval = u64::try_from(outlier.interval.as_millis()).unwrap_or(u64::MAX).max(1);
@@ -172,7 +172,7 @@ fn millis(duration: Duration) -> u64 {
 }
 
 /// Whether another of `total` endpoints may be ejected while `ejected` already are.
-pub(crate) fn may_eject(outlier: &Outlier, ejected: usize, total: usize) -> bool {
+pub(crate) fn may_eject(outlier: &OutlierDetection, ejected: usize, total: usize) -> bool {
     let within = (ejected + 1) * 100 <= usize::try_from(outlier.max_ejection_percent).unwrap_or(100) * total;
     within || (outlier.always_eject_one && ejected == 0)
 }
@@ -181,8 +181,8 @@ pub(crate) fn may_eject(outlier: &Outlier, ejected: usize, total: usize) -> bool
 mod tests {
     use super::*;
 
-    fn outlier() -> Outlier {
-        Outlier {
+    fn outlier() -> OutlierDetection {
+        OutlierDetection {
             consecutive_5xx: Some(3),
             consecutive_gateway: Some(2),
             splits_local: false,
@@ -219,7 +219,7 @@ mod tests {
     #[test]
     fn local_failures_can_count_apart() {
         use RequestResult::{NoResponse, ServerError};
-        let (health, outlier) = (Health::new(Instant::now()), Outlier { splits_local: true, ..outlier() });
+        let (health, outlier) = (Health::new(Instant::now()), OutlierDetection { splits_local: true, ..outlier() });
         let over =
             [ServerError, NoResponse, ServerError, NoResponse, NoResponse].map(|result| health.note(&outlier, result));
         assert_eq!(over, [false, false, false, false, true]);

@@ -18,7 +18,7 @@ use crate::wire::{Invalid, header_option, number, optional_duration, reject_unre
 
 /// How, and how often, each endpoint is checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ActiveCheck {
+pub struct HealthCheckConfig {
     /// What each check does.
     pub method: CheckMethod,
     /// Time between two checks.
@@ -70,7 +70,7 @@ pub struct HttpCheck {
     pub(crate) expected: Vec<Range<i64>>,
 }
 
-impl ActiveCheck {
+impl HealthCheckConfig {
     pub(super) fn compile(cluster: &mut Cluster) -> Result<Option<Self>, Invalid> {
         // An endpoint that was removed never gets requests, however healthy.
         cluster.ignore_health_on_host_removal = false;

@@ -3,7 +3,7 @@
 use std::{mem, time::Duration};
 
 use proto::envoy::config::cluster::v3::{
-    CircuitBreakers, OutlierDetection,
+    CircuitBreakers, OutlierDetection as WireOutlierDetection,
     circuit_breakers::{Thresholds as WireThresholds, thresholds::RetryBudget as WireBudget},
 };
 
@@ -41,7 +41,7 @@ pub struct RetryBudget {
 
 /// Outlier detection: when a failing endpoint is ejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Outlier {
+pub struct OutlierDetection {
     /// Server errors in a row that eject an endpoint.
     pub consecutive_5xx: Option<u32>,
     /// The same for the statuses 502, 503 and 504.
@@ -90,7 +90,7 @@ fn retry_budget(wire: WireBudget) -> Result<RetryBudget, Invalid> {
     })
 }
 
-pub(super) fn outlier(mut wire: OutlierDetection) -> Result<Outlier, Invalid> {
+pub(super) fn outlier(mut wire: WireOutlierDetection) -> Result<OutlierDetection, Invalid> {
     let detector = |count, enforcing, by_default| match number(enforcing).unwrap_or(by_default) {
         0 => Ok(None),
         100 => Ok(Some(number(count).unwrap_or(5)).filter(|count| *count > 0)),
@@ -104,7 +104,7 @@ pub(super) fn outlier(mut wire: OutlierDetection) -> Result<Outlier, Invalid> {
         optional_duration(field, wire).map(|given| given.unwrap_or(Duration::from_secs(default)))
     };
     let base_ejection = seconds(wire.base_ejection_time.take(), "base_ejection_time", 30)?;
-    let outlier = Outlier {
+    let outlier = OutlierDetection {
         consecutive_5xx: detector(wire.consecutive_5xx.take(), wire.enforcing_consecutive_5xx.take(), 100)?,
         consecutive_gateway: detector(
             wire.consecutive_gateway_failure.take(),

@@ -25,7 +25,7 @@ use proto::{
 
 use super::{Discovery, hash_key::HashKey};
 use crate::{
-    matcher::Text,
+    matcher::StringMatcher,
     wire::{Invalid, number, optional_duration, reject_unread_fields, unpack},
 };
 
@@ -157,7 +157,7 @@ fn statuses(wire: MatchPredicate) -> Result<Vec<StatusCode>, Invalid> {
         && !header.invert_match
         && let Some(HeaderMatchSpecifier::StringMatch(matcher)) = header.header_match_specifier
     {
-        let text = Text::compile(matcher)?;
+        let text = StringMatcher::compile(matcher)?;
         let all = (100..600).filter_map(|code| StatusCode::from_u16(code).ok());
         return Ok(all.filter(|status| text.matches(status.as_str().as_bytes())).collect());
     }

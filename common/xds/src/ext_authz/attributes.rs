@@ -22,7 +22,7 @@ use proto::{
 
 use crate::{
     ConnectionInfo, FilterRequest,
-    matcher::Text,
+    matcher::StringMatcher,
     wire::{Invalid, reject_unread_fields},
 };
 
@@ -31,7 +31,7 @@ const PARTIAL_BODY: &str = "x-envoy-auth-partial-body";
 
 /// The beginning of a request's body, as a service gets it.
 #[derive(Debug)]
-pub struct ShownBody {
+pub struct BufferedBody {
     /// At most as many as the settings allow.
     pub bytes: Bytes,
     /// The number of bytes that the client has sent so far.
@@ -42,13 +42,13 @@ pub struct ShownBody {
 
 /// Which headers of a request a service gets.
 #[derive(Debug, Default)]
-pub(super) struct ShownHeaders {
+pub(super) struct AllowedHeaders {
     /// `None` means all.
-    allowed: Option<Vec<Text>>,
-    disallowed: Vec<Text>,
+    allowed: Option<Vec<StringMatcher>>,
+    disallowed: Vec<StringMatcher>,
 }
 
-impl ShownHeaders {
+impl AllowedHeaders {
     /// `always`: those that the service gets besides `allowed`.
     pub(super) fn compile(
         allowed: Option<ListStringMatcher>,
@@ -57,20 +57,20 @@ impl ShownHeaders {
     ) -> Result<Self, Invalid> {
         let mut allowed = allowed.map(texts).transpose()?;
         if !always.is_empty() {
-            allowed.get_or_insert_default().extend(always.iter().map(|name| Text::exact(name)));
+            allowed.get_or_insert_default().extend(always.iter().map(|name| StringMatcher::exact(name)));
         }
         Ok(Self { allowed, disallowed: disallowed.map(texts).transpose()?.unwrap_or_default() })
     }
 
     fn shows(&self, name: &str) -> bool {
-        let matches = |texts: &[Text]| texts.iter().any(|text| text.matches(name.as_bytes()));
+        let matches = |texts: &[StringMatcher]| texts.iter().any(|text| text.matches(name.as_bytes()));
         !matches(&self.disallowed) && self.allowed.as_deref().is_none_or(matches)
     }
 }
 
 /// Reads a list of matchers.
-pub(super) fn texts(mut list: ListStringMatcher) -> Result<Vec<Text>, Invalid> {
-    let texts = std::mem::take(&mut list.patterns).into_iter().map(Text::compile).collect();
+pub(super) fn texts(mut list: ListStringMatcher) -> Result<Vec<StringMatcher>, Invalid> {
+    let texts = std::mem::take(&mut list.patterns).into_iter().map(StringMatcher::compile).collect();
     reject_unread_fields(&list)?;
     texts
 }
@@ -95,8 +95,8 @@ pub(super) fn of_connection(connection: &ConnectionInfo, own: &str) -> Attribute
 pub(super) fn of_request(
     request: &FilterRequest<'_>,
     own: &str,
-    shown: &ShownHeaders,
-    body: Option<&ShownBody>,
+    shown: &AllowedHeaders,
+    body: Option<&BufferedBody>,
 ) -> AttributeContext {
     let mut attributes = of_connection(request.connection, own);
     if let (Some(source), Some(service)) =
@@ -116,7 +116,7 @@ pub(super) fn of_request(
     attributes
 }
 
-fn http_request(request: &FilterRequest<'_>, shown: &ShownHeaders, body: Option<&ShownBody>) -> HttpRequest {
+fn http_request(request: &FilterRequest<'_>, shown: &AllowedHeaders, body: Option<&BufferedBody>) -> HttpRequest {
     let view = request.view();
     let scheme = view.headers.get("x-forwarded-proto").map_or(view.scheme.into(), |scheme| text(scheme.as_bytes()));
     let target = request.head.uri.path_and_query().map_or("/", |target| target.as_str()).to_owned();

@@ -7,9 +7,8 @@ use http::Request;
 use proto::envoy::extensions::filters::network::ext_authz::v3::ExtAuthz;
 
 use super::{
-    AskedCluster, Failed, Reply,
-    answer::Answer,
-    api_version, attributes,
+    AuthzCluster, AuthzError, AuthzResponse, api_version, attributes,
+    check_result::CheckResult,
     grpc_service::{self, GrpcService},
 };
 use crate::{
@@ -21,10 +20,10 @@ use crate::{
 #[derive(Debug)]
 pub struct ConnectionAuthorizer {
     /// The service's cluster.
-    pub asks: AskedCluster,
+    pub cluster: AuthzCluster,
     service: GrpcService,
-    admits_on_failure: bool,
-    is_trial: bool,
+    failure_mode_allow: bool,
+    is_dry_run: bool,
 }
 
 impl ConnectionAuthorizer {
@@ -33,8 +32,9 @@ impl ConnectionAuthorizer {
         api_version(mem::take(&mut wire.transport_api_version))?;
         let service = wire.grpc_service.take().ok_or(Invalid::Missing("grpc_service"))?;
         let (service, target) = GrpcService::compile(service).within(|| "grpc_service".to_owned())?;
-        let admits_on_failure = mem::take(&mut wire.failure_mode_allow);
-        let authorizer = Self { asks: target, service, admits_on_failure, is_trial: mem::take(&mut wire.shadow_mode) };
+        let failure_mode_allow = mem::take(&mut wire.failure_mode_allow);
+        let authorizer =
+            Self { cluster: target, service, failure_mode_allow, is_dry_run: mem::take(&mut wire.shadow_mode) };
         // The name of Envoy's statistics, which this proxy does not have.
         wire.stat_prefix.clear();
         reject_unread_fields(&wire)?;
@@ -42,23 +42,23 @@ impl ConnectionAuthorizer {
     }
 
     /// The question about a connection. `own`: the proxy's SPIFFE ID.
-    pub fn question(&self, connection: &ConnectionInfo, own: &str) -> Request<Bytes> {
+    pub fn check_request(&self, connection: &ConnectionInfo, own: &str) -> Request<Bytes> {
         let mut attributes = attributes::of_connection(connection, own);
         if let (Some(destination), Some(name)) = (&mut attributes.destination, &connection.server_name) {
             destination.service = name.to_string();
         }
-        self.service.question(attributes, self.asks.timeout)
+        self.service.check_request(attributes, self.cluster.timeout)
     }
 
     /// Whether a connection may go on after the service's reply.
-    pub fn admits(&self, reply: Result<Reply, Failed>) -> bool {
-        let admitted = match reply.and_then(|reply| grpc_service::answer(&reply)) {
-            Ok(answer) => matches!(answer, Answer::Allowed(_)),
+    pub fn admits(&self, reply: Result<AuthzResponse, AuthzError>) -> bool {
+        let admitted = match reply.and_then(|reply| grpc_service::check_result(&reply)) {
+            Ok(result) => matches!(result, CheckResult::Allowed(_)),
             Err(error) => {
-                tracing::debug!(cluster = %self.asks.name, %error, "no decision about a connection");
-                self.admits_on_failure
+                tracing::debug!(cluster = %self.cluster.name, %error, "no decision about a connection");
+                self.failure_mode_allow
             }
         };
-        admitted || self.is_trial
+        admitted || self.is_dry_run
     }
 }

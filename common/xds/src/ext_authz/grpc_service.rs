@@ -17,8 +17,8 @@ use proto::envoy::{
 };
 
 use super::{
-    AskedCluster, Failed, Reply,
-    answer::{self, Answer, Changes, Header},
+    AuthzCluster, AuthzError, AuthzResponse,
+    check_result::{self, Changes, CheckResult, Header},
 };
 use crate::{
     grpc,
@@ -36,7 +36,7 @@ pub(super) struct GrpcService {
 }
 
 impl GrpcService {
-    pub(super) fn compile(mut wire: WireService) -> Result<(Self, AskedCluster), Invalid> {
+    pub(super) fn compile(mut wire: WireService) -> Result<(Self, AuthzCluster), Invalid> {
         let timeout = optional_duration("timeout", wire.timeout.take())?;
         let Some(TargetSpecifier::EnvoyGrpc(mut target)) = wire.target_specifier.take() else {
             return Err(Invalid::Unsupported("a GrpcService other than envoy_grpc".to_owned()));
@@ -46,10 +46,10 @@ impl GrpcService {
         reject_unread_fields(&target)?;
         let authority = if authority.is_empty() { &cluster } else { &authority };
         let authority = HeaderValue::try_from(authority).map_err(|error| Invalid::bad("authority", error))?;
-        Ok((Self { authority }, AskedCluster { name: cluster.into(), timeout }))
+        Ok((Self { authority }, AuthzCluster { name: cluster.into(), timeout }))
     }
 
-    pub(super) fn question(&self, attributes: AttributeContext, timeout: Option<Duration>) -> Request<Bytes> {
+    pub(super) fn check_request(&self, attributes: AttributeContext, timeout: Option<Duration>) -> Request<Bytes> {
         let mut request = Request::new(grpc::frame(&CheckRequest { attributes: Some(attributes) }));
         *request.method_mut() = http::Method::POST;
         *request.uri_mut() = http::Uri::from_static(CHECK);
@@ -68,18 +68,19 @@ impl GrpcService {
 }
 
 /// Reads a reply.
-pub(super) fn answer(reply: &Reply) -> Result<Answer, Failed> {
+pub(super) fn check_result(reply: &AuthzResponse) -> Result<CheckResult, AuthzError> {
     let status = reply.trailers.get("grpc-status").or_else(|| reply.headers.get("grpc-status"));
     if reply.status != StatusCode::OK || status.is_none_or(|status| status != "0") {
         let status = status.map_or(reply.status.as_str().into(), |status| String::from_utf8_lossy(status.as_bytes()));
-        return Err(Failed::NoAnswer(format!("the service answers with the status {status}")));
+        return Err(AuthzError::Unavailable(format!("the service answers with the status {status}")));
     }
-    let response: CheckResponse = grpc::message(&reply.body).ok_or_else(|| Failed::NoAnswer("malformed".to_owned()))?;
+    let response: CheckResponse =
+        grpc::message(&reply.body).ok_or_else(|| AuthzError::Unavailable("malformed".to_owned()))?;
     let code = response.status.map_or(0, |status| status.code);
     match response.http_response {
-        Some(HttpResponse::OkResponse(ok)) if code == 0 => Ok(Answer::Allowed(Box::new(allowed(ok)?))),
-        _ if code == 0 => Ok(Answer::Allowed(Box::default())),
-        Some(HttpResponse::ErrorResponse(_)) => Err(Failed::NoAnswer("the service reports an error".to_owned())),
+        Some(HttpResponse::OkResponse(ok)) if code == 0 => Ok(CheckResult::Allowed(Box::new(allowed(ok)?))),
+        _ if code == 0 => Ok(CheckResult::Allowed(Box::default())),
+        Some(HttpResponse::ErrorResponse(_)) => Err(AuthzError::Unavailable("the service reports an error".to_owned())),
         Some(HttpResponse::DeniedResponse(denied)) => Ok(self::denied(denied)?),
         _ => Ok(denied(DeniedHttpResponse::default())?),
     }
@@ -88,7 +89,7 @@ pub(super) fn answer(reply: &Reply) -> Result<Answer, Failed> {
 fn allowed(response: OkHttpResponse) -> Result<Changes, Invalid> {
     let mut changes = Changes::default();
     for option in response.headers {
-        let Header { name, value, append, action } = answer::header(option)?;
+        let Header { name, value, append, action } = check_result::header(option)?;
         match (append, action) {
             (Some(true), _) => changes.join(&name, &value)?,
             // As in Envoy, the client's own value does not stay unless the service says so.
@@ -99,7 +100,7 @@ fn allowed(response: OkHttpResponse) -> Result<Changes, Invalid> {
         }
     }
     for option in response.response_headers_to_add {
-        let Header { name, value, append, action } = answer::header(option)?;
+        let Header { name, value, append, action } = check_result::header(option)?;
         let action = match append {
             Some(true) => HeaderAppendAction::AppendIfExistsOrAdd,
             Some(false) => HeaderAppendAction::OverwriteIfExistsOrAdd,
@@ -115,15 +116,15 @@ fn allowed(response: OkHttpResponse) -> Result<Changes, Invalid> {
     Ok(changes)
 }
 
-fn denied(response: DeniedHttpResponse) -> Result<Answer, Invalid> {
+fn denied(response: DeniedHttpResponse) -> Result<CheckResult, Invalid> {
     let code = response.status.map_or(0, |status| status.code);
     let code = u16::try_from(code).ok().filter(|code| *code != 0).unwrap_or(StatusCode::FORBIDDEN.as_u16());
     let status = StatusCode::from_u16(code).ok().filter(|status| !status.is_informational());
     let mut headers = HeaderMap::new();
     for option in response.headers {
-        let Header { name, value, .. } = answer::header(option)?;
-        answer::append(&mut headers, &name, &value)?;
+        let Header { name, value, .. } = check_result::header(option)?;
+        check_result::append(&mut headers, &name, &value)?;
     }
     let status = status.ok_or_else(|| Invalid::bad("status", code))?;
-    Ok(Answer::Denied { status, headers, body: response.body.into_bytes() })
+    Ok(CheckResult::Denied { status, headers, body: response.body.into_bytes() })
 }

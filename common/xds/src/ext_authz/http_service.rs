@@ -15,12 +15,12 @@ use proto::envoy::{
 };
 
 use super::{
-    AskedCluster, Failed, Reply, ShownBody,
-    answer::{Answer, Changes},
+    AuthzCluster, AuthzError, AuthzResponse, BufferedBody,
     attributes::texts,
+    check_result::{Changes, CheckResult},
 };
 use crate::{
-    matcher::Text,
+    matcher::StringMatcher,
     mutation::Mutations,
     wire::{Invalid, Within, optional_duration, reject_unread_fields},
 };
@@ -36,17 +36,17 @@ pub(super) struct HttpService {
     path_prefix: String,
     added: Mutations,
     /// Headers of the answer that replace those of the request.
-    to_upstream: Vec<Text>,
+    to_upstream: Vec<StringMatcher>,
     /// Headers of the answer that the request gets besides its own.
-    added_upstream: Vec<Text>,
+    added_upstream: Vec<StringMatcher>,
     /// Headers of a refusal that the client gets. Empty means all.
-    to_client: Vec<Text>,
+    to_client: Vec<StringMatcher>,
     /// Headers of the answer that the client gets with the response to an allowed request.
-    to_client_on_success: Vec<Text>,
+    to_client_on_success: Vec<StringMatcher>,
 }
 
 impl HttpService {
-    pub(super) fn compile(mut wire: WireService) -> Result<(Self, AskedCluster), Invalid> {
+    pub(super) fn compile(mut wire: WireService) -> Result<(Self, AuthzCluster), Invalid> {
         let server = wire.server_uri.take().ok_or(Invalid::Missing("server_uri"))?;
         let timeout = optional_duration("timeout", server.timeout)?;
         let Some(HttpUpstreamType::Cluster(cluster)) = server.http_upstream_type else {
@@ -79,11 +79,15 @@ impl HttpService {
         }
         reject_unread_fields(&response)?;
         reject_unread_fields(&wire)?;
-        Ok((service, AskedCluster { name: cluster.into(), timeout }))
+        Ok((service, AuthzCluster { name: cluster.into(), timeout }))
     }
 
     /// `asked`: the request, with the headers that the service may see.
-    pub(super) fn question(&self, asked: &HttpRequest, body: Option<ShownBody>) -> Result<Request<Bytes>, http::Error> {
+    pub(super) fn check_request(
+        &self,
+        asked: &HttpRequest,
+        body: Option<BufferedBody>,
+    ) -> Result<Request<Bytes>, http::Error> {
         let target = if asked.path.starts_with('/') { &asked.path } else { "/" };
         let mut request = Request::builder()
             .method(asked.method.as_str())
@@ -101,10 +105,10 @@ impl HttpService {
     }
 
     /// Reads a reply.
-    pub(super) fn answer(&self, reply: Reply) -> Result<Answer, Failed> {
-        let Reply { status, mut headers, body, .. } = reply;
+    pub(super) fn check_result(&self, reply: AuthzResponse) -> Result<CheckResult, AuthzError> {
+        let AuthzResponse { status, mut headers, body, .. } = reply;
         if status.is_server_error() {
-            return Err(Failed::NoAnswer(format!("the service answers with the status {status}")));
+            return Err(AuthzError::Unavailable(format!("the service answers with the status {status}")));
         }
         if status != StatusCode::OK {
             headers.remove(CONTENT_LENGTH);
@@ -113,7 +117,7 @@ impl HttpService {
                 let always = [WWW_AUTHENTICATE, LOCATION].contains(name);
                 self.to_client.is_empty() || always || lists(&self.to_client, name)
             };
-            return Ok(Answer::Denied { status, headers: only(&headers, shown), body: body.into() });
+            return Ok(CheckResult::Denied { status, headers: only(&headers, shown), body: body.into() });
         }
         let mut changes = Changes::default();
         let removed = headers.remove(HEADERS_TO_REMOVE);
@@ -132,11 +136,11 @@ impl HttpService {
                 changes.response.add(name.as_str(), value.as_bytes(), add)?;
             }
         }
-        Ok(Answer::Allowed(Box::new(changes)))
+        Ok(CheckResult::Allowed(Box::new(changes)))
     }
 }
 
-fn lists(texts: &[Text], name: &HeaderName) -> bool {
+fn lists(texts: &[StringMatcher], name: &HeaderName) -> bool {
     texts.iter().any(|text| text.matches(name.as_str().as_bytes()))
 }
 

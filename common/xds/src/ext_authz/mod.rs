@@ -7,8 +7,8 @@
 //! - Without a valid answer, the request or connection is refused, unless the settings say otherwise.
 //! - A service on trial is asked, but its answer changes nothing.
 
-mod answer;
 mod attributes;
+mod check_result;
 mod connections;
 mod grpc_service;
 mod http_service;
@@ -22,13 +22,13 @@ use proto::envoy::config::core::v3::ApiVersion;
 
 use super::wire::Invalid;
 
-pub use attributes::ShownBody;
+pub use attributes::BufferedBody;
 pub use connections::ConnectionAuthorizer;
 pub use requests::{Authorizer, change_response};
 
 /// The cluster of a service.
 #[derive(Clone, Debug)]
-pub struct AskedCluster {
+pub struct AuthzCluster {
     /// The name of the xDS cluster.
     pub name: Arc<str>,
     /// The time for an answer. `None` means any.
@@ -37,7 +37,7 @@ pub struct AskedCluster {
 
 /// What a service has replied.
 #[derive(Debug, Default)]
-pub struct Reply {
+pub struct AuthzResponse {
     /// The response's status.
     pub status: StatusCode,
     /// Its headers.
@@ -50,10 +50,10 @@ pub struct Reply {
 
 /// Why there is no decision.
 #[derive(Debug, thiserror::Error)]
-pub enum Failed {
+pub enum AuthzError {
     /// The service cannot be reached, or did not decide.
     #[error("{0}")]
-    NoAnswer(String),
+    Unavailable(String),
     /// The service asks for changes that cannot be made.
     #[error("the answer is invalid: {0}")]
     Invalid(#[from] Invalid),

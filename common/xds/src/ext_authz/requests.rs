@@ -10,13 +10,14 @@ use proto::envoy::{
 };
 
 use super::{
-    AskedCluster, Failed, Reply, answer, api_version,
-    attributes::{self, ShownBody, ShownHeaders},
+    AuthzCluster, AuthzError, AuthzResponse, api_version,
+    attributes::{self, AllowedHeaders, BufferedBody},
+    check_result::CheckResult,
     grpc_service::{self, GrpcService},
     http_service::{self, HttpService},
 };
 use crate::{
-    Answer, DryRun, FilterRequest, Flags,
+    DryRun, FilterRequest, Flags, LocalReply,
     mutation::Mutations,
     wire::{Invalid, Within, reject_unread_fields},
 };
@@ -25,16 +26,16 @@ use crate::{
 #[derive(Debug)]
 pub struct Authorizer {
     /// The service's cluster.
-    pub asks: AskedCluster,
+    pub cluster: AuthzCluster,
     /// `None` if the service gets no body.
     pub body: Option<BodyRules>,
     service: Service,
-    shown: ShownHeaders,
+    shown: AllowedHeaders,
     /// The status for the client if there is no answer. `None` allows the request.
     on_failure: Option<StatusCode>,
     /// Whether the route is chosen again if the service changes the request.
     routes_again: bool,
-    pub(crate) is_trial: bool,
+    pub(crate) is_dry_run: bool,
 }
 
 #[derive(Debug)]
@@ -74,13 +75,13 @@ impl Authorizer {
             }
         };
         let authorizer = Self {
-            asks: target,
+            cluster: target,
             body: wire.with_request_body.take().map(BodyRules::compile),
             service,
-            shown: ShownHeaders::compile(allowed, always, disallowed)?,
+            shown: AllowedHeaders::compile(allowed, always, disallowed)?,
             on_failure: (!mem::take(&mut wire.failure_mode_allow)).then_some(status),
             routes_again: mem::take(&mut wire.clear_route_cache),
-            is_trial: mem::take(&mut wire.shadow_mode),
+            is_dry_run: mem::take(&mut wire.shadow_mode),
         };
         // The names of Envoy's statistics, which this proxy does not have. It always checks the changes.
         wire.stat_prefix.clear();
@@ -93,19 +94,19 @@ impl Authorizer {
     ///
     /// # Errors
     /// The request cannot be put into words that HTTP allows.
-    pub fn question(
+    pub fn check_request(
         &self,
         request: &FilterRequest<'_>,
         own: &str,
-        body: Option<ShownBody>,
-    ) -> Result<Request<Bytes>, Failed> {
+        body: Option<BufferedBody>,
+    ) -> Result<Request<Bytes>, AuthzError> {
         let mut attributes = attributes::of_request(request, own, &self.shown, body.as_ref());
         let asked = attributes.request.as_mut().and_then(|request| request.http.as_mut());
         match (&self.service, asked) {
             (Service::Http(service), Some(asked)) => {
-                service.question(asked, body).map_err(|error| Failed::NoAnswer(error.to_string()))
+                service.check_request(asked, body).map_err(|error| AuthzError::Unavailable(error.to_string()))
             }
-            (Service::Http(_), None) => Err(Failed::NoAnswer("there is no request".to_owned())),
+            (Service::Http(_), None) => Err(AuthzError::Unavailable("there is no request".to_owned())),
             (Service::Grpc(service), asked) => {
                 if let (Some(asked), Some(body), Some(rules)) = (asked, body, self.body) {
                     if rules.as_bytes {
@@ -114,7 +115,7 @@ impl Authorizer {
                         asked.body = attributes::text(&body.bytes);
                     }
                 }
-                Ok(service.question(attributes, self.asks.timeout))
+                Ok(service.check_request(attributes, self.cluster.timeout))
             }
         }
     }
@@ -125,16 +126,16 @@ impl Authorizer {
         &self,
         request: &mut FilterRequest<'_>,
         rule: Option<&str>,
-        reply: Result<Reply, Failed>,
-    ) -> Result<bool, Box<Answer>> {
+        reply: Result<AuthzResponse, AuthzError>,
+    ) -> Result<bool, Box<LocalReply>> {
         let rule = rule.unwrap_or("any request");
-        let answer = reply.and_then(|reply| match &self.service {
-            Service::Grpc(_) => grpc_service::answer(&reply),
-            Service::Http(service) => service.answer(reply),
+        let result = reply.and_then(|reply| match &self.service {
+            Service::Grpc(_) => grpc_service::check_result(&reply),
+            Service::Http(service) => service.check_result(reply),
         });
-        let refusal = match answer {
-            Ok(answer::Answer::Allowed(_)) if self.is_trial => return Ok(false),
-            Ok(answer::Answer::Allowed(changes)) => match changes.apply(request.head) {
+        let refusal = match result {
+            Ok(CheckResult::Allowed(_)) if self.is_dry_run => return Ok(false),
+            Ok(CheckResult::Allowed(changes)) => match changes.apply(request.head) {
                 Ok(is_changed) => {
                     let response = &mut request.head.extensions.get_or_insert_default::<ResponseChanges>().0;
                     *response = mem::take(response).then(&changes.response);
@@ -142,13 +143,13 @@ impl Authorizer {
                 }
                 Err(error) => self.failure(rule, &error.into()),
             },
-            Ok(answer::Answer::Denied { status, headers, body }) => {
-                Some(Answer { headers, ..refusal(status, body.into(), format!("ext_authz_denied[{rule}]")) })
+            Ok(CheckResult::Denied { status, headers, body }) => {
+                Some(LocalReply { headers, ..refusal(status, body.into(), format!("ext_authz_denied[{rule}]")) })
             }
             Err(failed) => self.failure(rule, &failed),
         };
         match refusal {
-            Some(refusal) if self.is_trial => {
+            Some(refusal) if self.is_dry_run => {
                 let details = refusal.details.as_deref().unwrap_or_default().to_owned();
                 request.head.extensions.insert(DryRun(details));
                 Ok(false)
@@ -159,10 +160,10 @@ impl Authorizer {
     }
 
     /// The refusal without a decision. `None` if the request may go on.
-    fn failure(&self, rule: &str, failed: &Failed) -> Option<Answer> {
+    fn failure(&self, rule: &str, failed: &AuthzError) -> Option<LocalReply> {
         let (status, kind) = match failed {
-            Failed::NoAnswer(_) => (self.on_failure?, "error"),
-            Failed::Invalid(_) => (StatusCode::INTERNAL_SERVER_ERROR, "invalid"),
+            AuthzError::Unavailable(_) => (self.on_failure?, "error"),
+            AuthzError::Invalid(_) => (StatusCode::INTERNAL_SERVER_ERROR, "invalid"),
         };
         Some(refusal(status, Bytes::new(), format!("ext_authz_{kind}[{rule}]: {failed}")))
     }
@@ -181,9 +182,9 @@ fn status_on_error(wire: Option<HttpStatus>) -> Result<StatusCode, Invalid> {
     status.ok_or_else(|| Invalid::bad("status_on_error", code))
 }
 
-fn refusal(status: StatusCode, body: Bytes, details: String) -> Answer {
+fn refusal(status: StatusCode, body: Bytes, details: String) -> LocalReply {
     let details = Some(details.into());
-    Answer { body, flags: Flags::UNAUTHORIZED, details, ..Answer::new(status, "") }
+    LocalReply { body, flags: Flags::UNAUTHORIZED, details, ..LocalReply::new(status, "") }
 }
 
 /// The changes to a response for which services have asked.

@@ -84,10 +84,10 @@ fn with_request<T>(test: impl FnOnce(&mut FilterRequest<'_>) -> T) -> (T, Parts)
 fn a_grpc_service_learns_who_asks_for_what() {
     let settings = BufferSettings { max_request_bytes: 4, allow_partial_message: true, pack_as_bytes: false };
     let authorizer = by_grpc(ExtAuthz { with_request_body: Some(settings), ..ExtAuthz::default() });
-    let body = Some(ShownBody { bytes: b"a\xff".as_slice().into(), received: 7, is_partial: true });
-    let (question, _) = with_request(|request| authorizer.question(request, OWN, body).expect("a question"));
-    assert_eq!(question.uri(), "/envoy.service.auth.v3.Authorization/Check");
-    let asked: CheckRequest = grpc::message(question.body()).expect("a message");
+    let body = Some(BufferedBody { bytes: b"a\xff".as_slice().into(), received: 7, is_partial: true });
+    let (check_request, _) = with_request(|request| authorizer.check_request(request, OWN, body).expect("a question"));
+    assert_eq!(check_request.uri(), "/envoy.service.auth.v3.Authorization/Check");
+    let asked: CheckRequest = grpc::message(check_request.body()).expect("a message");
     let attributes = asked.attributes.expect("attributes");
     let principal =
         |peer: Option<proto::envoy::service::auth::v3::attribute_context::Peer>| peer.unwrap_or_default().principal;
@@ -113,24 +113,27 @@ fn a_grpc_service_learns_who_asks_for_what() {
 #[test]
 fn an_http_service_gets_the_listed_headers() {
     let authorizer = by_http("/verify", AuthorizationResponse::default());
-    let (question, _) = with_request(|request| authorizer.question(request, OWN, None).expect("a question"));
-    assert_eq!((question.method().as_str(), question.uri().to_string()), ("POST", "/verify/a/b?c=1&d=2".to_owned()));
+    let (check_request, _) = with_request(|request| authorizer.check_request(request, OWN, None).expect("a question"));
+    assert_eq!(
+        (check_request.method().as_str(), check_request.uri().to_string()),
+        ("POST", "/verify/a/b?c=1&d=2".to_owned())
+    );
     let text = |value: &http::HeaderValue| value.to_str().expect("text").to_owned();
     let headers: std::collections::BTreeMap<_, _> =
-        question.headers().iter().map(|(name, value)| (name.as_str(), text(value))).collect();
+        check_request.headers().iter().map(|(name, value)| (name.as_str(), text(value))).collect();
     let expected =
         [("authorization", "Bearer t"), ("content-length", "0"), ("cookie", "session=7"), ("host", "shop.example.com")];
     assert_eq!(headers, expected.map(|(name, value)| (name, value.to_owned())).into());
 }
 
-fn reply(response: &CheckResponse) -> Reply {
+fn reply(response: &CheckResponse) -> AuthzResponse {
     let trailers =
         [("grpc-status", "0")].map(|(name, value)| (name.parse().expect("a name"), value.parse().expect("a value")));
-    Reply {
+    AuthzResponse {
         status: StatusCode::OK,
         trailers: trailers.into_iter().collect(),
         body: grpc::frame(response),
-        ..Reply::default()
+        ..AuthzResponse::default()
     }
 }
 
@@ -187,7 +190,7 @@ fn a_service_changes_the_request_that_it_allows() {
 }
 
 /// Status, body and details of a refusal; `None` for a request that goes on.
-fn refusal(authorizer: &Authorizer, reply: Result<Reply, Failed>) -> Option<(u16, String, String)> {
+fn refusal(authorizer: &Authorizer, reply: Result<AuthzResponse, AuthzError>) -> Option<(u16, String, String)> {
     let (decision, _) = with_request(|request| authorizer.decide(request, Some("rule"), reply));
     match decision {
         Ok(false) => None,
@@ -215,8 +218,8 @@ fn only_a_valid_answer_that_allows_it_lets_a_request_pass() {
         let response = OkHttpResponse { headers: vec![option("a b", "1", None)], ..Default::default() };
         reply(&CheckResponse { http_response: Some(HttpResponse::OkResponse(response)), ..Default::default() })
     };
-    let no_answer = || Err(Failed::NoAnswer("it is away".to_owned()));
-    let malformed = || Reply { body: b"x".as_slice().into(), ..reply(&CheckResponse::default()) };
+    let no_answer = || Err(AuthzError::Unavailable("it is away".to_owned()));
+    let malformed = || AuthzResponse { body: b"x".as_slice().into(), ..reply(&CheckResponse::default()) };
     let unavailable = || {
         let mut reply = reply(&CheckResponse::default());
         reply.trailers.insert("grpc-status", "14".parse().expect("a value"));
@@ -260,7 +263,7 @@ fn the_status_of_an_http_service_decides() {
         ];
         let headers = headers.map(|(name, value)| (name.parse().expect("a name"), value.parse().expect("a value")));
         let status = StatusCode::from_u16(status).expect("a status");
-        Reply { status, headers: headers.into_iter().collect(), ..Reply::default() }
+        AuthzResponse { status, headers: headers.into_iter().collect(), ..AuthzResponse::default() }
     };
     let (decision, head) = with_request(|request| authorizer.decide(request, None, Ok(reply(200))));
     assert!(matches!(decision, Ok(false)), "{decision:?}");

@@ -31,15 +31,15 @@ enum Part {
 
 /// What an operator finds in a record.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Found {
-    Nothing,
+pub(super) enum OperatorValue {
+    Missing,
     Number(u64),
     Text(String),
 }
 
-impl From<&str> for Found {
+impl From<&str> for OperatorValue {
     fn from(text: &str) -> Self {
-        if text.is_empty() { Self::Nothing } else { Self::Text(text.to_owned()) }
+        if text.is_empty() { Self::Missing } else { Self::Text(text.to_owned()) }
     }
 }
 
@@ -88,9 +88,9 @@ impl Format {
             match part {
                 Part::Text(literal) => text.push_str(literal),
                 Part::Operator(operator, length) => match operator.find(record) {
-                    Found::Nothing => text.push_str(missing),
-                    Found::Number(number) => text.push_str(&number.to_string()),
-                    Found::Text(found) => text.push_str(shortened(&found, *length)),
+                    OperatorValue::Missing => text.push_str(missing),
+                    OperatorValue::Number(number) => text.push_str(&number.to_string()),
+                    OperatorValue::Text(found) => text.push_str(shortened(&found, *length)),
                 },
             }
         }
@@ -101,9 +101,9 @@ impl Format {
     fn json(&self, record: &Record) -> Json {
         let [Part::Operator(operator, length)] = &self.0[..] else { return self.text(record, "-").into() };
         match operator.find(record) {
-            Found::Nothing => Json::Null,
-            Found::Number(number) => number.into(),
-            Found::Text(found) => shortened(&found, *length).into(),
+            OperatorValue::Missing => Json::Null,
+            OperatorValue::Number(number) => number.into(),
+            OperatorValue::Text(found) => shortened(&found, *length).into(),
         }
     }
 }

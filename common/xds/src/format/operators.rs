@@ -4,7 +4,7 @@ use std::{net::SocketAddr, sync::LazyLock, time::Duration};
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 
-use super::{Found, time::TimeFormat};
+use super::{OperatorValue, time::TimeFormat};
 use crate::{ClientCertificate, Direction, HttpRecord, Record, wire::Invalid};
 
 /// The name of the machine.
@@ -14,13 +14,13 @@ static HOSTNAME: LazyLock<String> =
 /// One operator with its arguments.
 #[derive(Clone, Debug)]
 pub(super) enum Operator {
-    Field(fn(&Record) -> Found),
+    Field(fn(&Record) -> OperatorValue),
     /// The begin of the request, or its end.
     Time(TimeFormat, fn(&Record) -> Duration),
     /// The first header that is there, or else the text.
     Header(fn(&HttpRecord) -> &HeaderMap, Vec<Name>, String),
     QueryParameter(String),
-    Fixed(Found),
+    Fixed(OperatorValue),
 }
 
 /// A header, or a part of the request's first line.
@@ -34,18 +34,20 @@ pub(super) enum Name {
 }
 
 /// The name of an operator and what it finds.
-type Field = (&'static str, fn(&Record) -> Found);
+type Field = (&'static str, fn(&Record) -> OperatorValue);
 /// The operators without arguments.
 const FIELDS: &[Field] = &[
-    ("PROTOCOL", |record| record.protocol().map_or(Found::Nothing, Found::from)),
-    ("RESPONSE_CODE", |record| Found::Number(record.http.as_ref().map_or(0, |http| http.status.into()))),
+    ("PROTOCOL", |record| record.protocol().map_or(OperatorValue::Missing, OperatorValue::from)),
+    ("RESPONSE_CODE", |record| OperatorValue::Number(record.http.as_ref().map_or(0, |http| http.status.into()))),
     ("RESPONSE_CODE_DETAILS", |record| http_text(record, |http| http.details.as_deref().unwrap_or_default())),
-    ("CONNECTION_TERMINATION_DETAILS", |_| Found::Nothing),
-    ("RESPONSE_FLAGS", |record| Found::Text(record.flags.text())),
-    ("GRPC_STATUS", |record| grpc_status(record).map_or(Found::Nothing, |code| grpc_name(code).into())),
-    ("GRPC_STATUS_NUMBER", |record| grpc_status(record).map_or(Found::Nothing, |code| Found::Number(code.into()))),
-    ("BYTES_RECEIVED", |record| Found::Number(record.bytes_received)),
-    ("BYTES_SENT", |record| Found::Number(record.bytes_sent)),
+    ("CONNECTION_TERMINATION_DETAILS", |_| OperatorValue::Missing),
+    ("RESPONSE_FLAGS", |record| OperatorValue::Text(record.flags.text())),
+    ("GRPC_STATUS", |record| grpc_status(record).map_or(OperatorValue::Missing, |code| grpc_name(code).into())),
+    ("GRPC_STATUS_NUMBER", |record| {
+        grpc_status(record).map_or(OperatorValue::Missing, |code| OperatorValue::Number(code.into()))
+    }),
+    ("BYTES_RECEIVED", |record| OperatorValue::Number(record.bytes_received)),
+    ("BYTES_SENT", |record| OperatorValue::Number(record.bytes_sent)),
     ("DURATION", |record| millis(Some(record.duration))),
     ("RESPONSE_DURATION", |record| millis(record.http.as_ref().and_then(|http| http.answered_after))),
     ("RESPONSE_TX_DURATION", |record| {
@@ -57,14 +59,14 @@ const FIELDS: &[Field] = &[
     ("UPSTREAM_REMOTE_ADDRESS_WITHOUT_PORT", |record| ip(record.upstream)),
     ("UPSTREAM_REMOTE_PORT", |record| port(record.upstream)),
     // Connections to endpoints are shared, and nobody asks for their own addresses.
-    ("UPSTREAM_LOCAL_ADDRESS", |_| Found::Nothing),
+    ("UPSTREAM_LOCAL_ADDRESS", |_| OperatorValue::Missing),
     ("UPSTREAM_CLUSTER", |record| record.cluster.as_str().into()),
     ("UPSTREAM_CLUSTER_RAW", |record| record.cluster.as_str().into()),
-    ("UPSTREAM_REQUEST_ATTEMPT_COUNT", |record| Found::Number(record.attempts.into())),
-    ("UPSTREAM_TRANSPORT_FAILURE_REASON", |_| Found::Nothing),
+    ("UPSTREAM_REQUEST_ATTEMPT_COUNT", |record| OperatorValue::Number(record.attempts.into())),
+    ("UPSTREAM_TRANSPORT_FAILURE_REASON", |_| OperatorValue::Missing),
     ("UPSTREAM_PEER_URI_SAN", |record| match record.direction {
         Direction::Outbound => record.destination.principal.as_str().into(),
-        Direction::Inbound => Found::Nothing,
+        Direction::Inbound => OperatorValue::Missing,
     }),
     ("DOWNSTREAM_REMOTE_ADDRESS", |record| client(record).or(address(Some(record.connection.peer_address)))),
     ("DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT", |record| client(record).or(ip(Some(record.connection.peer_address)))),
@@ -76,7 +78,7 @@ const FIELDS: &[Field] = &[
     ("DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT", |record| ip(Some(record.connection.local_address))),
     ("DOWNSTREAM_LOCAL_PORT", |record| port(Some(record.connection.local_address))),
     ("DOWNSTREAM_PEER_URI_SAN", |record| match &record.connection.peer_identity {
-        Some(identity) => Found::from(&**identity),
+        Some(identity) => OperatorValue::from(&**identity),
         None => certificate(record, |shown| shown.uris().join(",")),
     }),
     ("DOWNSTREAM_PEER_DNS_SAN", |record| certificate(record, |shown| shown.dns_names().join(","))),
@@ -91,8 +93,8 @@ const FIELDS: &[Field] = &[
     ("TRACE_ID", |record| http_text(record, |http| &http.trace_id)),
     ("SPAN_ID", |record| http_text(record, |http| &http.span_id)),
     ("ACCESS_LOG_TYPE", |record| match record.http {
-        Some(_) => Found::Text("DownstreamEnd".to_owned()),
-        None => Found::Text("TcpConnectionEnd".to_owned()),
+        Some(_) => OperatorValue::Text("DownstreamEnd".to_owned()),
+        None => OperatorValue::Text("TcpConnectionEnd".to_owned()),
     }),
     ("HOSTNAME", |_| HOSTNAME.trim().into()),
     ("REQUEST_HEADERS_BYTES", |record| header_bytes(record, |http| &http.headers)),
@@ -160,26 +162,26 @@ impl Operator {
         Ok(Self::Header(|http| &http.headers, names(name)?, other))
     }
 
-    pub(super) fn find(&self, record: &Record) -> Found {
+    pub(super) fn find(&self, record: &Record) -> OperatorValue {
         match self {
             Self::Field(find) => find(record),
-            Self::Time(format, after) => Found::Text(format.text(record.started + after(record))),
+            Self::Time(format, after) => OperatorValue::Text(format.text(record.started + after(record))),
             Self::Header(headers, names, other) => {
                 let found = |http| names.iter().find_map(|name| name.find(http, headers(http)));
-                record.http.as_ref().and_then(found).map_or_else(|| other.as_str().into(), Found::Text)
+                record.http.as_ref().and_then(found).map_or_else(|| other.as_str().into(), OperatorValue::Text)
             }
             Self::QueryParameter(name) => {
                 let query = record.http.as_ref().and_then(HttpRecord::query).unwrap_or_default();
-                crate::query::parameter(query, name).map_or(Found::Nothing, Into::into)
+                crate::query::parameter(query, name).map_or(OperatorValue::Missing, Into::into)
             }
             Self::Fixed(found) => found.clone(),
         }
     }
 }
 
-impl Found {
+impl OperatorValue {
     fn or(self, other: Self) -> Self {
-        if self == Self::Nothing { other } else { self }
+        if self == Self::Missing { other } else { self }
     }
 }
 
@@ -214,40 +216,42 @@ impl Name {
     }
 }
 
-fn http_text(record: &Record, text: fn(&HttpRecord) -> &str) -> Found {
-    record.http.as_ref().map_or(Found::Nothing, |http| text(http).into())
+fn http_text(record: &Record, text: fn(&HttpRecord) -> &str) -> OperatorValue {
+    record.http.as_ref().map_or(OperatorValue::Missing, |http| text(http).into())
 }
 
-fn certificate(record: &Record, part: fn(&ClientCertificate) -> String) -> Found {
-    record.connection.certificate.as_ref().map_or(Found::Nothing, |shown| part(shown).as_str().into())
+fn certificate(record: &Record, part: fn(&ClientCertificate) -> String) -> OperatorValue {
+    record.connection.certificate.as_ref().map_or(OperatorValue::Missing, |shown| part(shown).as_str().into())
 }
 
-fn millis(time: Option<Duration>) -> Found {
-    time.map_or(Found::Nothing, |time| Found::Number(u64::try_from(time.as_millis()).unwrap_or(u64::MAX)))
+fn millis(time: Option<Duration>) -> OperatorValue {
+    time.map_or(OperatorValue::Missing, |time| {
+        OperatorValue::Number(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
+    })
 }
 
 /// The client's address, if another proxy has forwarded it.
-fn client(record: &Record) -> Found {
+fn client(record: &Record) -> OperatorValue {
     let client = record.http.as_ref().and_then(|http| http.client);
-    client.map_or(Found::Nothing, |client| Found::Text(client.to_string()))
+    client.map_or(OperatorValue::Missing, |client| OperatorValue::Text(client.to_string()))
 }
 
-fn address(address: Option<SocketAddr>) -> Found {
-    address.map_or(Found::Nothing, |address| Found::Text(address.to_string()))
+fn address(address: Option<SocketAddr>) -> OperatorValue {
+    address.map_or(OperatorValue::Missing, |address| OperatorValue::Text(address.to_string()))
 }
 
-fn ip(address: Option<SocketAddr>) -> Found {
-    address.map_or(Found::Nothing, |address| Found::Text(address.ip().to_string()))
+fn ip(address: Option<SocketAddr>) -> OperatorValue {
+    address.map_or(OperatorValue::Missing, |address| OperatorValue::Text(address.ip().to_string()))
 }
 
-fn port(address: Option<SocketAddr>) -> Found {
-    address.map_or(Found::Nothing, |address| Found::Number(address.port().into()))
+fn port(address: Option<SocketAddr>) -> OperatorValue {
+    address.map_or(OperatorValue::Missing, |address| OperatorValue::Number(address.port().into()))
 }
 
-fn header_bytes(record: &Record, headers: fn(&HttpRecord) -> &HeaderMap) -> Found {
-    let Some(http) = &record.http else { return Found::Nothing };
+fn header_bytes(record: &Record, headers: fn(&HttpRecord) -> &HeaderMap) -> OperatorValue {
+    let Some(http) = &record.http else { return OperatorValue::Missing };
     let bytes = |(name, value): (&HeaderName, &HeaderValue)| name.as_str().len() + value.len();
-    Found::Number(headers(http).iter().map(bytes).sum::<usize>() as u64)
+    OperatorValue::Number(headers(http).iter().map(bytes).sum::<usize>() as u64)
 }
 
 fn grpc_status(record: &Record) -> Option<u32> {

@@ -16,9 +16,9 @@ use http::{
 };
 use proto::{envoy::extensions::filters::http::cors::v3::CorsPolicy, google::protobuf::Any};
 
-use super::{Answer, Decision, FilterRequest, HttpFilter};
+use super::{Decision, FilterRequest, HttpFilter, LocalReply};
 use crate::{
-    matcher::{Share, Text},
+    matcher::{Share, StringMatcher},
     wire::{Invalid, enabled, flag, optional_header_value, reject_unread_fields, unpack},
 };
 
@@ -30,7 +30,7 @@ pub(super) struct NoPolicy;
 struct Policy {
     /// The requests that the policy applies to.
     share: Share,
-    origins: Vec<Text>,
+    origins: Vec<StringMatcher>,
     methods: Option<HeaderValue>,
     headers: Option<HeaderValue>,
     exposed: Option<HeaderValue>,
@@ -49,7 +49,7 @@ pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, Invalid> {
     let origins = mem::take(&mut wire.allow_origin_string_match);
     let policy = Policy {
         share: Share::or_all(wire.filter_enabled.take())?,
-        origins: origins.into_iter().map(Text::compile).collect::<Result<_, _>>()?,
+        origins: origins.into_iter().map(StringMatcher::compile).collect::<Result<_, _>>()?,
         methods: optional_header_value("allow_methods", &mut wire.allow_methods)?,
         headers: optional_header_value("allow_headers", &mut wire.allow_headers)?,
         exposed: optional_header_value("expose_headers", &mut wire.expose_headers)?,
@@ -86,7 +86,11 @@ impl HttpFilter for Policy {
             return Decision::Continue;
         }
         let headers = if is_allowed { self.permissions(&head.headers) } else { HeaderMap::new() };
-        Decision::Answer(Answer { headers, details: Some("cors_response".into()), ..Answer::new(StatusCode::OK, "") })
+        Decision::LocalReply(LocalReply {
+            headers,
+            details: Some("cors_response".into()),
+            ..LocalReply::new(StatusCode::OK, "")
+        })
     }
 
     fn response(&self, notes: &Extensions, headers: &mut HeaderMap) {

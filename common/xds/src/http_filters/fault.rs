@@ -11,7 +11,7 @@ use proto::{
     google::protobuf::Any,
 };
 
-use super::{Answer, Decision, FilterRequest, HttpFilter};
+use super::{Decision, FilterRequest, HttpFilter, LocalReply};
 use crate::{
     Flags,
     matcher::{HeaderMatch, Share},
@@ -21,7 +21,7 @@ use crate::{
 #[derive(Debug)]
 struct Fault {
     delay: Option<(Share, Duration)>,
-    abort: Option<(Share, Answer)>,
+    abort: Option<(Share, LocalReply)>,
     /// Only requests that match all of them are affected.
     headers: Vec<HeaderMatch>,
 }
@@ -45,7 +45,7 @@ fn delay(mut wire: FaultDelay) -> Result<(Share, Duration), Invalid> {
     }
 }
 
-fn abort(mut wire: FaultAbort) -> Result<(Share, Answer), Invalid> {
+fn abort(mut wire: FaultAbort) -> Result<(Share, LocalReply), Invalid> {
     let share = Share::compile(wire.percentage.take().ok_or(Invalid::Missing("abort.percentage"))?)?;
     let (status, grpc_status) = match wire.error_type.take() {
         Some(ErrorType::HttpStatus(code)) => {
@@ -56,7 +56,7 @@ fn abort(mut wire: FaultAbort) -> Result<(Share, Answer), Invalid> {
         _ => return Err(Invalid::Unsupported("a fault abort without a status".to_owned())),
     };
     reject_unread_fields(&wire)?;
-    Ok((share, Answer { grpc_status, flags: Flags::FAULT, ..Answer::new(status, "fault filter abort") }))
+    Ok((share, LocalReply { grpc_status, flags: Flags::FAULT, ..LocalReply::new(status, "fault filter abort") }))
 }
 
 impl HttpFilter for Fault {
@@ -66,7 +66,7 @@ impl HttpFilter for Fault {
             return Decision::Continue;
         }
         let abort = self.abort.as_ref().filter(|(share, _)| share.draw());
-        let next = abort.map_or(Decision::Continue, |(_, answer)| Decision::Answer(answer.clone()));
+        let next = abort.map_or(Decision::Continue, |(_, answer)| Decision::LocalReply(answer.clone()));
         match self.delay.filter(|(share, _)| share.draw()) {
             Some((_, delay)) => Decision::Delay(delay, Box::new(next)),
             None => next,

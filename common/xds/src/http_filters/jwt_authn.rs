@@ -28,7 +28,7 @@ use proto::{
 };
 use serde_json::Value;
 
-use super::{Answer, Decision, FilterRequest, HttpFilter, cors::is_preflight};
+use super::{Decision, FilterRequest, HttpFilter, LocalReply, cors::is_preflight};
 use crate::{
     claims::{CLAIMS, find},
     matcher::Claims,
@@ -41,10 +41,10 @@ use crate::{
 struct Challenge(HeaderValue);
 
 #[derive(Debug)]
-struct Tokens {
-    issuers: Vec<Issuer>,
+struct JwtAuthn {
+    issuers: Vec<Provider>,
     /// Where tokens are, with those issuers whose tokens are expected there. Headers come first.
-    places: BTreeMap<Place, Vec<usize>>,
+    locations: BTreeMap<JwtLocation, Vec<usize>>,
     /// The headers that only this filter sets.
     own_headers: BTreeSet<String>,
     may_be_missing: bool,
@@ -52,14 +52,14 @@ struct Tokens {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Place {
+enum JwtLocation {
     Header { name: String, prefix: String },
     Parameter(String),
     Cookie(String),
 }
 
 #[derive(Debug)]
-struct Issuer {
+struct Provider {
     /// Without a name, any.
     name: Option<String>,
     keys: Vec<Key>,
@@ -83,7 +83,7 @@ struct Key {
 
 /// Why a token is refused, in Envoy's words.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Refused {
+enum JwtError {
     Missing,
     Malformed,
     UnknownIssuer,
@@ -94,7 +94,7 @@ enum Refused {
     Audience,
 }
 
-impl Refused {
+impl JwtError {
     fn text(self) -> &'static str {
         match self {
             Self::Missing => "Jwt is missing",
@@ -108,10 +108,10 @@ impl Refused {
         }
     }
 
-    fn answer(self) -> Answer {
+    fn local_reply(self) -> LocalReply {
         let status = if self == Self::Audience { StatusCode::FORBIDDEN } else { StatusCode::UNAUTHORIZED };
         let details = format!("jwt_authn_access_denied{{{}}}", self.text().replace(' ', "_"));
-        Answer { details: Some(details.into()), ..Answer::new(status, self.text()) }
+        LocalReply { details: Some(details.into()), ..LocalReply::new(status, self.text()) }
     }
 }
 
@@ -119,9 +119,9 @@ pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, Invalid> {
     let mut wire: JwtAuthentication = unpack(config)?;
     let preflight_passes = mem::take(&mut wire.bypass_cors_preflight);
     let required = requirement(&mut wire)?;
-    let mut tokens = Tokens {
+    let mut tokens = JwtAuthn {
         issuers: Vec::new(),
-        places: BTreeMap::new(),
+        locations: BTreeMap::new(),
         own_headers: BTreeSet::new(),
         may_be_missing: required.iter().any(Option::is_none),
         preflight_passes,
@@ -151,13 +151,13 @@ fn requirement(wire: &mut JwtAuthentication) -> Result<Vec<Option<String>>, Inva
     any.requirements.into_iter().map(one).collect()
 }
 
-impl Tokens {
+impl JwtAuthn {
     fn add(&mut self, mut wire: JwtProvider) -> Result<(), Invalid> {
         let index = self.issuers.len();
-        for place in places(&mut wire) {
-            self.places.entry(place).or_default().push(index);
+        for location in locations(&mut wire) {
+            self.locations.entry(location).or_default().push(index);
         }
-        let issuer = Issuer::compile(wire)?;
+        let issuer = Provider::compile(wire)?;
         let headers = issuer.payload_header.iter().chain(issuer.claim_headers.iter().map(|(name, _)| name));
         self.own_headers.extend(headers.map(|name| name.as_str().to_owned()));
         self.issuers.push(issuer);
@@ -165,20 +165,20 @@ impl Tokens {
     }
 
     /// Verifies all tokens of a request. The first one gives the claims. Returns whether they may change the route.
-    fn verify(&self, head: &mut Parts) -> Result<bool, Refused> {
+    fn verify(&self, head: &mut Parts) -> Result<bool, JwtError> {
         let mut accepted = Vec::new();
-        for (place, issuers) in &self.places {
-            for token in place.tokens(head) {
-                accepted.push((place, self.accept(&token, issuers)?, token));
+        for (location, issuers) in &self.locations {
+            for token in location.tokens(head) {
+                accepted.push((location, self.accept(&token, issuers)?, token));
             }
         }
         if accepted.is_empty() && !self.may_be_missing {
-            return Err(Refused::Missing);
+            return Err(JwtError::Missing);
         }
         let routes_again = accepted.iter().any(|(_, (issuer, _), _)| issuer.routes_again);
-        for (place, (issuer, claims), token) in accepted.into_iter().rev() {
+        for (location, (issuer, claims), token) in accepted.into_iter().rev() {
             if !issuer.forward {
-                place.remove(head);
+                location.remove(head);
             }
             issuer.tell_workload(&claims, &token, &mut head.headers);
             head.extensions.insert(Claims(Arc::new(claims)));
@@ -187,23 +187,23 @@ impl Tokens {
     }
 
     /// The issuer of a token, and its claims.
-    fn accept(&self, token: &str, expected: &[usize]) -> Result<(&Issuer, Value), Refused> {
-        let claims: Value = insecure_decode_claims(token).map_err(|_| Refused::Malformed)?;
+    fn accept(&self, token: &str, expected: &[usize]) -> Result<(&Provider, Value), JwtError> {
+        let claims: Value = insecure_decode_claims(token).map_err(|_| JwtError::Malformed)?;
         let name = claims.get("iss").and_then(Value::as_str);
         let issuers = expected.iter().map(|index| &self.issuers[*index]);
         let issuers = issuers.filter(|issuer| issuer.name.is_none() || issuer.name.as_deref() == name);
-        let mut refused = Refused::UnknownIssuer;
+        let mut failure = JwtError::UnknownIssuer;
         for issuer in issuers {
             match issuer.verify(token) {
                 Ok(claims) => return Ok((issuer, claims)),
-                Err(reason) => refused = reason,
+                Err(reason) => failure = reason,
             }
         }
-        Err(refused)
+        Err(failure)
     }
 }
 
-impl HttpFilter for Tokens {
+impl HttpFilter for JwtAuthn {
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision {
         for name in &self.own_headers {
             request.head.headers.remove(name);
@@ -211,18 +211,18 @@ impl HttpFilter for Tokens {
         if self.preflight_passes && is_preflight(request.head) {
             return Decision::Continue;
         }
-        let refused = match self.verify(request.head) {
+        let failure = match self.verify(request.head) {
             Ok(true) => return Decision::RouteAgain,
             Ok(false) => return Decision::Continue,
-            Err(refused) => refused,
+            Err(failure) => failure,
         };
         let view = request.view();
         let realm = format!("{}://{}{}", view.scheme, view.authority, view.path).replace(['"', '\\'], "");
-        let error = if refused == Refused::Missing { "" } else { ", error=\"invalid_token\"" };
+        let error = if failure == JwtError::Missing { "" } else { ", error=\"invalid_token\"" };
         if let Ok(challenge) = HeaderValue::try_from(format!("Bearer realm=\"{realm}\"{error}")) {
             request.head.extensions.insert(Challenge(challenge));
         }
-        Decision::Answer(refused.answer())
+        Decision::LocalReply(failure.local_reply())
     }
 
     fn response(&self, notes: &Extensions, headers: &mut HeaderMap) {
@@ -233,20 +233,20 @@ impl HttpFilter for Tokens {
 }
 
 /// Takes the places out of the message.
-fn places(wire: &mut JwtProvider) -> Vec<Place> {
+fn locations(wire: &mut JwtProvider) -> Vec<JwtLocation> {
     let headers = mem::take(&mut wire.from_headers).into_iter();
-    let headers = headers.map(|header| Place::Header { name: header.name, prefix: header.value_prefix });
-    let parameters = mem::take(&mut wire.from_params).into_iter().map(Place::Parameter);
-    let cookies = mem::take(&mut wire.from_cookies).into_iter().map(Place::Cookie);
-    let places: Vec<_> = headers.chain(parameters).chain(cookies).collect();
-    if !places.is_empty() {
-        return places;
+    let headers = headers.map(|header| JwtLocation::Header { name: header.name, prefix: header.value_prefix });
+    let parameters = mem::take(&mut wire.from_params).into_iter().map(JwtLocation::Parameter);
+    let cookies = mem::take(&mut wire.from_cookies).into_iter().map(JwtLocation::Cookie);
+    let locations: Vec<_> = headers.chain(parameters).chain(cookies).collect();
+    if !locations.is_empty() {
+        return locations;
     }
-    let bearer = Place::Header { name: AUTHORIZATION.to_string(), prefix: "Bearer ".to_owned() };
-    vec![bearer, Place::Parameter("access_token".to_owned())]
+    let bearer = JwtLocation::Header { name: AUTHORIZATION.to_string(), prefix: "Bearer ".to_owned() };
+    vec![bearer, JwtLocation::Parameter("access_token".to_owned())]
 }
 
-impl Place {
+impl JwtLocation {
     fn tokens(&self, head: &Parts) -> Vec<String> {
         let texts = |name: &str| -> Vec<_> {
             head.headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes())).collect()
@@ -288,7 +288,7 @@ fn value_of<'a>(pair: &'a str, name: &str) -> Option<&'a str> {
     pair.strip_prefix(name)?.strip_prefix('=')
 }
 
-impl Issuer {
+impl Provider {
     fn compile(mut wire: JwtProvider) -> Result<Self, Invalid> {
         if mem::take(&mut wire.payload_in_metadata) != CLAIMS {
             return Err(Invalid::Unsupported(format!("JwtProvider.payload_in_metadata other than {CLAIMS:?}")));
@@ -322,24 +322,24 @@ impl Issuer {
     }
 
     /// The claims of a valid token.
-    fn verify(&self, token: &str) -> Result<Value, Refused> {
-        let header = decode_header(token).map_err(|_| Refused::Malformed)?;
+    fn verify(&self, token: &str) -> Result<Value, JwtError> {
+        let header = decode_header(token).map_err(|_| JwtError::Malformed)?;
         let fits = |key: &&Key| {
             let same_id = header.kid.is_none() || key.id.is_none() || header.kid == key.id;
             same_id && key.validation.algorithms.contains(&header.alg)
         };
-        let mut refused = Refused::NoKey;
+        let mut failure = JwtError::NoKey;
         for key in self.keys.iter().filter(fits) {
             match decode::<Value>(token, &key.material, &key.validation) {
                 Ok(token) => return Ok(self.with_lists(token.claims)),
-                Err(error) => refused = reason(error.kind()),
+                Err(error) => failure = reason(error.kind()),
             }
             // Another key would not change what the token says.
-            if refused != Refused::Signature {
+            if failure != JwtError::Signature {
                 break;
             }
         }
-        Err(refused)
+        Err(failure)
     }
 
     /// Divides the claims that hold several texts.
@@ -379,14 +379,14 @@ impl Issuer {
     }
 }
 
-fn reason(error: &ErrorKind) -> Refused {
+fn reason(error: &ErrorKind) -> JwtError {
     match error {
-        ErrorKind::ExpiredSignature => Refused::Expired,
-        ErrorKind::ImmatureSignature => Refused::NotYetValid,
-        ErrorKind::InvalidAudience => Refused::Audience,
-        ErrorKind::MissingRequiredClaim(claim) if claim == "aud" => Refused::Audience,
-        ErrorKind::InvalidClaimFormat(_) | ErrorKind::Json(_) | ErrorKind::Utf8(_) => Refused::Malformed,
-        _ => Refused::Signature,
+        ErrorKind::ExpiredSignature => JwtError::Expired,
+        ErrorKind::ImmatureSignature => JwtError::NotYetValid,
+        ErrorKind::InvalidAudience => JwtError::Audience,
+        ErrorKind::MissingRequiredClaim(claim) if claim == "aud" => JwtError::Audience,
+        ErrorKind::InvalidClaimFormat(_) | ErrorKind::Json(_) | ErrorKind::Utf8(_) => JwtError::Malformed,
+        _ => JwtError::Signature,
     }
 }
 

@@ -33,14 +33,14 @@ use proto::{
 };
 
 use super::{
-    Answer, Failed, FilterRequest, Reply,
+    AuthzError, AuthzResponse, FilterRequest, LocalReply,
     ext_authz::Authorizer,
     wire::{Invalid, Within, unpack},
 };
 
 pub use grpc_web::{GrpcWebCall, WebEncoding};
-pub use rbac::Audited;
-pub(crate) use rbac::Decisive;
+pub use rbac::AuditedRules;
+pub(crate) use rbac::MatchedRules;
 
 /// Reads the configuration of one filter.
 type Compile = fn(&Any) -> Result<Arc<dyn HttpFilter>, Invalid>;
@@ -77,31 +77,31 @@ pub enum Decision {
     /// The next filter sees the request.
     Continue,
     /// The client gets this answer. Neither later filters nor an endpoint see the request.
-    Answer(Answer),
+    LocalReply(LocalReply),
     /// The request waits, flagged `DI`; then the next decision applies.
     Delay(Duration, Box<Decision>),
     /// Another service decides.
-    Ask(Question),
+    ExtAuthz(ExtAuthzCheck),
     /// The route is chosen again, since the filter has changed the request. Then the next filter sees it.
     RouteAgain,
 }
 
 /// Who decides about a request.
 #[derive(Clone, Debug)]
-pub struct Question {
+pub struct ExtAuthzCheck {
     /// The service.
     pub authorizer: Arc<Authorizer>,
     /// The rule because of which the service is asked.
     pub(crate) rule: Option<Arc<str>>,
 }
 
-impl Question {
+impl ExtAuthzCheck {
     /// What happens to the request after the service's reply.
-    pub fn decide(&self, request: &mut FilterRequest<'_>, reply: Result<Reply, Failed>) -> Decision {
+    pub fn decide(&self, request: &mut FilterRequest<'_>, reply: Result<AuthzResponse, AuthzError>) -> Decision {
         match self.authorizer.decide(request, self.rule.as_deref(), reply) {
             Ok(true) => Decision::RouteAgain,
             Ok(false) => Decision::Continue,
-            Err(refusal) => Decision::Answer(*refusal),
+            Err(refusal) => Decision::LocalReply(*refusal),
         }
     }
 }
@@ -228,7 +228,7 @@ mod tests {
         };
         let mut request = FilterRequest { head: &mut head, connection: &connection, client: |_| None };
         let status = |filter: &dyn HttpFilter| match filter.request(&mut request) {
-            Decision::Answer(answer) => answer.status.as_u16(),
+            Decision::LocalReply(answer) => answer.status.as_u16(),
             other => panic!("{other:?}"),
         };
         filters.map(status).collect()

@@ -5,20 +5,20 @@ use std::{mem, sync::Arc};
 use http::StatusCode;
 use proto::{envoy::extensions::filters::http::rbac::v3::Rbac, google::protobuf::Any};
 
-use super::{Answer, Decision, FilterRequest, HttpFilter};
+use super::{Decision, FilterRequest, HttpFilter, LocalReply};
 use crate::{
     DryRun,
-    rbac::{Authorization, Denied, Marks, Subject},
+    rbac::{Authorization, Denied, DynamicMetadata, RbacInput},
     wire::{Invalid, reject_unread_fields, unpack},
 };
 
 /// Left in a request's extensions: the `LOG` rules that it matches.
 #[derive(Clone, Debug, Default)]
-pub struct Audited(pub Vec<Arc<str>>);
+pub struct AuditedRules(pub Vec<Arc<str>>);
 
 /// The rules that decided about a request. Filters add theirs if it is among the request's extensions.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Decisive(pub Vec<String>);
+pub(crate) struct MatchedRules(pub Vec<String>);
 
 pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, Invalid> {
     let mut wire: Rbac = unpack(config)?;
@@ -32,31 +32,34 @@ pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, Invalid> {
 
 impl HttpFilter for Authorization {
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision {
-        let subject = Subject { connection: request.connection, request: Some((request.view(), request.client())) };
+        let subject = RbacInput { connection: request.connection, request: Some((request.view(), request.client())) };
         let enforced = self.enforced.as_ref().map(|rules| rules.check(subject));
-        let mut marks = request.head.extensions.get().cloned().unwrap_or_default();
-        let on_trial = self.without_effect.as_ref().and_then(|rules| rules.check(subject, &mut marks));
+        let mut metadata = request.head.extensions.get().cloned().unwrap_or_default();
+        let shadow_denial = self.shadow_rules.as_ref().and_then(|rules| rules.check(subject, &mut metadata));
         let notes = &mut request.head.extensions;
-        if self.without_effect.is_some() {
-            notes.insert::<Marks>(marks);
+        if self.shadow_rules.is_some() {
+            notes.insert::<DynamicMetadata>(metadata);
         }
-        if let Some(denied) = on_trial {
+        if let Some(denied) = shadow_denial {
             notes.insert(DryRun(denied.to_string()));
         }
         let admitted = match enforced.transpose() {
-            Err(denied) => return Decision::Answer(refusal(&denied)),
+            Err(denied) => return Decision::LocalReply(refusal(&denied)),
             Ok(admitted) => admitted.unwrap_or_default(),
         };
         if let Some(rule) = admitted.by {
-            notes.get_mut::<Decisive>().into_iter().for_each(|all| all.0.push(rule.to_string()));
+            notes.get_mut::<MatchedRules>().into_iter().for_each(|all| all.0.push(rule.to_string()));
         }
         if let Some(rule) = admitted.audited {
-            notes.get_or_insert_default::<Audited>().0.push(rule);
+            notes.get_or_insert_default::<AuditedRules>().0.push(rule);
         }
         Decision::Continue
     }
 }
 
-fn refusal(denied: &Denied) -> Answer {
-    Answer { details: Some(denied.to_string().into()), ..Answer::new(StatusCode::FORBIDDEN, "RBAC: access denied") }
+fn refusal(denied: &Denied) -> LocalReply {
+    LocalReply {
+        details: Some(denied.to_string().into()),
+        ..LocalReply::new(StatusCode::FORBIDDEN, "RBAC: access denied")
+    }
 }

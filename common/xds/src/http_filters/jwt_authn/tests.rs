@@ -66,7 +66,7 @@ fn pass(filter: &dyn HttpFilter, request: http::request::Builder) -> Result<Part
     let mut request = FilterRequest { head: &mut head, connection: &connection, client: |_| None };
     match filter.request(&mut request) {
         Decision::Continue => Ok(head),
-        Decision::Answer(answer) => Err((answer.status.as_u16(), answer.body)),
+        Decision::LocalReply(local_reply) => Err((local_reply.status.as_u16(), local_reply.body)),
         other => panic!("{other:?}"),
     }
 }

@@ -7,7 +7,7 @@ use crate::{mutation::Mutations, query::with_parameters, wire::Invalid};
 
 /// A valid answer of a service.
 #[derive(Debug)]
-pub(super) enum Answer {
+pub(super) enum CheckResult {
     /// The request goes on, after these changes.
     Allowed(Box<Changes>),
     /// The client gets this in place of a response.
