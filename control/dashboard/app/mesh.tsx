@@ -108,7 +108,7 @@ function Certificate({ proxy }: { proxy: ProxyStatus }) {
   return <span class={left < ENDS_SOON ? "warn" : undefined}>{duration(left)} left</span>;
 }
 
-function Proxies({ proxies }: { proxies: Proxy[] }) {
+function Proxies({ proxies }: { proxies: ProxyStatus[] }) {
   const [onlyProblems, setOnlyProblems] = useState(false);
   const withProblems = useMemo(() => proxies.filter(hasProblem), [proxies]);
   const rows = onlyProblems ? withProblems : proxies;
