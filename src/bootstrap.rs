@@ -17,10 +17,10 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use ca::{Authority, Issuer, JoinToken, LedgerCommand, Time};
+use ca::{CaSigner, Issuer, JoinToken, LedgerCommand, Time};
 use client::{Client, Get};
 use server::{Member, workload_ca_keys};
-use tls::AuthorityHash;
+use tls::CaCertHash;
 use types::{Namespace, ServiceAccount, TrustDomain};
 
 /// Lifetime of the join tokens and invitations: enough to carry them to other machines.
@@ -54,7 +54,7 @@ pub(crate) struct Bootstrapped {
     /// One file for each token.
     pub(crate) tokens: Vec<PathBuf>,
     /// The hash of the issuing certificate, by which invited members check this one.
-    pub(crate) authority: AuthorityHash,
+    pub(crate) authority: CaCertHash,
     /// Names of invited members, and the secret with which each joins.
     pub(crate) invitations: Vec<(String, JoinToken)>,
 }
@@ -96,7 +96,7 @@ async fn found(member: &Member, settings: &Settings) -> anyhow::Result<Bootstrap
         trust_domain
     };
     member.found_member_authority()?;
-    let authority = Arc::new(Authority::open(&custody, member.ledger())?);
+    let authority = Arc::new(CaSigner::open(&custody, member.ledger())?);
     let limits = ca::Limits::default();
     let admin_ttl = limits.admin_ttl;
     let issuer = Issuer::new(log, member.ledger(), authority, limits);
@@ -108,7 +108,7 @@ async fn found(member: &Member, settings: &Settings) -> anyhow::Result<Bootstrap
         let (token, _) = issuer.invite(name.clone(), false, Some(TOKEN_TTL)).await?;
         invitations.push((name.clone(), token));
     }
-    let authority = AuthorityHash::of(&genesis.issuing);
+    let authority = CaCertHash::of(&genesis.issuing);
     Ok(Bootstrapped { trust_domain, credentials, tokens, authority, invitations })
 }
 

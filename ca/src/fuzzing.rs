@@ -12,9 +12,9 @@ use types::{SpiffeId, TrustDomain};
 use x509_parser::{certificate::TbsCertificate, prelude::FromDer};
 
 use crate::{
-    Admit, AuthorityStep, Caller, ClaimApp, CreateToken, DeleteToken, EntryNumber, Genesis, Invite, Issue, Labels,
-    Ledger, LedgerAnswer, LedgerCommand, LedgerView, Profile, Program, PublishAuthority, RevocationTarget, Revoke,
-    StepAuthority, Time, TokenId, csr, der,
+    Admit, AdvanceRotation, Caller, ClaimApp, CreateToken, DeleteToken, EntryNumber, Genesis, Invite, Issue, Labels,
+    Ledger, LedgerCommand, LedgerResponse, LedgerView, Profile, Program, PublishCa, RevocationTarget, Revoke,
+    RotationStep, Time, TokenId, csr, der,
 };
 
 /// When the ledger is founded; its issuing certificate ends 30 days later.
@@ -104,7 +104,7 @@ fn one(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<LedgerCommand
             let (token_hash, nonce) = (hash(next()), [next() % 3; 32]);
             LedgerCommand::Admit(Admit { time, token_hash, nonce, member: next().into() })
         }
-        5 => LedgerCommand::PublishAuthority(PublishAuthority {
+        5 => LedgerCommand::PublishCa(PublishCa {
             time,
             root: Bytes::from_static(b"root"),
             issuing: Bytes::from_static(b"next"),
@@ -116,8 +116,8 @@ fn one(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<LedgerCommand
             reason: String::new(),
         }),
         8 => {
-            let step = if next() % 2 == 1 { AuthorityStep::Remove } else { AuthorityStep::Activate };
-            LedgerCommand::StepAuthority(StepAuthority {
+            let step = if next() % 2 == 1 { RotationStep::Remove } else { RotationStep::Activate };
+            LedgerCommand::AdvanceRotation(AdvanceRotation {
                 time,
                 issuer_key: issuer(next()),
                 step,
@@ -259,7 +259,7 @@ impl Kept {
             let read = LedgerCommand::decode(&command.encode()).expect("what was written is read");
             assert_eq!(read, *command);
             match (self.ledger.apply(&mut batch, self.index, read).expect("rows of its own"), command) {
-                (Ok(LedgerAnswer::Issued(entry_number)), LedgerCommand::Issue(issue)) => {
+                (Ok(LedgerResponse::Issued(entry_number)), LedgerCommand::Issue(issue)) => {
                     // The same request may be answered again.
                     let is_new = self.numbers.insert(entry_number.get());
                     if let (true, Caller::Token(hash) | Caller::TracedToken(hash)) = (is_new, &issue.caller) {

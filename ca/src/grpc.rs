@@ -38,12 +38,12 @@ pub use proofs::proof_service;
 pub use tokens::token_service;
 
 use crate::{
-    authority::SignError,
     csr::CSR_BYTES_MAX,
     issuer::{IssueError, Issuer, LaggingProxies},
     ledger::Refusal,
     log::LogError,
     registration_policy::RegistrationPolicy,
+    signer::SignError,
     token::JoinToken,
 };
 
@@ -61,11 +61,11 @@ pub fn certificate_service(
 }
 
 /// The administration of the authority. `proxies`: see [`LaggingProxies`].
-pub fn authority_service(
+pub fn ca_admin_service(
     issuer: Arc<Issuer>,
     proxies: LaggingProxies,
 ) -> CertificateAuthorityServer<impl CertificateAuthority> {
-    CertificateAuthorityServer::new(AuthorityService(issuer, proxies)).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    CertificateAuthorityServer::new(CaAdminService(issuer, proxies)).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 struct CertificateService {
@@ -107,10 +107,10 @@ impl IstioCertificateService for CertificateService {
     }
 }
 
-struct AuthorityService(Arc<Issuer>, LaggingProxies);
+struct CaAdminService(Arc<Issuer>, LaggingProxies);
 
 #[tonic::async_trait]
-impl CertificateAuthority for AuthorityService {
+impl CertificateAuthority for CaAdminService {
     async fn create_join_token(
         &self,
         request: Request<CreateJoinTokenRequest>,
@@ -200,7 +200,7 @@ impl CertificateAuthority for AuthorityService {
     }
 }
 
-impl AuthorityService {
+impl CaAdminService {
     fn require_admin<T>(&self, request: &Request<T>) -> Result<SpiffeId, Status> {
         let id = request.extensions().get().map(peer_id).transpose()?.flatten();
         let peer = id.ok_or_else(|| {
@@ -260,7 +260,7 @@ fn status(error: IssueError) -> Status {
         }
         IssueError::OtherAccount { .. } => Status::permission_denied(error.to_string()),
         IssueError::Refused(refusal) => refused(&refusal),
-        IssueError::Sign(_) | IssueError::Ledger(_) | IssueError::Authority(_) | IssueError::Interrupted => {
+        IssueError::Sign(_) | IssueError::Ledger(_) | IssueError::CaSigner(_) | IssueError::Interrupted => {
             tracing::error!(%error, "cannot issue certificates");
             Status::internal("the CA failed: see the server's log")
         }
@@ -279,16 +279,16 @@ fn refused(refusal: &Refusal) -> Status {
             Status::permission_denied(refusal.to_string())
         }
         Refusal::Malformed(_) => Status::invalid_argument(refusal.to_string()),
-        Refusal::NoAuthority
+        Refusal::NoCa
         | Refusal::ClockAhead { .. }
         | Refusal::WrongIssuer
         | Refusal::SerialTaken
         | Refusal::TokenExists => Status::unavailable(refusal.to_string()),
-        Refusal::AuthorityExists
+        Refusal::CaExists
         | Refusal::IssuerExpires(_)
         | Refusal::RotationUnderWay
-        | Refusal::TooManyAuthorities
-        | Refusal::AuthorityActive
+        | Refusal::TooManyCas
+        | Refusal::CaActive
         | Refusal::ServersRevoked
         | Refusal::KeyRevoked
         | Refusal::StepTaken => Status::failed_precondition(refusal.to_string()),

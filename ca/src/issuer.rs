@@ -8,6 +8,7 @@
 //! - When too many requests are under way, further ones are refused at once. Signing runs outside the async workers, on at
 //!   most as many threads as there are cores.
 
+mod admin;
 mod credential;
 mod invite;
 mod labels;
@@ -21,7 +22,6 @@ mod server_identity;
 mod tokens;
 mod trust;
 mod trust_feed;
-mod vouching;
 
 use std::{fmt, net::IpAddr, num::NonZero, sync::Arc, thread, time::Duration};
 
@@ -34,20 +34,20 @@ pub use credential::{Certificate, Credential};
 pub use ledger_clock::keep_ledger_time;
 pub(crate) use proving::Proof;
 pub use revocation::Revoked;
-pub use rotation::{AuthorityStatus, LaggingProxies, keep_authorities};
+pub use rotation::{CaStatus, LaggingProxies, run_rotation};
 pub use server_identity::{ServerIdentity, ServerIdentityError};
-pub use trust::Trust;
+pub use trust::TrustSnapshot;
 pub use trust_feed::publish_trust;
 
-use self::rates::Rates;
+use self::rates::IssueRateLimits;
 use crate::{
-    authority::{Authority, AuthorityError, SignError, generate, random_serial},
     csr::{self, CsrError},
     ledger::{
-        Caller, CreateToken, EntryNumber, Genesis, Issue, Labels, LedgerAnswer, LedgerCommand, LedgerError, LedgerView,
-        Profile, Refusal, TrustedAuthority, WITH_LABELS, is_server,
+        Caller, CreateToken, EntryNumber, Genesis, Issue, Labels, LedgerCommand, LedgerError, LedgerResponse,
+        LedgerView, Profile, Refusal, TrustedCa, WITH_LABELS, is_server,
     },
     log::{Log, LogError},
+    signer::{CaError, CaSigner, SignError, generate, random_serial},
     time::Time,
     token::JoinToken,
 };
@@ -137,7 +137,7 @@ pub enum IssueError {
     Ledger(#[from] LedgerError),
     /// A key or random bytes could not be generated.
     #[error(transparent)]
-    Authority(#[from] AuthorityError),
+    CaSigner(#[from] CaError),
     /// An internal task ended early.
     #[error("the request was interrupted: the server is stopping")]
     Interrupted,
@@ -147,15 +147,15 @@ pub enum IssueError {
 pub struct Issuer {
     log: Arc<dyn Log>,
     ledger: LedgerView,
-    authority: Arc<Authority>,
+    ca: Arc<CaSigner>,
     limits: Limits,
-    rates: Rates,
+    rates: IssueRateLimits,
     requests: Semaphore,
     crypto: Semaphore,
 }
 
 /// A request for a certificate whose caller is authenticated.
-struct Order {
+struct IssueRequest {
     caller: Caller,
     spiffe_id: SpiffeId,
     dns: Vec<String>,
@@ -166,11 +166,11 @@ struct Order {
 
 impl Issuer {
     /// `ledger`: a view of the ledger that `log` writes to.
-    pub fn new(log: Arc<dyn Log>, ledger: LedgerView, authority: Arc<Authority>, limits: Limits) -> Self {
+    pub fn new(log: Arc<dyn Log>, ledger: LedgerView, ca: Arc<CaSigner>, limits: Limits) -> Self {
         let cores = thread::available_parallelism().map_or(1, NonZero::get);
         let requests = Semaphore::new(limits.certificate_requests_max);
-        let rates = Rates::new(&limits);
-        Self { log, ledger, authority, limits, rates, requests, crypto: Semaphore::new(cores) }
+        let rates = IssueRateLimits::new(&limits);
+        Self { log, ledger, ca, limits, rates, requests, crypto: Semaphore::new(cores) }
     }
 
     /// The ledger of issued certificates.
@@ -219,7 +219,7 @@ impl Issuer {
             return Err(IssueError::OtherAccount { token: Box::new(spiffe_id), asked: Box::new(asked) });
         }
         let caller = if self.log.release() >= WITH_LABELS { Caller::TracedToken(hash) } else { Caller::Token(hash) };
-        self.answer_csr(caller, spiffe_id, csr, ttl).await
+        self.sign_csr(caller, spiffe_id, csr, ttl).await
     }
 
     /// Issues a new certificate to a workload or an administrator that proved its identity `id` by mTLS, with the
@@ -241,7 +241,7 @@ impl Issuer {
             Some(serial) => Caller::Certificate(id.clone(), serial),
             None => Caller::Svid(id.clone()),
         };
-        self.answer_csr(caller, id, csr, ttl).await
+        self.sign_csr(caller, id, csr, ttl).await
     }
 
     /// Issues a certificate to another administrator, for whom the administrator `by` vouches. `name`: a DNS label; `csr`: PEM.
@@ -254,7 +254,7 @@ impl Issuer {
         })?;
         let id = SpiffeId::new(self.trust_domain()?, Namespace::system(), account);
         let caller = if self.log.release() >= WITH_LABELS { Caller::Administrator(by) } else { Caller::Admin };
-        self.answer_csr(caller, id, csr, None).await
+        self.sign_csr(caller, id, csr, None).await
     }
 
     /// Issues a certificate with a key that is generated here: for the administrator at bootstrap, or for this member.
@@ -267,8 +267,8 @@ impl Issuer {
         ttl: Duration,
     ) -> Result<Credential, IssueError> {
         let (key, pkcs8) = generate()?;
-        let spki = crate::authority::public_half(&key)?.0.into();
-        let certificate = self.order(Order { caller: Caller::Admin, spiffe_id, dns, ips, spki, ttl }).await?;
+        let spki = crate::signer::public_half(&key)?.0.into();
+        let certificate = self.order(IssueRequest { caller: Caller::Admin, spiffe_id, dns, ips, spki, ttl }).await?;
         Ok(Credential::new(certificate, pkcs8.as_ref()))
     }
 
@@ -302,7 +302,7 @@ impl Issuer {
         Ok(ttl)
     }
 
-    async fn answer_csr(
+    async fn sign_csr(
         &self,
         caller: Caller,
         spiffe_id: SpiffeId,
@@ -311,7 +311,7 @@ impl Issuer {
     ) -> Result<Certificate, IssueError> {
         let ttl = self.ttl_for(&spiffe_id, ttl);
         let spki = self.compute(move || csr::public_key(&csr)).await??;
-        self.order(Order { caller, spiffe_id, dns: Vec::new(), ips: Vec::new(), spki, ttl }).await
+        self.order(IssueRequest { caller, spiffe_id, dns: Vec::new(), ips: Vec::new(), spki, ttl }).await
     }
 
     /// The lifetime of a certificate for `id`. `asked`: the requested one.
@@ -327,14 +327,14 @@ impl Issuer {
     }
 
     /// Records the order in the ledger, then signs the entry.
-    async fn order(&self, order: Order) -> Result<Certificate, IssueError> {
+    async fn order(&self, order: IssueRequest) -> Result<Certificate, IssueError> {
         let entry_number = self.commit(order).await?;
-        let authority = self.authority.clone();
-        let leaf = self.compute(move || authority.sign(entry_number)).await??;
+        let ca = self.ca.clone();
+        let leaf = self.compute(move || ca.sign(entry_number)).await??;
         let record = self.ledger.issued(entry_number)?.ok_or(SignError::NotIssued(entry_number))?;
         let serial = const_hex::encode(record.serial);
         info!(spiffe_id = %record.spiffe_id, serial, %entry_number, index = record.log_index, "certificate issued");
-        let mut roots: Vec<_> = self.ledger.authorities()?;
+        let mut roots: Vec<_> = self.ledger.trusted_cas()?;
         // The own one first.
         roots.sort_by_key(|one| one.issuer_key != record.issuer_key);
         let issuing = roots.first().filter(|one| one.issuer_key == record.issuer_key).ok_or(SignError::NotOurKey)?;
@@ -342,7 +342,7 @@ impl Issuer {
         Ok(Certificate { record, leaf, issuing, roots: roots.into_iter().map(|one| one.root).collect() })
     }
 
-    async fn commit(&self, order: Order) -> Result<EntryNumber, IssueError> {
+    async fn commit(&self, order: IssueRequest) -> Result<EntryNumber, IssueError> {
         // An administrator or a stopped proxy may know only the root of an earlier authority.
         let by_oldest = is_server(&order.spiffe_id);
         let mut issue = Issue {
@@ -371,26 +371,26 @@ impl Issuer {
     }
 
     fn issuer_key(&self, by_oldest: bool) -> Result<[u8; 20], IssueError> {
-        if by_oldest { self.oldest_authority().map(|one| one.issuer_key) } else { Ok(self.genesis()?.issuer_key) }
+        if by_oldest { self.oldest_ca().map(|one| one.issuer_key) } else { Ok(self.genesis()?.issuer_key) }
     }
 
     /// The authority whose root all clients know. It signs the certificates of the servers.
     ///
     /// # Errors
-    /// [`Refusal::NoAuthority`] before genesis, or the ledger's error.
-    pub fn oldest_authority(&self) -> Result<TrustedAuthority, IssueError> {
-        self.ledger.authorities()?.into_iter().next().ok_or(IssueError::Refused(Refusal::NoAuthority))
+    /// [`Refusal::NoCa`] before genesis, or the ledger's error.
+    pub fn oldest_ca(&self) -> Result<TrustedCa, IssueError> {
+        self.ledger.trusted_cas()?.into_iter().next().ok_or(IssueError::Refused(Refusal::NoCa))
     }
 
     async fn propose(&self, issue: Issue) -> Result<EntryNumber, IssueError> {
         match self.log.propose(LedgerCommand::Issue(issue)).await?? {
-            LedgerAnswer::Issued(entry_number) => Ok(entry_number),
+            LedgerResponse::Issued(entry_number) => Ok(entry_number),
             _ => Err(IssueError::Interrupted),
         }
     }
 
     fn genesis(&self) -> Result<Genesis, IssueError> {
-        self.ledger.genesis()?.ok_or(IssueError::Refused(Refusal::NoAuthority))
+        self.ledger.genesis()?.ok_or(IssueError::Refused(Refusal::NoCa))
     }
 
     fn request(&self) -> Result<SemaphorePermit<'_>, IssueError> {
@@ -406,7 +406,7 @@ impl Issuer {
 
 impl fmt::Debug for Issuer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Issuer").field("authority", &self.authority).finish_non_exhaustive()
+        f.debug_struct("Issuer").field("authority", &self.ca).finish_non_exhaustive()
     }
 }
 

@@ -9,10 +9,9 @@
 //! - A refused command changes nothing, not even the ledger's time.
 //! - The ledger's time never goes back. One entry advances it by at most [`JUMP_MAX`].
 //! - A token is used up by the entry that issues its certificate, and by no other.
-//! - One authority issues at a time: see [`authorities`].
+//! - One authority issues at a time: see [`trusted_cas`].
 //! - An entry determines every byte of the certificate to be signed: see [`issuance`].
 
-mod authorities;
 mod command;
 mod hashes;
 mod invitation;
@@ -28,6 +27,7 @@ mod revocation;
 mod rows;
 mod secrets;
 mod tokens;
+mod trusted_cas;
 mod view;
 
 use std::time::Duration;
@@ -36,11 +36,13 @@ use bytes::Bytes;
 use engine::{Batch, Engine, EngineError, Space};
 use types::{SYSTEM_NAMESPACE, SpiffeId};
 
+pub(crate) use self::{
+    command::WITH_LABELS, invitation::NO_MEMBER, prune::RECORD_GRACE, revocation::RevokedCertificate,
+};
 pub use self::{
-    authorities::{AuthorityPhase, TrustedAuthority},
     command::{
-        Admit, AuthorityStep, Caller, ClaimApp, CreateToken, DeleteToken, Genesis, Invite, Issue, Labels,
-        LedgerCommand, Profile, Program, PublishAuthority, StepAuthority,
+        Admit, AdvanceRotation, Caller, ClaimApp, CreateToken, DeleteToken, Genesis, Invite, Issue, Labels,
+        LedgerCommand, Profile, Program, PublishCa, RotationStep,
     },
     invitation::Invitation,
     labels::{LabelRefusal, LabelVerdict},
@@ -51,10 +53,8 @@ pub use self::{
     revocation::{Revocation, RevocationTarget, Revoke},
     secrets::OpenSecrets,
     tokens::{TokenId, UnusedToken},
+    trusted_cas::{CaPhase, TrustedCa},
     view::LedgerView,
-};
-pub(crate) use self::{
-    command::WITH_LABELS, invitation::NO_MEMBER, prune::RECORD_GRACE, revocation::RevokedCertificate,
 };
 use self::{
     record::{Head, Token, key},
@@ -69,14 +69,14 @@ const SPACE: Space = Space::new("ledger");
 /// The most that one entry advances the ledger's time. It limits the effect of a leader whose clock is ahead.
 pub(crate) const JUMP_MAX: Duration = Duration::from_hours(1);
 /// Longest certificate of an authority, bytes of DER.
-const AUTHORITY_BYTES_MAX: usize = 4096;
+const CA_BYTES_MAX: usize = 4096;
 
 /// The result of a command.
-pub type Outcome = Result<LedgerAnswer, Refusal>;
+pub type Outcome = Result<LedgerResponse, Refusal>;
 
 /// The answer to an accepted command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LedgerAnswer {
+pub enum LedgerResponse {
     /// The command is recorded in this entry.
     Recorded(EntryNumber),
     /// The certificate is recorded in this entry and can be signed. A repeated request gets the entry of the first.
@@ -139,7 +139,7 @@ impl Ledger {
     }
 
     /// Whether the cluster has a certificate authority, and thus a trust domain.
-    pub fn has_authority(&self) -> bool {
+    pub fn has_ca(&self) -> bool {
         self.genesis.is_some()
     }
 
@@ -156,8 +156,8 @@ impl Ledger {
             LedgerCommand::Issue(issue) => self.check_issue(issue),
             LedgerCommand::Invite(invite) => self.check_invite(invite).map(Accepted::Record),
             LedgerCommand::Admit(admit) => self.check_admit(admit),
-            LedgerCommand::PublishAuthority(new) => self.check_publication(new).map(Accepted::Record),
-            LedgerCommand::StepAuthority(step) => self.check_step(step).map(Accepted::Record),
+            LedgerCommand::PublishCa(new) => self.check_publication(new).map(Accepted::Record),
+            LedgerCommand::AdvanceRotation(step) => self.check_step(step).map(Accepted::Record),
             LedgerCommand::ClaimApp(claim) => self.check_claim(claim).map(Accepted::Record),
             LedgerCommand::Revoke(revoke) => self.check_revocation(revoke).map(Accepted::Record),
             // Without a time, so that it works in a ledger that is far behind the clock.
@@ -167,7 +167,7 @@ impl Ledger {
         match checked {
             Err(CheckError::Refused(refusal)) => Ok(Err(refusal)),
             Err(CheckError::Ledger(error)) => Err(error),
-            Ok(Accepted::Repeat(answer)) => Ok(Ok(answer)),
+            Ok(Accepted::Repeat(response)) => Ok(Ok(response)),
             Ok(Accepted::Record(time)) => self.record(batch, log_index, time, command).map(Ok),
         }
     }
@@ -182,9 +182,9 @@ impl Ledger {
 
     fn check_genesis(&self, genesis: &Genesis) -> Result<Time, CheckError> {
         if self.genesis.is_some() {
-            return Err(Refusal::AuthorityExists.into());
+            return Err(Refusal::CaExists.into());
         }
-        let sized = |der: &[u8]| (1..=AUTHORITY_BYTES_MAX).contains(&der.len());
+        let sized = |der: &[u8]| (1..=CA_BYTES_MAX).contains(&der.len());
         if !sized(&genesis.root) || !sized(&genesis.issuing) {
             return Err(Refusal::Malformed("authority certificate").into());
         }
@@ -214,7 +214,7 @@ impl Ledger {
     /// The ledger's time after a command with the time `stamped`.
     fn time_after(&self, stamped: Time) -> Result<Time, Refusal> {
         if self.genesis.is_none() {
-            return Err(Refusal::NoAuthority);
+            return Err(Refusal::NoCa);
         }
         let ledger = self.head.time;
         if stamped > ledger.plus(JUMP_MAX) {
@@ -231,13 +231,13 @@ impl Ledger {
     /// Advances the ledger's time, and deletes what has expired.
     fn tick(&mut self, batch: &mut Batch, asked: Time) -> Result<Outcome, LedgerError> {
         if self.genesis.is_none() {
-            return Ok(Err(Refusal::NoAuthority));
+            return Ok(Err(Refusal::NoCa));
         }
         let ledger = self.head.time;
         self.head.time = asked.clamp(ledger, ledger.plus(JUMP_MAX));
         self.prune(batch)?;
         self.rows.put(batch, key::HEAD.to_vec(), self.head.encode());
-        Ok(Ok(LedgerAnswer::Time(self.head.time)))
+        Ok(Ok(LedgerResponse::Time(self.head.time)))
     }
 
     /// Records an accepted command: its entry number, its rows and its leaf in the Merkle tree.
@@ -247,13 +247,13 @@ impl Ledger {
         log_index: u64,
         time: Time,
         command: LedgerCommand,
-    ) -> Result<LedgerAnswer, LedgerError> {
+    ) -> Result<LedgerResponse, LedgerError> {
         let entry_number = EntryNumber::new(self.head.tree.size());
         let mut entry = Writer::default();
         entry.time(time).bytes(&command.encode());
         self.trust_changed |= command.changes_trust();
         let position = Position { entry_number, log_index, time };
-        let mut answer = LedgerAnswer::Recorded(entry_number);
+        let mut response = LedgerResponse::Recorded(entry_number);
         match command {
             LedgerCommand::Genesis(genesis) => {
                 self.rows.put(batch, key::GENESIS.to_vec(), genesis.encode());
@@ -264,26 +264,26 @@ impl Ledger {
             LedgerCommand::Issue(issue) => {
                 let tbs_hash = self.put_issued(batch, position, &issue)?;
                 entry.array(&tbs_hash);
-                answer = LedgerAnswer::Issued(entry_number);
+                response = LedgerResponse::Issued(entry_number);
             }
             LedgerCommand::Invite(invite) => self.put_invitation(batch, invite),
-            LedgerCommand::Admit(admit) => answer = self.put_admission(batch, &admit)?,
-            LedgerCommand::PublishAuthority(new) => self.publish_authority(batch, position, new)?,
-            LedgerCommand::StepAuthority(step) => self.step_authority(batch, time, &step)?,
+            LedgerCommand::Admit(admit) => response = self.put_admission(batch, &admit)?,
+            LedgerCommand::PublishCa(new) => self.publish_ca(batch, position, new)?,
+            LedgerCommand::AdvanceRotation(step) => self.advance_rotation(batch, time, &step)?,
             LedgerCommand::ClaimApp(ClaimApp { spiffe_id, app, time: _ }) => self.put_app(batch, &spiffe_id, &app),
-            LedgerCommand::Revoke(revoke) => answer = self.revoke(batch, entry_number, time, revoke)?,
+            LedgerCommand::Revoke(revoke) => response = self.revoke(batch, entry_number, time, revoke)?,
             LedgerCommand::RevokeSecrets => self.revoke_secrets(batch)?,
-            LedgerCommand::Tick { .. } => answer = LedgerAnswer::Time(time),
+            LedgerCommand::Tick { .. } => response = LedgerResponse::Time(time),
         }
         self.head.time = time;
         let entry = entry.finish();
-        if let LedgerAnswer::Issued(entry_number) = answer {
+        if let LedgerResponse::Issued(entry_number) = response {
             self.rows.put(batch, key::entry(entry_number), entry.clone());
         }
         self.append(batch, &entry)?;
         self.prune(batch)?;
         self.rows.put(batch, key::HEAD.to_vec(), self.head.encode());
-        Ok(answer)
+        Ok(response)
     }
 
     fn put_token(&mut self, batch: &mut Batch, token: CreateToken) {
@@ -302,7 +302,7 @@ enum Accepted {
     /// Record the command, with this ledger time.
     Record(Time),
     /// The command repeats an earlier one, which had this answer.
-    Repeat(LedgerAnswer),
+    Repeat(LedgerResponse),
 }
 
 /// Why a command does not pass its checks.

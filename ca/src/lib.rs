@@ -5,7 +5,7 @@
 //! In:   certificate signing requests with the caller's proof of identity; committed ledger commands.
 //! Out:  certificates.
 //!
-//! - A certificate is recorded in the log before it is signed: [`Authority::sign`] takes the number of a ledger entry,
+//! - A certificate is recorded in the log before it is signed: [`CaSigner::sign`] takes the number of a ledger entry,
 //!   not bytes. So no certificate exists that the log does not have, but for a [`recovery_credential`] of some minutes.
 //! - [`Ledger::apply`] is pure: time, serial number and public key arrive in the command. It reads no clock, no random
 //!   numbers and no private key.
@@ -19,7 +19,6 @@
 //! Signatures are not recorded. Signing an entry twice may give two valid signatures of the same bytes, since ECDSA draws
 //! a new nonce each time. Recording them would cost a second log entry for each certificate.
 
-mod authority;
 mod bundle;
 mod codec;
 mod csr;
@@ -34,27 +33,25 @@ mod profile;
 pub mod proof;
 mod registration_policy;
 mod revocation_list;
+mod signer;
 mod time;
 mod token;
 
-pub use authority::{
-    Authority, AuthorityError, AuthorityKeys, KeyStore, MemberAuthority, SignError, recovery_credential,
-};
 pub use csr::CsrError;
-pub use grpc::{authority_service, certificate_service, proof_service, token_service};
+pub use grpc::{ca_admin_service, certificate_service, proof_service, token_service};
 pub use issuer::{
-    AuthorityStatus, Certificate, Credential, IssueError, Issuer, LaggingProxies, Limits, Revoked, ServerIdentity,
-    ServerIdentityError, Trust, keep_authorities, keep_ledger_time, publish_trust,
+    CaStatus, Certificate, Credential, IssueError, Issuer, LaggingProxies, Limits, Revoked, ServerIdentity,
+    ServerIdentityError, TrustSnapshot, keep_ledger_time, publish_trust, run_rotation,
 };
 pub use ledger::{
-    Admit, AuthorityPhase, AuthorityStep, Caller, ClaimApp, CreateToken, DecodeError, DeleteToken, EntryNumber,
-    Genesis, Invitation, Invite, Issue, Issued, IssuedPage, IssuedQuery, IssuedRecord, LabelRefusal, LabelVerdict,
-    Labels, Ledger, LedgerAnswer, LedgerCommand, LedgerError, LedgerView, OpenSecrets, Outcome, Profile, Program,
-    PublishAuthority, Refusal, Revocation, RevocationTarget, Revoke, StepAuthority, TokenId, TreeHead,
-    TrustedAuthority, UnusedToken,
+    Admit, AdvanceRotation, CaPhase, Caller, ClaimApp, CreateToken, DecodeError, DeleteToken, EntryNumber, Genesis,
+    Invitation, Invite, Issue, Issued, IssuedPage, IssuedQuery, IssuedRecord, LabelRefusal, LabelVerdict, Labels,
+    Ledger, LedgerCommand, LedgerError, LedgerResponse, LedgerView, OpenSecrets, Outcome, Profile, Program, PublishCa,
+    Refusal, Revocation, RevocationTarget, Revoke, RotationStep, TokenId, TreeHead, TrustedCa, UnusedToken,
 };
 pub use log::{Log, LogError};
 pub use registration_policy::RegistrationPolicy;
+pub use signer::{CaError, CaKeys, CaSigner, KeyStore, MemberCa, SignError, recovery_credential};
 pub use time::Time;
 pub use token::JoinToken;
 

@@ -83,7 +83,7 @@ pub(crate) enum Tier {
 }
 
 /// The content of an authority's certificate.
-pub(crate) struct AuthorityCertificate<'a> {
+pub(crate) struct CaCertificate<'a> {
     pub(crate) tier: Tier,
     pub(crate) serial: &'a Serial,
     pub(crate) trust_domain: &'a TrustDomain,
@@ -96,7 +96,7 @@ pub(crate) struct AuthorityCertificate<'a> {
 }
 
 /// The bytes to be signed of an authority's certificate.
-pub(crate) fn authority_tbs(certificate: &AuthorityCertificate<'_>) -> Vec<u8> {
+pub(crate) fn ca_tbs(certificate: &CaCertificate<'_>) -> Vec<u8> {
     let mut constraints = vec![der::boolean_true()];
     let mut extensions = vec![key_usage(CERTIFICATE_SIGNING)];
     if certificate.tier == Tier::Issuing {
@@ -110,15 +110,15 @@ pub(crate) fn authority_tbs(certificate: &AuthorityCertificate<'_>) -> Vec<u8> {
     let name = der::sequence(&[uri(&format!("spiffe://{}", certificate.trust_domain))]);
     extensions.push(extension(SUBJECT_ALT_NAME, false, &name));
     let names = Names {
-        issuer: &authority_name(Tier::Root, certificate.root_key),
-        subject: &authority_name(certificate.tier, certificate.subject_key),
+        issuer: &ca_name(Tier::Root, certificate.root_key),
+        subject: &ca_name(certificate.tier, certificate.subject_key),
     };
     let validity = (certificate.not_before, certificate.not_after);
     tbs(certificate.serial, names, validity, certificate.spki, &extensions)
 }
 
 /// An authority's subject name. It contains the key's identifier, so that verifiers find the issuer by name alone.
-pub(crate) fn authority_name(tier: Tier, key: &KeyId) -> Vec<u8> {
+pub(crate) fn ca_name(tier: Tier, key: &KeyId) -> Vec<u8> {
     let title = match tier {
         Tier::Root => "meshstore root",
         Tier::Issuing => "meshstore issuing",

@@ -4,11 +4,11 @@ use std::{fmt, sync::Arc};
 
 use types::SpiffeId;
 
-type Allowing = dyn Fn(&SpiffeId, &SpiffeId, &[String]) -> Option<String> + Send + Sync;
+type EntryLookup = dyn Fn(&SpiffeId, &SpiffeId, &[String]) -> Option<String> + Send + Sync;
 
 /// Decides by which registration entry a proxy may hand out an identity. By default there is none.
 #[derive(Clone)]
-pub struct RegistrationPolicy(Arc<Allowing>);
+pub struct RegistrationPolicy(Arc<EntryLookup>);
 
 impl RegistrationPolicy {
     /// `allowing`: gets the proxy's identity, that of the program, and what the kernel says of the program. Returns the name

@@ -36,7 +36,7 @@ impl RevocationList<'_> {
         der::sequence(&[
             der::integer(&[1]), // version 2
             profile::algorithm(),
-            profile::authority_name(Tier::Issuing, self.issuer_key),
+            profile::ca_name(Tier::Issuing, self.issuer_key),
             der::time(self.this_update),
             der::time(self.next_update),
             // An empty list must be absent.

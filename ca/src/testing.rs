@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use types::{Release, SpiffeId, TrustDomain};
 
 use crate::{
-    Authority, IssuedQuery, IssuedRecord, Issuer, KeyStore, Ledger, LedgerCommand, LedgerView, Limits, Log, LogError,
+    CaSigner, IssuedQuery, IssuedRecord, Issuer, KeyStore, Ledger, LedgerCommand, LedgerView, Limits, Log, LogError,
     Outcome, Time, ledger::Genesis,
 };
 
@@ -78,7 +78,7 @@ pub(crate) fn latest(view: &LedgerView, limit: usize) -> Vec<IssuedRecord> {
 }
 
 /// A new authority.
-pub(crate) struct TestAuthority {
+pub(crate) struct TestCa {
     pub(crate) dir: TempDir,
     pub(crate) keys: KeyStore,
     pub(crate) log: Arc<TestLog>,
@@ -86,7 +86,7 @@ pub(crate) struct TestAuthority {
     pub(crate) issuer: Arc<Issuer>,
 }
 
-impl TestAuthority {
+impl TestCa {
     pub(crate) fn new() -> Self {
         Self::with(Limits::default())
     }
@@ -97,8 +97,8 @@ impl TestAuthority {
         let (log, ledger) = TestLog::new();
         log.apply_one(LedgerCommand::Genesis(genesis)).unwrap();
         let log = Arc::new(log);
-        let authority = Arc::new(Authority::open(&keys, ledger.clone()).unwrap());
-        let issuer = Arc::new(Issuer::new(log.clone(), ledger.clone(), authority, config));
+        let ca = Arc::new(CaSigner::open(&keys, ledger.clone()).unwrap());
+        let issuer = Arc::new(Issuer::new(log.clone(), ledger.clone(), ca, config));
         Self { dir, keys, log, ledger, issuer }
     }
 }

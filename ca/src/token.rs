@@ -7,8 +7,8 @@ use sha2::{Digest, Sha256};
 use zeroize::Zeroizing;
 
 use crate::{
-    authority::{AuthorityError, random},
     ledger::TokenId,
+    signer::{CaError, random},
 };
 
 /// Marks the text as a secret, for people and for secret scanners.
@@ -24,7 +24,7 @@ pub struct JoinToken(Zeroizing<String>);
 
 impl JoinToken {
     /// A new random token.
-    pub(crate) fn random() -> Result<Self, AuthorityError> {
+    pub(crate) fn random() -> Result<Self, CaError> {
         let bytes: Zeroizing<[u8; RANDOM_BYTES]> = Zeroizing::new(random()?);
         let mut text = Zeroizing::new(String::with_capacity(TEXT_BYTES_MAX));
         text.push_str(PREFIX);

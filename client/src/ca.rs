@@ -7,8 +7,8 @@ use crate::{
     transport::{Retry, rpc},
 };
 pub use proto::ca::{
-    RevokeResponse, TrustedAuthority, revoke_request::Target as RevocationTarget,
-    rotate_authority_request::Step as RotationStep, trusted_authority::Phase as AuthorityPhase,
+    RevokeResponse, TrustedCa, revoke_request::Target as RevocationTarget,
+    rotate_authority_request::Step as RotationStep, trusted_ca::Phase as CaPhase,
 };
 use proto::{
     ca::{
@@ -109,8 +109,8 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Denied`] unless the caller is the administrator.
-    pub async fn authorities(&self) -> Result<Vec<TrustedAuthority>, ClientError> {
+    pub async fn trusted_cas(&self) -> Result<Vec<TrustedCa>, ClientError> {
         Ok(rpc!(self, Retry::Always, CertificateAuthorityClient::list_authorities(ListAuthoritiesRequest {}))?
-            .authorities)
+            .trusted_cas)
     }
 }

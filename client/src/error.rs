@@ -107,7 +107,7 @@ impl ClientError {
 
 /// How a call failed, which decides whether it may be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Failure {
+pub(crate) enum FailureKind {
     /// The request was not sent, or the server did not process it.
     NotSent,
     /// The request was sent, and its outcome is unknown.
@@ -116,7 +116,7 @@ pub(crate) enum Failure {
     Answered,
 }
 
-impl Failure {
+impl FailureKind {
     /// Classifies a status. Only proof that there was no connection counts as `NotSent`.
     pub(crate) fn of(status: &Status) -> Self {
         let mut link: Option<&(dyn Error + 'static)> = status.source();
@@ -188,13 +188,16 @@ mod tests {
     #[test]
     fn only_a_failed_connection_counts_as_not_sent() {
         let unmade = tonic::ConnectError("refused".into());
-        assert_eq!(Failure::of(&Status::from_error(Box::new(unmade))), Failure::NotSent);
+        assert_eq!(FailureKind::of(&Status::from_error(Box::new(unmade))), FailureKind::NotSent);
         let refused = Status::from_error(Box::new(h2::Error::from(h2::Reason::REFUSED_STREAM)));
-        assert_eq!(Failure::of(&refused), Failure::NotSent);
+        assert_eq!(FailureKind::of(&refused), FailureKind::NotSent);
         let broken = Status::from_error(Box::new(h2::Error::from(h2::Reason::INTERNAL_ERROR)));
-        assert_eq!(Failure::of(&broken), Failure::Lost);
-        assert_eq!(Failure::of(&Status::unavailable("etcdserver: request timed out")), Failure::Lost);
-        assert_eq!(Failure::of(&Status::deadline_exceeded("context deadline exceeded")), Failure::Lost);
-        assert_eq!(Failure::of(&Status::invalid_argument("etcdserver: key is not provided")), Failure::Answered);
+        assert_eq!(FailureKind::of(&broken), FailureKind::Lost);
+        assert_eq!(FailureKind::of(&Status::unavailable("etcdserver: request timed out")), FailureKind::Lost);
+        assert_eq!(FailureKind::of(&Status::deadline_exceeded("context deadline exceeded")), FailureKind::Lost);
+        assert_eq!(
+            FailureKind::of(&Status::invalid_argument("etcdserver: key is not provided")),
+            FailureKind::Answered
+        );
     }
 }

@@ -33,7 +33,7 @@ pub struct Invitation {
     /// Expiry as Unix time in seconds.
     pub expires_at: i64,
     /// The hash of the cluster's certificate authority. A member must only send the secret to a server with this authority.
-    pub authority: String,
+    pub ca_cert_hash: String,
 }
 
 /// Without the secret.
@@ -57,7 +57,7 @@ impl Client {
             replaces: replaces.unwrap_or(0),
         };
         let made = rpc!(self, Retry::IfUnsent, MembershipClient::invite(request))?;
-        Ok(Invitation { token: made.token, expires_at: made.expires_at, authority: made.authority })
+        Ok(Invitation { token: made.token, expires_at: made.expires_at, ca_cert_hash: made.ca_cert_hash })
     }
 
     /// Joins a cluster by invitation. The response has the private keys that all members share. The same request can be sent

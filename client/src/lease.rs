@@ -1,6 +1,6 @@
 //! Leases, for keys that expire.
 //!
-//! - A [`LeaseKeeper`] renews its lease after a third of the TTL. Without a confirmed renewal, it reports the lease as lost
+//! - A [`LeaseKeepAlive`] renews its lease after a third of the TTL. Without a confirmed renewal, it reports the lease as lost
 //!   before it expires on the server.
 
 use crate::{
@@ -117,12 +117,12 @@ impl Client {
     ///
     /// # Errors
     /// See [`Client::lease_keep_alive_once`]. The first renewal is made before this returns.
-    pub async fn lease_keep_alive(&self, id: LeaseId) -> Result<LeaseKeeper, ClientError> {
+    pub async fn lease_keep_alive(&self, id: LeaseId) -> Result<LeaseKeepAlive, ClientError> {
         let sent = Instant::now();
         let first = self.lease_keep_alive_once(id).await?;
         let (sender, state) = watch::channel(State::Held(first));
         let task = tokio::spawn(keep(self.clone(), id, sent, first.ttl, sender));
-        Ok(LeaseKeeper { id, state, _task: AbortOnDropHandle::new(task) })
+        Ok(LeaseKeepAlive { id, state, _task: AbortOnDropHandle::new(task) })
     }
 
     /// The remaining time of a lease, and with `keys` its attached keys. Source: etcd v3 `Lease.LeaseTimeToLive`.
@@ -185,13 +185,13 @@ enum State {
 
 /// Renews a lease until dropped. The lease then expires after its TTL.
 #[derive(Debug)]
-pub struct LeaseKeeper {
+pub struct LeaseKeepAlive {
     id: LeaseId,
     state: watch::Receiver<State>,
     _task: AbortOnDropHandle<()>,
 }
 
-impl LeaseKeeper {
+impl LeaseKeepAlive {
     /// The lease.
     pub fn id(&self) -> LeaseId {
         self.id

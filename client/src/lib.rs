@@ -6,7 +6,7 @@
 //! - A write is retried only if it certainly was not sent. Otherwise it fails with [`ClientError::Uncertain`], and the
 //!   caller decides.
 //! - A [`Watch`] yields each event once, in the order of revisions. Lost connections make no difference.
-//! - Background tasks run only while the caller holds a [`LeaseKeeper`] or a [`Session`].
+//! - Background tasks run only while the caller holds a [`LeaseKeepAlive`] or a [`Session`].
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), meshstore_client::ClientError> {
@@ -58,7 +58,7 @@ pub use error::ClientError;
 pub use kv::{
     CompactResponse, Delete, DeleteResponse, Get, GetResponse, Header, KeyValue, Put, PutResponse, SortBy, SortOrder,
 };
-pub use lease::{LeaseKeeper, LeaseLost, LeaseResponse, LeasesResponse, TimeToLiveResponse};
+pub use lease::{LeaseKeepAlive, LeaseLost, LeaseResponse, LeasesResponse, TimeToLiveResponse};
 pub use lock::Lock;
 pub use login::{Password, User};
 pub use maintenance::{Alarm, AlarmKind, AlarmsResponse, HashKvResponse, StatusResponse};

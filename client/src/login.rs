@@ -76,7 +76,7 @@ pub(crate) struct Login {
 }
 
 /// The state that a request was sent with.
-pub(crate) struct Used(Arc<LoginState>);
+pub(crate) struct SentLogin(Arc<LoginState>);
 
 impl Login {
     pub(crate) fn new(user: User) -> Self {
@@ -91,23 +91,26 @@ impl Login {
     }
 
     /// Logs in by `authenticate`, if that has not happened yet.
-    pub(crate) async fn ensure<F>(&self, authenticate: impl FnOnce(AuthenticateRequest) -> F) -> Result<Used, Status>
+    pub(crate) async fn ensure<F>(
+        &self,
+        authenticate: impl FnOnce(AuthenticateRequest) -> F,
+    ) -> Result<SentLogin, Status>
     where
         F: Future<Output = Result<Response<AuthenticateResponse>, Status>>,
     {
         let state = self.state.load_full();
         if !matches!(*state, LoginState::LoggedOut) {
-            return Ok(Used(state));
+            return Ok(SentLogin(state));
         }
         let _running = self.running.lock().await;
         let state = self.state.load_full();
         if !matches!(*state, LoginState::LoggedOut) {
-            return Ok(Used(state));
+            return Ok(SentLogin(state));
         }
         let request = AuthenticateRequest { name: self.user.name.clone(), password: self.user.password.reveal() };
         let state = Arc::new(self.state_after(authenticate(request).await)?);
         self.state.store(state.clone());
-        Ok(Used(state))
+        Ok(SentLogin(state))
     }
 
     fn state_after(&self, response: Result<Response<AuthenticateResponse>, Status>) -> Result<LoginState, Status> {
@@ -125,7 +128,7 @@ impl Login {
     }
 
     /// Forgets a refused token, unless another caller has logged in again already.
-    pub(crate) fn forget(&self, used: &Used) {
+    pub(crate) fn forget(&self, used: &SentLogin) {
         self.state.compare_and_swap(&used.0, Arc::new(LoginState::LoggedOut));
     }
 }
@@ -155,11 +158,11 @@ mod tests {
         login.add_token(&mut headers);
         assert_eq!(headers["token"], "first");
         login.state.store(Arc::new(LoginState::Token(HeaderValue::from_static("second"))));
-        login.forget(&Used(first));
+        login.forget(&SentLogin(first));
         login.add_token(&mut headers);
         assert_eq!(headers["token"], "second");
         let second = login.state.load_full();
-        login.forget(&Used(second));
+        login.forget(&SentLogin(second));
         assert!(matches!(**login.state.load(), LoginState::LoggedOut));
     }
 }

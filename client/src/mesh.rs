@@ -9,8 +9,9 @@ use crate::{
 pub use proto::mesh::{
     ApplyRequest, ApplyResponse, Change, CheckRequest, CheckResponse, CheckVerdict, DeleteRequest, DeleteResponse,
     Edge, GetRequest, GetResponse, LoggedRequest, LoggedRequests, ObjectiveState, ObserveRequest, ObservedMember,
-    ObservedProxy, Party, Problem, ProxiesResponse, ProxyState, Resource, ResourceName, ServiceState, ServicesResponse,
-    SignInRequest, SignInResponse, Source, TapFilter, TapRequest, Traffic, TrafficResponse, TypeStatus, change::Action,
+    ObservedProxy, Problem, ProxiesResponse, ProxyState, Resource, ResourceName, ServiceState, ServicesResponse,
+    SignInRequest, SignInResponse, Source, TapFilter, TapRequest, Traffic, TrafficPeer, TrafficResponse, TypeStatus,
+    change::Action,
 };
 use proto::mesh::{ObjectivesRequest, mesh_client::MeshClient, observe_client::ObserveClient};
 use tonic::Streaming;

@@ -5,8 +5,8 @@
 //! so that a deleted key wakes up a single session.
 
 use crate::{
-    Client, ClientError, Compare, Event, Get, Header, LeaseKeeper, LeaseLost, Op, OpResponse, Put, SortBy, SortOrder,
-    Txn, WatchOptions,
+    Client, ClientError, Compare, Event, Get, Header, LeaseKeepAlive, LeaseLost, Op, OpResponse, Put, SortBy,
+    SortOrder, Txn, WatchOptions,
 };
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -17,7 +17,7 @@ use types::{KeyRange, LeaseId, Revision};
 #[derive(Debug)]
 pub struct Session {
     client: Client,
-    keeper: LeaseKeeper,
+    keep_alive: LeaseKeepAlive,
 }
 
 impl Client {
@@ -27,20 +27,20 @@ impl Client {
     /// See [`Client::lease_grant`] and [`Client::lease_keep_alive`].
     pub async fn session(&self, ttl: Duration) -> Result<Session, ClientError> {
         let granted = self.lease_grant(ttl, None).await?;
-        let keeper = self.lease_keep_alive(granted.id).await?;
-        Ok(Session { client: self.clone(), keeper })
+        let keep_alive = self.lease_keep_alive(granted.id).await?;
+        Ok(Session { client: self.clone(), keep_alive })
     }
 }
 
 impl Session {
     /// Its lease.
     pub fn lease(&self) -> LeaseId {
-        self.keeper.id()
+        self.keep_alive.id()
     }
 
     /// Waits until the session is lost, with all its locks and leaderships. Cancel-safe.
     pub async fn lost(&mut self) -> LeaseLost {
-        self.keeper.lost().await
+        self.keep_alive.lost().await
     }
 
     /// Ends the session, with all its locks and leaderships.
@@ -48,7 +48,7 @@ impl Session {
     /// # Errors
     /// See [`Client::lease_revoke`]. The session then expires after its TTL.
     pub async fn close(self) -> Result<(), ClientError> {
-        self.client.lease_revoke(self.keeper.id()).await.map(drop)
+        self.client.lease_revoke(self.keep_alive.id()).await.map(drop)
     }
 
     pub(crate) fn client(&self) -> &Client {
@@ -57,7 +57,7 @@ impl Session {
 
     /// Enters the queue of `prefix`, which ends with `/`, and waits until this session is first. To stop waiting, close the
     /// session.
-    pub(crate) async fn queue(&self, prefix: &[u8], value: Bytes) -> Result<Place, ClientError> {
+    pub(crate) async fn queue(&self, prefix: &[u8], value: Bytes) -> Result<QueueEntry, ClientError> {
         let mut key = prefix.to_vec();
         key.extend_from_slice(format!("{:x}", self.lease().get()).as_bytes());
         let mut place = self.enter(prefix, key.into(), value).await?;
@@ -69,7 +69,7 @@ impl Session {
     }
 
     /// Enters the queue, or finds the existing place.
-    async fn enter(&self, prefix: &[u8], key: Bytes, value: Bytes) -> Result<Entered, ClientError> {
+    async fn enter(&self, prefix: &[u8], key: Bytes, value: Bytes) -> Result<Enqueued, ClientError> {
         let put = Put { lease: Some(self.lease()), ..Put::new(key.clone(), value) };
         let front = Get {
             limit: Some(1),
@@ -82,20 +82,20 @@ impl Session {
             .then(Op::Get(front.clone()))
             .otherwise(Op::get(key.clone()))
             .otherwise(Op::Get(front));
-        let answer = self.client.txn(txn).await?;
-        let mut found = answer.responses.into_iter().map(|one| match one {
+        let response = self.client.txn(txn).await?;
+        let mut found = response.responses.into_iter().map(|one| match one {
             OpResponse::Get(found) => found.kvs.into_iter().next(),
             _ => None,
         });
         let (own, front) = (found.next().flatten(), found.next().flatten());
-        let created = own.map_or(answer.revision, |own| own.create_revision);
+        let created = own.map_or(response.revision, |own| own.create_revision);
         let is_first = front.is_none_or(|front| front.create_revision == created);
-        let position = Position { header: answer.header, revision: answer.revision };
-        Ok(Entered { is_first, place: Place { key, created, position } })
+        let position = Position { header: response.header, revision: response.revision };
+        Ok(Enqueued { is_first, place: QueueEntry { key, created, position } })
     }
 
     /// Waits until `place` is first. Fails if its key is gone by then.
-    async fn wait_behind(&self, prefix: &[u8], place: &Place) -> Result<Position, ClientError> {
+    async fn wait_behind(&self, prefix: &[u8], place: &QueueEntry) -> Result<Position, ClientError> {
         loop {
             let before = Get {
                 limit: Some(1),
@@ -111,7 +111,7 @@ impl Session {
         }
     }
 
-    async fn still_there(&self, place: &Place) -> Result<Position, ClientError> {
+    async fn still_there(&self, place: &QueueEntry) -> Result<Position, ClientError> {
         let own = self.client.get(Get::key(place.key.clone())).await?;
         match own.kvs.first() {
             Some(kv) if kv.create_revision == place.created => {
@@ -155,13 +155,13 @@ pub(crate) struct Position {
 
 /// A place in a queue.
 #[derive(Clone, Debug)]
-pub(crate) struct Place {
+pub(crate) struct QueueEntry {
     pub(crate) key: Bytes,
     pub(crate) created: Revision,
     pub(crate) position: Position,
 }
 
-struct Entered {
+struct Enqueued {
     is_first: bool,
-    place: Place,
+    place: QueueEntry,
 }

@@ -8,8 +8,8 @@
 
 use crate::{
     ClientError, Config,
-    error::Failure,
-    login::{self, Login, Used},
+    error::FailureKind,
+    login::{self, Login, SentLogin},
 };
 use net::{Connector, HttpClient};
 use proto::etcdserverpb::auth_client::AuthClient;
@@ -72,10 +72,10 @@ pub(crate) use rpc;
 /// The endpoints of one cluster. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Transport {
-    shared: Arc<Shared>,
+    shared: Arc<TransportInner>,
 }
 
-struct Shared {
+struct TransportInner {
     endpoints: Vec<Endpoint>,
     preferred: AtomicUsize,
     request_timeout: Duration,
@@ -121,11 +121,15 @@ impl Transport {
     }
 
     fn new(endpoints: Vec<Endpoint>, request_timeout: Duration, login: Option<Arc<Login>>) -> Self {
-        Self { shared: Arc::new(Shared { endpoints, preferred: AtomicUsize::new(0), request_timeout, login }) }
+        Self { shared: Arc::new(TransportInner { endpoints, preferred: AtomicUsize::new(0), request_timeout, login }) }
     }
 
     /// Logs in through this endpoint, if there is a user and it is not logged in yet.
-    pub(crate) async fn log_in(&self, preferred: &Preferred<'_>, deadline: Instant) -> Result<Option<Used>, Status> {
+    pub(crate) async fn log_in(
+        &self,
+        preferred: &Preferred<'_>,
+        deadline: Instant,
+    ) -> Result<Option<SentLogin>, Status> {
         let Some(login) = &self.shared.login else { return Ok(None) };
         let deadline = self.attempt_deadline(Retry::Always, deadline);
         let authenticate = |request| async move {
@@ -136,7 +140,7 @@ impl Transport {
     }
 
     /// Whether the error `text` may go away with a new login. If so, the token is forgotten.
-    pub(crate) fn needs_login(&self, used: Option<&Used>, text: &str) -> bool {
+    pub(crate) fn needs_login(&self, used: Option<&SentLogin>, text: &str) -> bool {
         match (&self.shared.login, used) {
             (Some(login), Some(used)) if login::is_refused(text) => {
                 login.forget(used);
@@ -232,7 +236,7 @@ impl fmt::Debug for Transport {
 
 /// The preferred endpoint at some point.
 pub(crate) struct Preferred<'a> {
-    shared: &'a Shared,
+    shared: &'a TransportInner,
     index: usize,
     endpoint: &'a Endpoint,
 }
@@ -262,12 +266,12 @@ impl Preferred<'_> {
 
     /// `Err` ends the call. `Ok` allows a retry, and is the error if there is no time for one.
     fn failed(&self, retry: Retry, status: &Status) -> Result<ClientError, ClientError> {
-        let failure = Failure::of(status);
-        if failure == Failure::Answered {
+        let failure = FailureKind::of(status);
+        if failure == FailureKind::Answered {
             return Err(ClientError::from_server(status));
         }
         self.move_on();
-        if failure == Failure::Lost && retry == Retry::IfUnsent {
+        if failure == FailureKind::Lost && retry == Retry::IfUnsent {
             return Err(ClientError::uncertain(&self.endpoint.name, status));
         }
         Ok(ClientError::unavailable(&self.endpoint.name, status))

@@ -10,7 +10,7 @@
 
 use crate::{
     Client, ClientError, Header, KeyValue,
-    error::{COMPACTED, Failure},
+    error::{COMPACTED, FailureKind},
     transport::{MESSAGE_BYTES_MAX, RETRY, Transport},
 };
 use arc_swap::ArcSwapOption;
@@ -252,7 +252,7 @@ struct Connection {
 }
 
 /// Why there is no batch.
-enum Broken {
+enum WatchBreak {
     /// Another connection may work.
     Connection(Status),
     /// No other connection will work.
@@ -276,8 +276,8 @@ impl Cursor {
                     self.backoff.reset();
                     return Ok((batch, Some(connection)));
                 }
-                Err(Broken::Watch(error)) => return Err(error),
-                Err(Broken::Connection(status)) => self.back_off(&connection, &status).await,
+                Err(WatchBreak::Watch(error)) => return Err(error),
+                Err(WatchBreak::Connection(status)) => self.back_off(&connection, &status).await,
             }
         }
     }
@@ -299,16 +299,18 @@ impl Cursor {
             let until = Instant::now() + transport.request_timeout();
             let (used, opened) = match transport.log_in(&preferred, until).await {
                 Ok(used) => (used, self.open().await),
-                Err(status) => (None, Err(Broken::of(status))),
+                Err(status) => (None, Err(WatchBreak::of(status))),
             };
             let error = match opened {
                 Ok(opened) => return Ok(opened),
-                Err(Broken::Watch(error)) if !renewed && transport.needs_login(used.as_ref(), &error.to_string()) => {
+                Err(WatchBreak::Watch(error))
+                    if !renewed && transport.needs_login(used.as_ref(), &error.to_string()) =>
+                {
                     renewed = true;
                     continue;
                 }
-                Err(Broken::Watch(error)) => return Err(error),
-                Err(Broken::Connection(status)) => ClientError::unavailable(preferred.name(), &status),
+                Err(WatchBreak::Watch(error)) => return Err(error),
+                Err(WatchBreak::Connection(status)) => ClientError::unavailable(preferred.name(), &status),
             };
             preferred.move_on();
             let wait = self.backoff.next_delay();
@@ -320,7 +322,7 @@ impl Cursor {
     }
 
     /// Opens the watch on the preferred endpoint.
-    async fn open(&mut self) -> Result<(Connection, Revision), Broken> {
+    async fn open(&mut self) -> Result<(Connection, Revision), WatchBreak> {
         let link = self.transport.preferred().watches();
         let (requests, outgoing) = mpsc::channel(1);
         requests.try_send(self.create_request()).expect("a new channel has room for one");
@@ -337,7 +339,7 @@ impl Cursor {
         };
         let opened = timeout(self.transport.request_timeout(), open).await;
         let opened = opened.unwrap_or_else(|_| Err(Status::unavailable("no response to a watch")));
-        let (responses, created) = opened.map_err(Broken::of)?;
+        let (responses, created) = opened.map_err(WatchBreak::of)?;
         let since = self.created(&created)?;
         self.progress.connected(requests);
         let connection = Connection { responses, partial: Vec::new(), opened: Instant::now() };
@@ -364,18 +366,18 @@ impl Cursor {
     }
 
     /// Handles the server's first response. It tells the first revision of a watch from now on.
-    fn created(&mut self, response: &pb::WatchResponse) -> Result<Revision, Broken> {
+    fn created(&mut self, response: &pb::WatchResponse) -> Result<Revision, WatchBreak> {
         if response.canceled {
             return Err(canceled(response));
         }
         if !response.created {
-            return Err(Broken::Watch(ClientError::Protocol("a response to a watch that is not created")));
+            return Err(WatchBreak::Watch(ClientError::Protocol("a response to a watch that is not created")));
         }
         let since = match self.next {
             Some(next) => next,
             None => Header::from_wire(response.header)
                 .1
-                .ok_or(Broken::Watch(ClientError::Protocol("a created watch without a revision")))?
+                .ok_or(WatchBreak::Watch(ClientError::Protocol("a created watch without a revision")))?
                 .next(),
         };
         self.next = Some(since);
@@ -383,14 +385,14 @@ impl Cursor {
     }
 
     /// Receives responses until a batch is complete.
-    async fn receive(&mut self, connection: &mut Connection) -> Result<WatchBatch, Broken> {
+    async fn receive(&mut self, connection: &mut Connection) -> Result<WatchBatch, WatchBreak> {
         loop {
-            let response = connection.responses.message().await.map_err(Broken::of)?;
-            let response = response.ok_or_else(|| Broken::Connection(Status::unavailable("the stream ended")))?;
+            let response = connection.responses.message().await.map_err(WatchBreak::of)?;
+            let response = response.ok_or_else(|| WatchBreak::Connection(Status::unavailable("the stream ended")))?;
             if response.canceled {
                 return Err(canceled(&response));
             }
-            if let Some(batch) = self.accept(connection, response).map_err(Broken::Watch)? {
+            if let Some(batch) = self.accept(connection, response).map_err(WatchBreak::Watch)? {
                 return Ok(batch);
             }
         }
@@ -433,7 +435,7 @@ impl Cursor {
     }
 }
 
-impl Broken {
+impl WatchBreak {
     /// Only errors that any endpoint would return end the watch.
     fn of(status: Status) -> Self {
         use Code::{
@@ -443,7 +445,7 @@ impl Broken {
         match status.code() {
             InvalidArgument | PermissionDenied | Unauthenticated | Unimplemented | OutOfRange | NotFound
             | FailedPrecondition | DataLoss
-                if Failure::of(&status) == Failure::Answered =>
+                if FailureKind::of(&status) == FailureKind::Answered =>
             {
                 Self::Watch(ClientError::from_server(&status))
             }
@@ -453,21 +455,24 @@ impl Broken {
 }
 
 /// Why the server canceled the watch. The response has no status code, only etcd's error text.
-fn canceled(response: &pb::WatchResponse) -> Broken {
+fn canceled(response: &pb::WatchResponse) -> WatchBreak {
     let text = response.cancel_reason.clone();
     if response.compact_revision != 0 || text == COMPACTED {
         let oldest = Revision::new(response.compact_revision);
-        return Broken::Watch(ClientError::Compacted { oldest, text: COMPACTED.to_owned() });
+        return WatchBreak::Watch(ClientError::Compacted { oldest, text: COMPACTED.to_owned() });
     }
     match text.as_str() {
-        "etcdserver: permission denied" => Broken::Watch(ClientError::Denied { code: Code::PermissionDenied, text }),
+        "etcdserver: permission denied" => {
+            WatchBreak::Watch(ClientError::Denied { code: Code::PermissionDenied, text })
+        }
         "etcdserver: invalid auth token" | "etcdserver: user name is empty" => {
-            Broken::Watch(ClientError::Denied { code: Code::Unauthenticated, text })
+            WatchBreak::Watch(ClientError::Denied { code: Code::Unauthenticated, text })
         }
-        "etcdserver: no leader" | "etcdserver: server stopped" => Broken::Connection(Status::unavailable(text)),
-        "" => {
-            Broken::Watch(ClientError::Refused { code: Code::Cancelled, text: "the server canceled the watch".into() })
-        }
-        _ => Broken::Watch(ClientError::Refused { code: Code::InvalidArgument, text }),
+        "etcdserver: no leader" | "etcdserver: server stopped" => WatchBreak::Connection(Status::unavailable(text)),
+        "" => WatchBreak::Watch(ClientError::Refused {
+            code: Code::Cancelled,
+            text: "the server canceled the watch".into(),
+        }),
+        _ => WatchBreak::Watch(ClientError::Refused { code: Code::InvalidArgument, text }),
     }
 }

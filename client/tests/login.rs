@@ -87,10 +87,10 @@ impl tower::Service<http::Request<Body>> for FakeAuth {
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let auth = self.clone();
-        let answer = tower::service_fn(move |request: Request<AuthenticateRequest>| {
+        let response = tower::service_fn(move |request: Request<AuthenticateRequest>| {
             std::future::ready(auth.authenticate(request.get_ref()))
         });
-        Box::pin(async { Ok(Grpc::new(tonic_prost::ProstCodec::default()).unary(answer, request).await) })
+        Box::pin(async { Ok(Grpc::new(tonic_prost::ProstCodec::default()).unary(response, request).await) })
     }
 }
 

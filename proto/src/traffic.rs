@@ -1,6 +1,6 @@
 //! How requests are selected and classified. Proxies and members must agree on it.
 
-use crate::mesh::{LoggedRequest, Party, TapFilter, Traffic};
+use crate::mesh::{LoggedRequest, TapFilter, Traffic, TrafficPeer};
 
 impl Traffic {
     /// The count for a response with this status. 0 stands for no response.
@@ -19,7 +19,7 @@ impl TapFilter {
     /// Whether all given fields of the filter match.
     pub fn matches(&self, request: &LoggedRequest) -> bool {
         let Self { service, workload, method, path_prefix, failed } = self;
-        let is_of = |party: &Option<Party>| {
+        let is_of = |party: &Option<TrafficPeer>| {
             party.as_ref().is_some_and(|party| party.workload == *workload || party.app == *workload)
         };
         let called = request.destination.as_ref().map(|party| party.service.as_str());
@@ -47,7 +47,7 @@ mod tests {
     #[test]
     fn all_given_fields_have_to_match() {
         let party = |workload: &str, service: &str| {
-            Some(Party { workload: workload.into(), service: service.into(), ..Party::default() })
+            Some(TrafficPeer { workload: workload.into(), service: service.into(), ..TrafficPeer::default() })
         };
         let request = LoggedRequest {
             source: party("shop-v1", ""),

@@ -42,7 +42,7 @@ pub enum ProxyError {
     Registration(Box<Status>),
     /// The Envoy that runs in place of our data plane has ended.
     #[error("Envoy has exited: {0}")]
-    EnvoyEnded(ExitStatus),
+    EnvoyExited(ExitStatus),
     /// A task has failed without which the proxy must not go on.
     #[error(transparent)]
     Task(#[from] TaskFailure),

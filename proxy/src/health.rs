@@ -132,15 +132,15 @@ impl HealthChecker {
             }
             HealthCheck::Http { port, path } => {
                 let path = path.parse().unwrap_or_else(|_| PathAndQuery::from_static("/"));
-                self.ask(*port, |host| CheckMethod::Http(HttpCheck::readiness(host, path, HeaderMap::new()))).await
+                self.probe(*port, |host| CheckMethod::Http(HttpCheck::readiness(host, path, HeaderMap::new()))).await
             }
             HealthCheck::Grpc { port, service } => {
-                self.ask(*port, |authority| CheckMethod::Grpc { authority, service: service.clone() }).await
+                self.probe(*port, |authority| CheckMethod::Grpc { authority, service: service.clone() }).await
             }
         }
     }
 
-    async fn ask(&self, port: Option<u16>, method: impl FnOnce(Authority) -> CheckMethod) -> Result<(), Failure> {
+    async fn probe(&self, port: Option<u16>, method: impl FnOnce(Authority) -> CheckMethod) -> Result<(), Failure> {
         let Some(port) = port.or(self.app_ports.first().copied()) else { return Ok(()) };
         let method = method(authority((Ipv4Addr::LOCALHOST, port).into()));
         let stream = connect(&self.app, port).await?;

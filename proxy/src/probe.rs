@@ -16,7 +16,7 @@ use xds::{CheckMethod, HttpCheck, grpc};
 
 const USER_AGENT: HeaderValue = HeaderValue::from_static("meshstore-health-check");
 /// The longest answer that is read.
-const ANSWER_BYTES_MAX: u16 = 16 << 10;
+const RESPONSE_BYTES_MAX: u16 = 16 << 10;
 
 /// Why a check failed. Each text follows the name of what was checked.
 #[derive(Debug, thiserror::Error)]
@@ -39,9 +39,9 @@ pub(crate) enum Failure {
 
 /// Counts the results in a row that contradict what is believed of a workload's health.
 #[derive(Debug, Default)]
-pub(crate) struct Streak(u32);
+pub(crate) struct ResultStreak(u32);
 
-impl Streak {
+impl ResultStreak {
     /// Notes a result. Returns true if it is the one that reaches `threshold`, so that the health changes.
     pub(crate) fn reaches(&mut self, threshold: u32, contradicts: bool) -> bool {
         let is_reached = contradicts && self.0 + 1 >= threshold;
@@ -79,7 +79,7 @@ pub(crate) async fn run(
 async fn converse(mut io: impl AsyncRead + AsyncWrite + Unpin, send: &[u8], expect: &[u8]) -> Result<(), Failure> {
     io.write_all(send).await?;
     io.flush().await?;
-    let (mut io, mut answer) = (io.take(ANSWER_BYTES_MAX.into()), Vec::new());
+    let (mut io, mut answer) = (io.take(RESPONSE_BYTES_MAX.into()), Vec::new());
     while memchr::memmem::find(&answer, expect).is_none() {
         if io.read_buf(&mut answer).await? == 0 {
             return Err(Failure::Text);
@@ -125,7 +125,7 @@ async fn while_connected<T>(connection: impl Future, answer: impl Future<Output 
 }
 
 async fn is_serving(response: Response<Incoming>) -> bool {
-    let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX.into()).collect().await;
+    let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX.into()).collect().await;
     let answer = body.ok().and_then(|body| grpc::message::<HealthCheckResponse>(&body.to_bytes()));
     answer.is_some_and(|answer| answer.status() == ServingStatus::Serving)
 }
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn only_results_in_a_row_change_the_health() {
-        let mut streak = Streak::default();
+        let mut streak = ResultStreak::default();
         let changes = [true, false, true, true, true].map(|contradicts| streak.reaches(2, contradicts));
         assert_eq!(changes, [false, false, false, true, false]);
     }

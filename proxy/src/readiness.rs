@@ -10,7 +10,7 @@ use std::{collections::HashMap, convert::Infallible, io, net::SocketAddr, time::
 
 use http::uri::Scheme;
 use proto::mesh::{Probe, ProbesRequest, probe::Request, workloads_client::WorkloadsClient};
-use tls::web::Trust;
+use tls::web::TrustStore;
 use tokio::{
     sync::watch,
     time::{Instant, sleep, sleep_until, timeout},
@@ -22,7 +22,7 @@ use xds::{CheckMethod, HttpCheck};
 use crate::{
     app_network::AppNetwork,
     health::authority,
-    probe::{self, Failure, Streak},
+    probe::{self, Failure, ResultStreak},
     servers::{Link, Links},
     telemetry::{Part, Problems},
 };
@@ -91,7 +91,7 @@ impl Readiness {
             return std::future::pending().await;
         };
         let seconds = |seconds: u32| Duration::from_secs(seconds.into());
-        let (limit, mut streak) = (seconds(probe.timeout_seconds), Streak::default());
+        let (limit, mut streak) = (seconds(probe.timeout_seconds), ResultStreak::default());
         let mut next = start + seconds(probe.initial_delay_seconds);
         loop {
             sleep_until(next).await;
@@ -116,7 +116,7 @@ impl Readiness {
         if !matches!(&probe.request, Some(Request::Http(http)) if http.tls) {
             return probe::run(&method, tcp, Scheme::HTTP).await;
         }
-        let config = tls::web::client_config(&Trust::Unchecked, None, &[]).map_err(io::Error::other)?;
+        let config = tls::web::client_config(&TrustStore::Unchecked, None, &[]).map_err(io::Error::other)?;
         probe::run(&method, TlsConnector::from(config).connect(address.ip().into(), tcp).await?, Scheme::HTTPS).await
     }
 }

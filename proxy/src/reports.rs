@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures_util::{Stream, stream};
-use proto::mesh::{AvoidedEndpoint, ProxyReport, observe_client::ObserveClient};
+use proto::mesh::{ProxyReport, UnhealthyEndpoint, observe_client::ObserveClient};
 use tasks::TaskGroup;
 use tokio_util::sync::CancellationToken;
 
@@ -18,7 +18,7 @@ use crate::{
     node::node,
     servers::{Link, Links},
     settings::Config,
-    worker::Shared,
+    worker::ProxyShared,
 };
 
 /// Time between two reports.
@@ -26,12 +26,12 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Edges in one message. More are sent in further messages.
 const EDGES_MAX: usize = 1_000;
 /// Avoided endpoints in a report; more are left out.
-const AVOIDED_MAX: usize = 100;
+const UNHEALTHY_MAX: usize = 100;
 
 /// Sends the reports of a proxy, its spans, and the requests that are logged or watched at the server.
 pub(crate) struct Reporter {
     pub(crate) config: Config,
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<ProxyShared>,
     /// The address of the admin server.
     pub(crate) admin: Option<SocketAddr>,
     /// The proxy was asked to stop. It still serves for a while.
@@ -66,7 +66,7 @@ impl Reporter {
     }
 
     async fn report_to(&self, link: &Link) {
-        let own = Own {
+        let own = ReportHeader {
             node: node(&self.config, self.config.address_towards(link.address)).id,
             metrics_address: self.metrics_address(link.address).map(|address| address.to_string()).unwrap_or_default(),
         };
@@ -91,14 +91,18 @@ impl Reporter {
 
 /// What a proxy says of itself in each report to the same server.
 #[derive(Clone)]
-struct Own {
+struct ReportHeader {
     /// The ID of its xDS node.
     node: String,
     metrics_address: String,
 }
 
 /// A report now, one each second, and one as soon as the proxy stops.
-fn reports(shared: Arc<Shared>, own: Own, stop: CancellationToken) -> impl Stream<Item = ProxyReport> + Send {
+fn reports(
+    shared: Arc<ProxyShared>,
+    own: ReportHeader,
+    stop: CancellationToken,
+) -> impl Stream<Item = ProxyReport> + Send {
     struct State {
         waiting: VecDeque<ProxyReport>,
         is_first: bool,
@@ -124,21 +128,21 @@ fn reports(shared: Arc<Shared>, own: Own, stop: CancellationToken) -> impl Strea
     })
 }
 
-impl Shared {
+impl ProxyShared {
     /// The state and the traffic since the last report, in one or more messages.
-    fn report(&self, own: &Own, stopping: bool) -> VecDeque<ProxyReport> {
+    fn report(&self, own: &ReportHeader, stopping: bool) -> VecDeque<ProxyReport> {
         let not_after = self.credentials.svid().map(|svid| svid.validity().not_after);
         let not_after = not_after.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
         let down = self.telemetry.supervisor.down().into_iter().map(|task| format!("the task {task} is down"));
         let state = ProxyReport {
             node: own.node.clone(),
-            workload: Some(self.telemetry.own_party()),
+            workload: Some(self.telemetry.own_peer()),
             certificate_not_after: not_after.map_or(0, |time| i64::try_from(time.as_secs()).unwrap_or(i64::MAX)),
             problems: down.chain(self.telemetry.problems.all()).collect(),
             stopping,
             edges: Vec::new(),
             metrics_address: own.metrics_address.clone(),
-            avoided: self.avoided(),
+            unhealthy: self.unhealthy(),
         };
         let edges = self.telemetry.traffic_since_last();
         let mut reports: VecDeque<_> =
@@ -150,15 +154,15 @@ impl Shared {
     }
 
     /// Endpoints of other workloads that get no requests now. One that serves several clusters is named once.
-    fn avoided(&self) -> Vec<AvoidedEndpoint> {
+    fn unhealthy(&self) -> Vec<UnhealthyEndpoint> {
         let (now, snapshot) = (Instant::now(), self.snapshot.load());
         let clusters = snapshot.clusters.values().filter(|cluster| !cluster.config.is_inbound());
-        let avoided = clusters.flat_map(|cluster| {
+        let unhealthy = clusters.flat_map(|cluster| {
             let service = &cluster.config.service.host;
-            cluster.avoided(now).map(move |(address, reason)| ((service, address), reason))
+            cluster.unhealthy(now).map(move |(address, reason)| ((service, address), reason))
         });
-        let avoided = avoided.take(AVOIDED_MAX).collect::<BTreeMap<_, _>>().into_iter();
-        let named = avoided.map(|((service, address), reason)| AvoidedEndpoint {
+        let unhealthy = unhealthy.take(UNHEALTHY_MAX).collect::<BTreeMap<_, _>>().into_iter();
+        let named = unhealthy.map(|((service, address), reason)| UnhealthyEndpoint {
             service: service.clone(),
             address: address.to_string(),
             reason,

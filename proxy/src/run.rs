@@ -31,7 +31,7 @@ use crate::{
     state_dir::StateDir,
     telemetry::{OwnWorkload, SharedFlag, Telemetry},
     upstream::ClusterBuilder,
-    worker::{Shared, Workers},
+    worker::{ProxyShared, Workers},
 };
 
 /// How often idle upstream connections are closed, and those that the endpoint has closed.
@@ -99,7 +99,7 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyErr
 
 /// What carries traffic. It has no listeners until the ADS client applies a configuration.
 struct DataPlane {
-    shared: Arc<Shared>,
+    shared: Arc<ProxyShared>,
     workers: Arc<Workers>,
     client: Client,
     ready: Arc<SharedFlag>,
@@ -115,7 +115,7 @@ impl DataPlane {
         let resolver = Resolver::new(config.dns_resolver).map_err(io::Error::other).map_err(cannot("set up DNS"))?;
         let clusters = ClusterBuilder::new(credentials.clone(), telemetry.clone(), limits.clone());
         let names = Names::new(resolver.clone(), telemetry.clone(), limits.dns_endpoints_max);
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(ProxyShared {
             snapshot: ArcSwap::from_pointee(Snapshot::default()),
             awaited_hosts: AwaitedHosts::default(),
             telemetry,
@@ -214,7 +214,7 @@ fn own_workload(config: &Config) -> Workload {
 }
 
 /// Closes upstream connections that have been idle for too long.
-async fn sweep(shared: Arc<Shared>) {
+async fn sweep(shared: Arc<ProxyShared>) {
     loop {
         tokio::time::sleep(SWEEP).await;
         let now = Instant::now();

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// The state that all workers share.
-pub(crate) struct Shared {
+pub(crate) struct ProxyShared {
     pub(crate) snapshot: ArcSwap<Snapshot>,
     pub(crate) awaited_hosts: AwaitedHosts,
     pub(crate) telemetry: Arc<Telemetry>,
@@ -35,7 +35,7 @@ pub(crate) struct Shared {
     pub(crate) own_id: String,
 }
 
-impl Shared {
+impl ProxyShared {
     /// A snapshot that has all that the mesh knows about the host of `authority`, which is in lower case and may have a port.
     /// The first call of a host waits for the server.
     ///

@@ -2,7 +2,7 @@
 
 use std::{future::pending, path::PathBuf, sync::Arc};
 
-use ca::{Issuer, Ledger, MemberAuthority, Time};
+use ca::{Issuer, Ledger, MemberCa, Time};
 use engine::EngineDir;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
@@ -332,7 +332,7 @@ impl Member {
     /// [`ServerError::Authority`] if its keys cannot be written, or belong to another cluster.
     pub fn found_member_authority(&self) -> Result<(), ServerError> {
         let custody = member_ca_keys(&self.core.config.data_dir);
-        MemberAuthority::create(&custody, &members_trust_domain(self.core.cluster), Time::now())?;
+        MemberCa::create(&custody, &members_trust_domain(self.core.cluster), Time::now())?;
         Ok(())
     }
 

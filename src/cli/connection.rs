@@ -9,7 +9,7 @@ use super::{
 };
 use client::{Client, Config, Password, User};
 use std::{path::PathBuf, time::Duration};
-use tls::{CredentialsError, web::Trust};
+use tls::{CredentialsError, web::ServerVerification};
 
 /// Servers may close the connection of a client that pings more often.
 const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(5);
@@ -71,7 +71,7 @@ pub(crate) struct Connection {
     /// At least one.
     pub(crate) endpoints: Vec<String>,
     /// The trusted CAs. `None`: plain text.
-    pub(crate) trust: Option<Trust>,
+    pub(crate) trust: Option<ServerVerification>,
     /// Client certificate and key.
     pub(crate) identity: Option<(PathBuf, PathBuf)>,
     pub(crate) user: Option<User>,
@@ -129,10 +129,10 @@ impl Flags {
         let secure = endpoints.iter().any(|endpoint| endpoint.starts_with("https://"))
             || identity.is_some()
             || !env.bool(self.insecure_transport, "INSECURE_TRANSPORT", true)?;
-        let named = self.cacert.or_else(|| env.path("CACERT")).map(Trust::File);
-        let trust = named.or(secure.then_some(Trust::System));
+        let named = self.cacert.or_else(|| env.path("CACERT")).map(ServerVerification::File);
+        let trust = named.or(secure.then_some(ServerVerification::System));
         let skip_verify = env.bool(self.insecure_skip_tls_verify, "INSECURE_SKIP_TLS_VERIFY", false)?;
-        let trust = trust.map(|trust| if skip_verify { Trust::Unchecked } else { trust });
+        let trust = trust.map(|trust| if skip_verify { ServerVerification::Unchecked } else { trust });
         let format = match (self.write_out, env.get("WRITE_OUT")) {
             (Some(format), _) => format,
             (None, Some(name)) => Format::named(&name).map_err(|text| Failure::new(Exit::BadFeature, text))?,
@@ -225,7 +225,7 @@ impl Connection {
     fn tls_failure(&self, error: &CredentialsError) -> Failure {
         let [cacert, cert, key] = self.file_flags;
         let trusted = match &self.trust {
-            Some(Trust::File(file)) => Some(file.as_path()),
+            Some(ServerVerification::File(file)) => Some(file.as_path()),
             _ => None,
         };
         let identity = self.identity.as_ref();

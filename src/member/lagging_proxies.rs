@@ -29,7 +29,8 @@ fn without(all: ProxiesResponse, entries: u64) -> Result<Vec<String>, String> {
     }
     // Beside an Envoy, one stream gets the configuration and another one the roots.
     let mut versions = BTreeMap::<(String, String), i64>::new();
-    for state in all.proxies.into_iter().filter(|proxy| proxy.gone_seconds == 0).filter_map(|proxy| proxy.state) {
+    for state in all.proxies.into_iter().filter(|proxy| proxy.disconnected_seconds == 0).filter_map(|proxy| proxy.state)
+    {
         let version = versions.entry((state.spiffe_id, state.id)).or_default();
         *version = (*version).max(state.roots_version);
     }
@@ -45,9 +46,9 @@ mod tests {
 
     #[test]
     fn connected_proxies_with_older_roots_are_named() {
-        let proxy = |name: &str, roots_version, gone_seconds| ObservedProxy {
+        let proxy = |name: &str, roots_version, disconnected_seconds| ObservedProxy {
             state: Some(ProxyState { id: format!("sidecar~10.0.0.1~{name}~x"), roots_version, ..Default::default() }),
-            gone_seconds,
+            disconnected_seconds,
             ..Default::default()
         };
         let proxies =

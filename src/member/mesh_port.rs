@@ -7,7 +7,7 @@
 
 use std::{net::TcpListener, path::PathBuf, sync::Arc, time::Duration};
 
-use ca::{Authority, Issuer, KeyStore, Labels, RegistrationPolicy, ServerIdentity};
+use ca::{CaSigner, Issuer, KeyStore, Labels, RegistrationPolicy, ServerIdentity};
 use client::Client;
 use control::{Cipher, CipherError, Control, LabelPolicy, OwnServer, ServerEntry};
 use federation::Federation;
@@ -68,7 +68,7 @@ impl MeshPort {
         if member.ledger().genesis()?.is_none() && !custody.exists() {
             return Ok(None);
         }
-        let authority = Authority::open(&custody, member.ledger())?;
+        let authority = CaSigner::open(&custody, member.ledger())?;
         let authority = Arc::new(authority);
         let issuer =
             Issuer::new(member.ledger_log(), member.ledger(), Arc::clone(&authority), settings.limits.issuing.clone());
@@ -167,7 +167,7 @@ impl MeshPort {
         });
         let tokens = ca::token_service(Arc::clone(&identity.issuer), policy.clone());
         let certificates = ca::certificate_service(Arc::clone(&identity.issuer), policy);
-        let administration = ca::authority_service(Arc::clone(&identity.issuer), Arc::clone(&lagging_proxies));
+        let administration = ca::ca_admin_service(Arc::clone(&identity.issuer), Arc::clone(&lagging_proxies));
         // Everybody with an invitation can join. `membership` finds it in the body, which is short for strangers.
         let routes = membership
             .add_service(federation.invitations())
@@ -186,7 +186,7 @@ impl MeshPort {
         observe.start(&tasks);
         let issuer = Arc::clone(&identity.issuer);
         tasks.spawn_restarting("ca-rotation", move || {
-            ca::keep_authorities(Arc::clone(&issuer), custody.clone(), Arc::clone(&lagging_proxies))
+            ca::run_rotation(Arc::clone(&issuer), custody.clone(), Arc::clone(&lagging_proxies))
         });
         let known = Some(credentials.clone());
         tasks.spawn("server-certificate", identity.renew(credentials));
@@ -206,9 +206,9 @@ impl MeshPort {
     }
 }
 
-fn cipher(authority: Arc<Authority>) -> Cipher {
+fn cipher(authority: Arc<CaSigner>) -> Cipher {
     let again = Arc::clone(&authority);
-    let failed = |error: ca::AuthorityError| CipherError(error.to_string());
+    let failed = |error: ca::CaError| CipherError(error.to_string());
     Cipher::new(
         move |key, value| authority.encrypt(key, value).map_err(failed),
         move |key, value| again.decrypt(key, value).map(|plain| plain.to_vec()).map_err(failed),
@@ -237,7 +237,7 @@ fn can_prove_themselves(request: Request<()>) -> Result<Request<()>, Status> {
 }
 
 /// The roots and revocations as proxies get them.
-fn encode_trust(trust: &ca::Trust) -> control::Trust {
+fn encode_trust(trust: &ca::TrustSnapshot) -> control::Trust {
     let version = Revision::new(trust.version.cast_signed()).unwrap_or(Revision::FIRST);
     control::Trust::new(version, &trust.roots, &trust.revocations)
 }

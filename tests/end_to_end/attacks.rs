@@ -19,7 +19,7 @@ use proto::etcdserverpb::{
     watch_request::RequestUnion,
 };
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair};
-use tls::web::Trust;
+use tls::web::ServerVerification;
 use tokio::{net::TcpStream, time::timeout};
 use tonic::transport::Endpoint;
 
@@ -119,7 +119,8 @@ async fn a_stream_ends_when_its_certificate_expires() {
 
     issue("client", LIFE);
     let (certificate, key) = (folder.path().join("client.crt"), folder.path().join("client.key"));
-    let config = tls::web::client_config(&Trust::File(ca.into()), Some((&certificate, &key)), tls::H2).unwrap();
+    let config =
+        tls::web::client_config(&ServerVerification::File(ca.into()), Some((&certificate, &key)), tls::H2).unwrap();
     let endpoint = Endpoint::from_shared(format!("http://localhost:{}", secure.port())).unwrap();
     let channel = endpoint.connect_with_connector(Connector::tls(config)).await.unwrap();
     let create = WatchCreateRequest { key: "a".into(), ..WatchCreateRequest::default() };

@@ -17,26 +17,26 @@ const SELECTORS_MAX: usize = 16;
 const SELECTOR_BYTES_MAX: usize = 4200;
 
 /// A request for the identity of a program.
-pub(super) struct Asked {
+pub(super) struct ProgramRequest {
     pub(super) identity: SpiffeId,
     selectors: Vec<String>,
 }
 
 /// The program in the metadata of a request for a certificate. `None` if the caller asks for itself.
-pub(super) fn asked(metadata: &Struct) -> Option<Result<Asked, Status>> {
+pub(super) fn asked(metadata: &Struct) -> Option<Result<ProgramRequest, Status>> {
     let identity = text(metadata.fields.get(IDENTITY)?);
     let selectors = match metadata.fields.get(SELECTORS).and_then(|value| value.kind.as_ref()) {
         Some(Kind::ListValue(list)) => list.values.iter().map(|value| text(value).to_owned()).collect(),
         _ => Vec::new(),
     };
-    Some(Asked::new(identity, selectors))
+    Some(ProgramRequest::new(identity, selectors))
 }
 
 fn text(value: &Value) -> &str {
     if let Some(Kind::StringValue(text)) = &value.kind { text } else { "" }
 }
 
-impl Asked {
+impl ProgramRequest {
     pub(super) fn new(identity: &str, selectors: Vec<String>) -> Result<Self, Status> {
         let identity = SpiffeId::parse(identity).map_err(|error| Status::invalid_argument(error.to_string()))?;
         if selectors.len() > SELECTORS_MAX || selectors.iter().any(|one| one.len() > SELECTOR_BYTES_MAX) {

@@ -1,11 +1,11 @@
 //! The rotation of the authority, for administrators.
 
-use proto::ca::{ListAuthoritiesResponse, TrustedAuthority, rotate_authority_request::Step, trusted_authority::Phase};
+use proto::ca::{ListAuthoritiesResponse, TrustedCa, rotate_authority_request::Step, trusted_ca::Phase};
 use types::SpiffeId;
 
 use crate::{
-    issuer::{AuthorityStatus, IssueError, Issuer, LaggingProxies},
-    ledger::{AuthorityPhase, AuthorityStep},
+    issuer::{CaStatus, IssueError, Issuer, LaggingProxies},
+    ledger::{CaPhase, RotationStep},
 };
 
 /// The most names in an answer.
@@ -15,11 +15,11 @@ const NAMES_MAX: usize = 20;
 pub(super) async fn rotate(issuer: &Issuer, step: Step, administrator: &SpiffeId) -> Result<(), IssueError> {
     let reason = format!("requested by {administrator}");
     let (phase, next) = match step {
-        Step::Publish => return issuer.publish_authority(true, reason).await,
-        Step::Activate => (AuthorityPhase::Published, AuthorityStep::Activate),
-        Step::Remove => (AuthorityPhase::Draining, AuthorityStep::Remove),
+        Step::Publish => return issuer.publish_ca(true, reason).await,
+        Step::Activate => (CaPhase::Published, RotationStep::Activate),
+        Step::Remove => (CaPhase::Draining, RotationStep::Remove),
     };
-    let mut waiting = issuer.ledger().authorities()?;
+    let mut waiting = issuer.ledger().trusted_cas()?;
     waiting.retain(|one| one.phase == phase);
     if waiting.is_empty() {
         return Err(IssueError::Invalid(match step {
@@ -28,30 +28,30 @@ pub(super) async fn rotate(issuer: &Issuer, step: Step, administrator: &SpiffeId
         }));
     }
     for one in waiting {
-        issuer.step_authority(one.issuer_key, next, reason.clone()).await?;
+        issuer.advance_rotation(one.issuer_key, next, reason.clone()).await?;
     }
     Ok(())
 }
 
 pub(super) async fn list(issuer: &Issuer, proxies: &LaggingProxies) -> Result<ListAuthoritiesResponse, IssueError> {
-    let all = issuer.authorities_status(proxies).await?;
-    Ok(ListAuthoritiesResponse { authorities: all.into_iter().map(listed).collect() })
+    let all = issuer.rotation_status(proxies).await?;
+    Ok(ListAuthoritiesResponse { trusted_cas: all.into_iter().map(listed).collect() })
 }
 
-fn listed(status: AuthorityStatus) -> TrustedAuthority {
-    let AuthorityStatus { authority, mut waits_for } = status;
+fn listed(status: CaStatus) -> TrustedCa {
+    let CaStatus { ca, mut waits_for } = status;
     let waits_for_total = i64::try_from(waits_for.len()).unwrap_or(i64::MAX);
     waits_for.truncate(NAMES_MAX);
-    let phase = match authority.phase {
-        AuthorityPhase::Published => Phase::Published,
-        AuthorityPhase::Active => Phase::Active,
-        AuthorityPhase::Draining => Phase::Draining,
+    let phase = match ca.phase {
+        CaPhase::Published => Phase::Published,
+        CaPhase::Active => Phase::Active,
+        CaPhase::Draining => Phase::Draining,
     };
-    TrustedAuthority {
-        key: const_hex::encode(authority.issuer_key),
+    TrustedCa {
+        key: const_hex::encode(ca.issuer_key),
         phase: phase.into(),
-        since: authority.since.to_wire(),
-        not_after: authority.issuer_not_after.to_wire(),
+        since: ca.since.to_wire(),
+        not_after: ca.issuer_not_after.to_wire(),
         waits_for,
         waits_for_total,
     }

@@ -19,11 +19,11 @@ use tonic::{
 };
 
 use super::*;
-use crate::testing::{TestAuthority, csr, csr_of, id, latest, trust_domain};
+use crate::testing::{TestCa, csr, csr_of, id, latest, trust_domain};
 
 /// The faces behind real mutual TLS, as a server shows them.
 struct Served {
-    setup: TestAuthority,
+    setup: TestCa,
     addr: SocketAddr,
     bundle: TrustBundle,
     task: JoinHandle<Result<(), tonic::transport::Error>>,
@@ -37,7 +37,7 @@ impl Drop for Served {
 
 impl Served {
     async fn start() -> Self {
-        let setup = TestAuthority::new();
+        let setup = TestCa::new();
         let day = Duration::from_hours(24);
         let own = setup.issuer.issue_own(SpiffeId::server(trust_domain()), vec![], vec![], day).await.unwrap();
         let (bundle, svid) = own.for_tls().unwrap();
@@ -49,7 +49,7 @@ impl Served {
         let faces = Server::builder()
             .add_service(certificate_service(setup.issuer.clone(), policy()))
             .add_service(token_service(setup.issuer.clone(), policy()))
-            .add_service(authority_service(setup.issuer.clone(), Arc::new(|_| Box::pin(async { Ok(Vec::new()) }))));
+            .add_service(ca_admin_service(setup.issuer.clone(), Arc::new(|_| Box::pin(async { Ok(Vec::new()) }))));
         let task = tokio::spawn(faces.serve_with_incoming(incoming));
         Self { setup, addr, bundle, task }
     }
@@ -153,7 +153,7 @@ async fn a_caller_without_proof_is_refused() {
 
 #[tokio::test]
 async fn an_expired_certificate_is_not_renewed_on_an_old_connection() {
-    let setup = TestAuthority::new();
+    let setup = TestCa::new();
     let service = CertificateService { issuer: setup.issuer.clone(), policy: policy() };
     let renew = async |not_after| {
         let peer = PeerInfo {

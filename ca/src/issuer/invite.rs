@@ -6,7 +6,7 @@ use tracing::info;
 
 use super::{IssueError, Issuer};
 use crate::{
-    ledger::{Admit, Invite, LedgerAnswer, LedgerCommand, NO_MEMBER, Refusal},
+    ledger::{Admit, Invite, LedgerCommand, LedgerResponse, NO_MEMBER, Refusal},
     time::Time,
     token::JoinToken,
 };
@@ -62,7 +62,7 @@ impl Issuer {
     pub async fn admit(&self, token: &JoinToken, nonce: [u8; 32], member: u64) -> Result<u64, IssueError> {
         let admit = Admit { time: Time::now(), token_hash: token.hash(), nonce, member };
         match self.log.propose(LedgerCommand::Admit(admit)).await?? {
-            LedgerAnswer::Admitted(member) => Ok(member),
+            LedgerResponse::Admitted(member) => Ok(member),
             _ => Err(IssueError::Interrupted),
         }
     }

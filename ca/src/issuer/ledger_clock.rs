@@ -9,7 +9,7 @@ use tracing::{info, warn};
 
 use super::IssueError;
 use crate::{
-    ledger::{JUMP_MAX, LedgerAnswer, LedgerCommand, LedgerView, Refusal},
+    ledger::{JUMP_MAX, LedgerCommand, LedgerResponse, LedgerView, Refusal},
     log::Log,
     time::Time,
 };
@@ -39,8 +39,8 @@ pub(super) async fn catch_up(log: &dyn Log, ledger: &LedgerView, now: Time) -> R
     }
     while now.since(time) > LAG_MAX && ledger.genesis()?.is_some() {
         match log.propose(LedgerCommand::Tick { time: now }).await? {
-            Ok(LedgerAnswer::Time(reached)) if reached > time => time = reached,
-            Ok(_) | Err(Refusal::NoAuthority) => return Ok(()),
+            Ok(LedgerResponse::Time(reached)) if reached > time => time = reached,
+            Ok(_) | Err(Refusal::NoCa) => return Ok(()),
             Err(refusal) => return Err(refusal.into()),
         }
     }

@@ -19,6 +19,6 @@ impl Issuer {
     ) -> Result<Certificate, IssueError> {
         self.rates.admit_renewal(&evidence.proxy, self.ttl_for(&identity, ttl))?;
         let _request = self.request()?;
-        self.answer_csr(Caller::Program(evidence), identity, csr, ttl).await
+        self.sign_csr(Caller::Program(evidence), identity, csr, ttl).await
     }
 }

@@ -35,9 +35,9 @@ impl Issuer {
     /// [`IssueError::NotFound`] if the ledger does not have the certificate or the hashes for the proof.
     pub(crate) async fn prove(&self, serial: Option<[u8; 16]>, first_size: u64) -> Result<Proof, IssueError> {
         self.log.catch_up().await?;
-        let (authority, ledger) = (self.authority.clone(), self.ledger.clone());
+        let (ca, ledger) = (self.ca.clone(), self.ledger.clone());
         let prove = move || {
-            let tree_head = authority.sign_tree_head()?;
+            let tree_head = ca.sign_tree_head()?;
             let size = tree_head.head.size;
             let Some(consistency) = ledger.consistency_proof(first_size, size)?.or((first_size == 0).then(Vec::new))
             else {

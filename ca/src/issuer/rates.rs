@@ -28,14 +28,14 @@ enum Requester {
 }
 
 /// What each caller has left.
-pub(super) struct Rates {
+pub(super) struct IssueRateLimits {
     requests: Mutex<RateLimiter<Requester>>,
     /// Seconds for which the ledger keeps records.
     records: Mutex<RateLimiter<SpiffeId>>,
     apps: Mutex<RateLimiter<SpiffeId>>,
 }
 
-impl Rates {
+impl IssueRateLimits {
     pub(super) fn new(limits: &Limits) -> Self {
         let kept = limits.svid_ttl + RECORD_GRACE;
         let seconds = limits.account_certificates_max.saturating_mul(kept.as_secs());

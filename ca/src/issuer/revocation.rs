@@ -5,7 +5,7 @@ use types::SpiffeId;
 
 use super::{IssueError, Issuer};
 use crate::{
-    ledger::{LedgerAnswer, LedgerCommand, RevocationTarget, Revoke},
+    ledger::{LedgerCommand, LedgerResponse, RevocationTarget, Revoke},
     time::Time,
 };
 
@@ -40,7 +40,7 @@ impl Issuer {
             searched,
         };
         match self.log.propose(LedgerCommand::Revoke(revoke)).await?? {
-            LedgerAnswer::Revoked { certificates, tokens } => {
+            LedgerResponse::Revoked { certificates, tokens } => {
                 info!(%administrator, reason, certificates, tokens, "certificates revoked");
                 Ok(Revoked { certificates, tokens })
             }

@@ -17,8 +17,8 @@ use tracing::{info, warn};
 
 use super::{IssueError, Issuer};
 use crate::{
-    authority::KeyStore,
-    ledger::{AuthorityPhase, AuthorityStep, IssuedRecord, LedgerCommand, Refusal, StepAuthority, TrustedAuthority},
+    ledger::{AdvanceRotation, CaPhase, IssuedRecord, LedgerCommand, Refusal, RotationStep, TrustedCa},
+    signer::KeyStore,
     time::Time,
 };
 
@@ -38,15 +38,15 @@ pub type LaggingProxies = Arc<dyn Fn(u64) -> BoxFuture<'static, Result<Vec<Strin
 
 /// An authority, and what its next step waits for.
 #[derive(Clone, Debug)]
-pub struct AuthorityStatus {
+pub struct CaStatus {
     /// The authority.
-    pub authority: TrustedAuthority,
+    pub ca: TrustedCa,
     /// The proxies that do not know its root, or the identities that use its certificates.
     pub waits_for: Vec<String>,
 }
 
 /// Keeps this member's keys up to date, and takes the steps of a rotation that are due. Runs until it is dropped.
-pub async fn keep_authorities(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingProxies) {
+pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingProxies) {
     let mut ticks = interval(PERIOD);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut stored, mut known_since, mut reported) = (Vec::new(), None, None);
@@ -54,34 +54,34 @@ pub async fn keep_authorities(issuer: Arc<Issuer>, keys: KeyStore, proxies: Lagg
     loop {
         ticks.tick().await;
         let step = async {
-            let trusted = issuer.ledger.authorities()?;
+            let trusted = issuer.ledger.trusted_cas()?;
             if trusted != stored {
                 issuer.store_keys(&keys, trusted.clone()).await?;
                 stored.clone_from(&trusted);
             }
             let Some(latest) = trusted.last() else { return Ok(None) };
-            if latest.phase == AuthorityPhase::Published {
+            if latest.phase == CaPhase::Published {
                 let lagging = proxies(latest.entry_number.get() + 1).await.map_err(IssueError::Invalid)?;
                 let since = known_since.take().filter(|_| lagging.is_empty()).unwrap_or_else(Instant::now);
                 known_since = lagging.is_empty().then_some(since);
                 if issuer.is_known(latest, known_since) {
                     let reason = "all connected proxies have acknowledged its root".to_owned();
-                    issuer.step_authority(latest.issuer_key, AuthorityStep::Activate, reason).await?;
+                    issuer.advance_rotation(latest.issuer_key, RotationStep::Activate, reason).await?;
                 }
                 return Ok(Some(lagging));
             }
             known_since = None;
             if let Some(reason) = issuer.is_due(latest) {
-                issuer.publish_authority(false, reason).await?;
+                issuer.publish_ca(false, reason).await?;
             }
-            let draining = trusted.iter().find(|one| one.phase == AuthorityPhase::Draining);
+            let draining = trusted.iter().find(|one| one.phase == CaPhase::Draining);
             if let Some(draining) = draining.filter(|_| next_search <= Instant::now()) {
                 let begun = Instant::now();
                 let in_use = issuer.in_use(draining.issuer_key).await?;
                 next_search = Instant::now() + begun.elapsed() * SEARCH_SHARE;
                 if in_use.is_empty() {
                     let reason = "none of its certificates is in use".to_owned();
-                    issuer.step_authority(draining.issuer_key, AuthorityStep::Remove, reason).await?;
+                    issuer.advance_rotation(draining.issuer_key, RotationStep::Remove, reason).await?;
                 }
             }
             Ok::<_, IssueError>(None)
@@ -108,12 +108,12 @@ impl Issuer {
     ///
     /// # Errors
     /// [`Refusal::RotationUnderWay`] if there is one already; otherwise see [`IssueError`].
-    pub async fn publish_authority(&self, asked: bool, reason: String) -> Result<(), IssueError> {
-        let (genesis, authority) = (self.genesis()?, Arc::clone(&self.authority));
-        let new = self.compute(move || authority.successor(&genesis, Time::now(), asked, reason)).await??;
+    pub async fn publish_ca(&self, asked: bool, reason: String) -> Result<(), IssueError> {
+        let (genesis, ca) = (self.genesis()?, Arc::clone(&self.ca));
+        let new = self.compute(move || ca.successor(&genesis, Time::now(), asked, reason)).await??;
         let (key, reason) = (const_hex::encode(new.issuer_key), new.reason.clone());
-        self.log.propose(LedgerCommand::PublishAuthority(new)).await??;
-        info!(authority = key, reason, "new CA published");
+        self.log.propose(LedgerCommand::PublishCa(new)).await??;
+        info!(ca = key, reason, "new CA published");
         Ok(())
     }
 
@@ -122,24 +122,24 @@ impl Issuer {
     ///
     /// # Errors
     /// See [`IssueError`].
-    pub async fn adopt_later_authority(&self, keys: &KeyStore) -> Result<(), IssueError> {
+    pub async fn adopt_newer_ca(&self, keys: &KeyStore) -> Result<(), IssueError> {
         let find = |active| {
-            let (authority, keys) = (Arc::clone(&self.authority), keys.clone());
-            self.compute(move || authority.later_on_disk(&keys, &active, Time::now()))
+            let (ca, keys) = (Arc::clone(&self.ca), keys.clone());
+            self.compute(move || ca.later_on_disk(&keys, &active, Time::now()))
         };
         if find(self.genesis()?).await??.is_some() {
             // This member may only be behind.
             self.log.catch_up().await?;
             if let Some(new) = find(self.genesis()?).await?? {
                 let (later, reason) = (new.issuer_key, new.reason.clone());
-                if !self.ledger.authorities()?.iter().any(|one| one.issuer_key == later) {
-                    self.log.propose(LedgerCommand::PublishAuthority(new)).await??;
+                if !self.ledger.trusted_cas()?.iter().any(|one| one.issuer_key == later) {
+                    self.log.propose(LedgerCommand::PublishCa(new)).await??;
                 }
-                self.step_authority(later, AuthorityStep::Activate, reason).await?;
+                self.advance_rotation(later, RotationStep::Activate, reason).await?;
             }
         }
-        for lost in self.ledger.authorities()?.into_iter().filter(TrustedAuthority::is_lost) {
-            self.step_authority(lost.issuer_key, AuthorityStep::Remove, "its key is lost".to_owned()).await?;
+        for lost in self.ledger.trusted_cas()?.into_iter().filter(TrustedCa::is_lost) {
+            self.advance_rotation(lost.issuer_key, RotationStep::Remove, "its key is lost".to_owned()).await?;
         }
         Ok(())
     }
@@ -148,18 +148,18 @@ impl Issuer {
     ///
     /// # Errors
     /// [`Refusal::StepTaken`] if the authority is elsewhere; otherwise see [`IssueError`].
-    pub async fn step_authority(
+    pub async fn advance_rotation(
         &self,
         issuer_key: [u8; 20],
-        step: AuthorityStep,
+        step: RotationStep,
         reason: String,
     ) -> Result<(), IssueError> {
-        let command = StepAuthority { time: Time::now(), issuer_key, step, reason: reason.clone() };
-        self.log.propose(LedgerCommand::StepAuthority(command)).await??;
-        let authority = const_hex::encode(issuer_key);
+        let command = AdvanceRotation { time: Time::now(), issuer_key, step, reason: reason.clone() };
+        self.log.propose(LedgerCommand::AdvanceRotation(command)).await??;
+        let ca = const_hex::encode(issuer_key);
         match step {
-            AuthorityStep::Activate => info!(authority, reason, "new CA activated"),
-            AuthorityStep::Remove => info!(authority, reason, "CA removed from the trust bundle"),
+            RotationStep::Activate => info!(ca, reason, "new CA activated"),
+            RotationStep::Remove => info!(ca, reason, "CA removed from the trust bundle"),
         }
         Ok(())
     }
@@ -168,38 +168,36 @@ impl Issuer {
     ///
     /// # Errors
     /// [`IssueError::Ledger`] if the ledger cannot be read.
-    pub async fn authorities_status(&self, proxies: &LaggingProxies) -> Result<Vec<AuthorityStatus>, IssueError> {
+    pub async fn rotation_status(&self, proxies: &LaggingProxies) -> Result<Vec<CaStatus>, IssueError> {
         let mut all = Vec::new();
-        for authority in self.ledger.authorities()? {
-            let waits_for = match authority.phase {
-                AuthorityPhase::Active => Vec::new(),
-                AuthorityPhase::Published => {
-                    proxies(authority.entry_number.get() + 1).await.unwrap_or_else(|unknown| vec![unknown])
-                }
-                AuthorityPhase::Draining => {
-                    let in_use = self.in_use(authority.issuer_key).await?;
+        for ca in self.ledger.trusted_cas()? {
+            let waits_for = match ca.phase {
+                CaPhase::Active => Vec::new(),
+                CaPhase::Published => proxies(ca.entry_number.get() + 1).await.unwrap_or_else(|unknown| vec![unknown]),
+                CaPhase::Draining => {
+                    let in_use = self.in_use(ca.issuer_key).await?;
                     in_use.iter().map(|one| format!("{} until {}", one.spiffe_id, one.not_after.rfc3339())).collect()
                 }
             };
-            all.push(AuthorityStatus { authority, waits_for });
+            all.push(CaStatus { ca, waits_for });
         }
         Ok(all)
     }
 
-    async fn store_keys(&self, keys: &KeyStore, trusted: Vec<TrustedAuthority>) -> Result<(), IssueError> {
-        let (authority, keys) = (Arc::clone(&self.authority), keys.clone());
-        Ok(self.compute(move || authority.keep_active(&keys, &trusted)).await??)
+    async fn store_keys(&self, keys: &KeyStore, trusted: Vec<TrustedCa>) -> Result<(), IssueError> {
+        let (ca, keys) = (Arc::clone(&self.ca), keys.clone());
+        Ok(self.compute(move || ca.keep_active(&keys, &trusted)).await??)
     }
 
     /// Whether the authority may issue now. `known_since`: since when all connected proxies know its root.
-    fn is_known(&self, new: &TrustedAuthority, known_since: Option<Instant>) -> bool {
+    fn is_known(&self, new: &TrustedCa, known_since: Option<Instant>) -> bool {
         // A workload that is not connected has a new certificate, and the root with it, after the lifetime of its present one.
         let published = Time::now().since(new.since);
         known_since.is_some_and(|since| since.elapsed() >= SETTLE) && (new.asked || published >= self.limits.svid_ttl)
     }
 
     /// Why the active authority must be replaced now; `None` if it need not.
-    fn is_due(&self, active: &TrustedAuthority) -> Option<String> {
+    fn is_due(&self, active: &TrustedCa) -> Option<String> {
         let now = Time::now();
         let (age, left) = (now.since(active.since), active.issuer_not_after.since(now));
         if age >= self.limits.ca_ttl {

@@ -11,7 +11,7 @@ use tracing::{error, info};
 use types::SpiffeId;
 
 use super::{IssueError, Issuer};
-use crate::{authority::KeyStore, ledger::Refusal};
+use crate::{ledger::Refusal, signer::KeyStore};
 
 /// Lifetime of the certificate.
 const TTL: Duration = Duration::from_hours(24);
@@ -58,7 +58,7 @@ impl ServerIdentity {
         }
         loop {
             let issued = async {
-                self.issuer.adopt_later_authority(keys).await?;
+                self.issuer.adopt_newer_ca(keys).await?;
                 self.issue().await
             };
             match issued.await {
@@ -108,8 +108,8 @@ impl ServerIdentity {
 
     /// Whether the CA that all clients know has signed the certificate. Invited members check it by the hash of that.
     fn shows_issuing(&self, credentials: &Credentials) -> bool {
-        let Ok(authority) = self.issuer.oldest_authority() else { return true };
-        credentials.svid().is_some_and(|svid| svid.chain().iter().any(|shown| **shown == *authority.issuing))
+        let Ok(ca) = self.issuer.oldest_ca() else { return true };
+        credentials.svid().is_some_and(|svid| svid.chain().iter().any(|shown| **shown == *ca.issuing))
     }
 }
 

@@ -6,8 +6,8 @@ use types::Release;
 use super::*;
 use crate::{
     KeyStore, RevocationTarget,
-    ledger::{AuthorityStep, Outcome, StepAuthority},
-    testing::{TestAuthority, TestLog, csr, csr_of, genesis, id, latest, time, trust_domain},
+    ledger::{AdvanceRotation, Outcome, RotationStep},
+    testing::{TestCa, TestLog, csr, csr_of, genesis, id, latest, time, trust_domain},
 };
 
 const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
@@ -16,14 +16,14 @@ fn account(name: &str) -> (Namespace, ServiceAccount) {
     (Namespace::parse("default").unwrap(), ServiceAccount::parse(name).unwrap())
 }
 
-async fn token(setup: &TestAuthority, name: &str) -> JoinToken {
+async fn token(setup: &TestCa, name: &str) -> JoinToken {
     let (namespace, account) = account(name);
     setup.issuer.create_token(namespace, account, Labels::new(), None).await.unwrap().0
 }
 
 #[tokio::test]
 async fn a_token_is_turned_into_a_certificate_once() {
-    let setup = TestAuthority::new();
+    let setup = TestCa::new();
     let token = token(&setup, "reviews").await;
     let csr = csr();
     let first = setup.issuer.join(&token, HERE, csr.clone(), None).await.unwrap();
@@ -37,7 +37,7 @@ async fn a_token_is_turned_into_a_certificate_once() {
 
 #[tokio::test]
 async fn a_token_can_be_asked_with_at_the_same_time_and_one_wins() {
-    let setup = TestAuthority::new();
+    let setup = TestCa::new();
     let token = token(&setup, "reviews").await;
     let mut asking = tokio::task::JoinSet::new();
     for _ in 0..8 {
@@ -50,10 +50,10 @@ async fn a_token_can_be_asked_with_at_the_same_time_and_one_wins() {
 
 #[tokio::test]
 async fn strangers_never_reach_the_log() {
-    let setup = TestAuthority::new();
+    let setup = TestCa::new();
     let before = setup.log.rows();
-    let stranger = JoinToken::random().unwrap();
-    let refused = setup.issuer.join(&stranger, HERE, csr(), None).await;
+    let outsider = JoinToken::random().unwrap();
+    let refused = setup.issuer.join(&outsider, HERE, csr(), None).await;
     assert!(matches!(refused, Err(IssueError::Refused(Refusal::TokenUnknown))));
     let renewed = setup.issuer.renew(id("default", "a"), None, "no request".into(), None).await;
     assert!(matches!(renewed, Err(IssueError::Csr(CsrError::Malformed))));
@@ -62,7 +62,7 @@ async fn strangers_never_reach_the_log() {
 
 #[tokio::test]
 async fn of_a_request_only_the_key_is_used() {
-    let setup = TestAuthority::new();
+    let setup = TestCa::new();
     let mut params = rcgen::CertificateParams::new(vec!["admin.example".to_owned()]).unwrap();
     let admin = SpiffeId::admin(trust_domain()).to_string();
     params.subject_alt_names.push(rcgen::SanType::URI(admin.as_str().try_into().unwrap()));
@@ -76,7 +76,7 @@ async fn of_a_request_only_the_key_is_used() {
 
 #[tokio::test]
 async fn lives_are_kept_within_bounds() {
-    let setup = TestAuthority::new();
+    let setup = TestCa::new();
     for (asked, given) in [(Some(1), 60), (Some(3600), 3600), (Some(u64::MAX), 24 * 3600), (None, 24 * 3600)] {
         let asked = asked.map(Duration::from_secs);
         let record = setup.issuer.renew(id("default", "a"), None, csr(), asked).await.unwrap().record;
@@ -89,7 +89,7 @@ async fn lives_are_kept_within_bounds() {
 
 #[tokio::test]
 async fn a_full_issuer_says_so() {
-    let setup = TestAuthority::with(Limits { certificate_requests_max: 0, ..Limits::default() });
+    let setup = TestCa::with(Limits { certificate_requests_max: 0, ..Limits::default() });
     let refused = setup.issuer.renew(id("default", "a"), None, csr(), None).await;
     assert!(matches!(refused, Err(IssueError::Busy)));
 }
@@ -98,7 +98,7 @@ async fn a_full_issuer_says_so() {
 async fn one_identity_leaves_the_authority_to_others() {
     let limits =
         Limits { certificates_per_minute: 3, account_certificates_max: 2, apps_per_day: 1, ..Limits::default() };
-    let setup = TestAuthority::with(limits);
+    let setup = TestCa::with(limits);
     let renew = async |name, ttl| setup.issuer.renew(id("default", name), None, csr(), ttl).await.map(drop);
     let limit = |outcome| match outcome {
         Err(IssueError::TooMany { limit, .. }) => limit,
@@ -115,9 +115,9 @@ async fn one_identity_leaves_the_authority_to_others() {
         renew("brief", Some(Duration::from_mins(1))).await.expect("brief certificates leave the ledger early");
     }
 
-    let stranger = JoinToken::random().unwrap();
+    let outsider = JoinToken::random().unwrap();
     for refused in ["", "", "", "certificates-per-minute"] {
-        match setup.issuer.join(&stranger, HERE, csr(), None).await {
+        match setup.issuer.join(&outsider, HERE, csr(), None).await {
             Err(IssueError::Refused(Refusal::TokenUnknown)) => assert_eq!(refused, ""),
             other => assert_eq!(limit(other.map(drop)), refused),
         }
@@ -163,10 +163,10 @@ impl Log for Unlucky {
 #[tokio::test]
 async fn another_serial_is_drawn_if_one_is_taken() {
     for (refusals, issued) in [(2, true), (3, false)] {
-        let setup = TestAuthority::new();
+        let setup = TestCa::new();
         let log = Arc::new(Unlucky { inner: setup.log.clone(), refusals: Mutex::new(refusals) });
-        let authority = Arc::new(Authority::open(&setup.keys, setup.ledger.clone()).unwrap());
-        let issuer = Issuer::new(log, setup.ledger.clone(), authority, Limits::default());
+        let ca = Arc::new(CaSigner::open(&setup.keys, setup.ledger.clone()).unwrap());
+        let issuer = Issuer::new(log, setup.ledger.clone(), ca, Limits::default());
         assert_eq!(issuer.renew(id("default", "a"), None, csr(), None).await.is_ok(), issued);
     }
 }
@@ -197,7 +197,7 @@ fn openssl(arguments: &[&str]) -> String {
 
 #[tokio::test]
 async fn openssl_accepts_what_we_issue() {
-    let setup = TestAuthority::new();
+    let setup = TestCa::new();
     let dns = vec!["node-1.example".to_owned()];
     let ips = vec![IpAddr::from([127, 0, 0, 1]), "::1".parse().unwrap()];
     let server = SpiffeId::server(trust_domain());
@@ -232,7 +232,7 @@ async fn openssl_accepts_what_we_issue() {
 
 #[tokio::test]
 async fn what_is_issued_is_a_credential_for_tls() {
-    let setup = TestAuthority::new();
+    let setup = TestCa::new();
     let admin = SpiffeId::admin(trust_domain());
     let credential = setup.issuer.issue_own(admin.clone(), vec![], vec![], Duration::from_hours(1)).await.unwrap();
     let (bundle, svid) = credential.for_tls().unwrap();
@@ -246,7 +246,7 @@ fn labels(pairs: &[(&str, &str)]) -> Labels {
 }
 
 /// A certificate by a token that binds these labels.
-async fn joined(setup: &TestAuthority, name: &str, bound: &[(&str, &str)]) -> Certificate {
+async fn joined(setup: &TestCa, name: &str, bound: &[(&str, &str)]) -> Certificate {
     let (namespace, account) = account(name);
     let (token, ..) = setup.issuer.create_token(namespace, account, labels(bound), None).await.unwrap();
     setup.issuer.join(&token, HERE, csr(), None).await.unwrap()
@@ -254,7 +254,7 @@ async fn joined(setup: &TestAuthority, name: &str, bound: &[(&str, &str)]) -> Ce
 
 #[tokio::test]
 async fn a_workload_has_the_labels_that_its_token_binds() {
-    let setup = TestAuthority::new();
+    let setup = TestCa::new();
     let check = async |certificate: &Certificate, pairs: &[(&str, &str)]| {
         let record = &certificate.record;
         let checked = setup.issuer.check_labels(&record.spiffe_id, Some(&record.serial), &labels(pairs)).await;
@@ -287,14 +287,14 @@ async fn a_workload_has_the_labels_that_its_token_binds() {
 
 /// Introduces an authority and lets it issue.
 async fn rotate(issuer: &Issuer) {
-    issuer.publish_authority(true, "a test".to_owned()).await.unwrap();
-    let published = issuer.ledger().authorities().unwrap().pop().unwrap();
-    issuer.step_authority(published.issuer_key, AuthorityStep::Activate, "a test".to_owned()).await.unwrap();
+    issuer.publish_ca(true, "a test".to_owned()).await.unwrap();
+    let published = issuer.ledger().trusted_cas().unwrap().pop().unwrap();
+    issuer.advance_rotation(published.issuer_key, RotationStep::Activate, "a test".to_owned()).await.unwrap();
 }
 
 #[tokio::test]
 async fn certificates_are_valid_while_one_authority_replaces_another() {
-    let setup = TestAuthority::new();
+    let setup = TestCa::new();
     let renew = async |issuer: &Issuer| issuer.renew(id("default", "a"), None, csr(), None).await.unwrap();
     let admin = SpiffeId::server(trust_domain());
     let server = async |issuer: &Issuer| {
@@ -317,10 +317,10 @@ async fn certificates_are_valid_while_one_authority_replaces_another() {
     }
 
     // A member that joined before has only the first key on disk, and finds the others in the ledger.
-    let late = Authority::open(&setup.keys, setup.ledger.clone()).unwrap();
+    let late = CaSigner::open(&setup.keys, setup.ledger.clone()).unwrap();
     let secret = late.encrypt("shop", b"secret").unwrap();
     late.sign(after.record.entry_number).unwrap();
-    let trusted = setup.ledger.authorities().unwrap();
+    let trusted = setup.ledger.trusted_cas().unwrap();
     late.keep_active(&setup.keys, &trusted).unwrap();
     late.keep_active(&setup.keys, &trusted).expect("again");
     assert_eq!(setup.keys.export().unwrap().root, after.roots[0]);
@@ -329,48 +329,53 @@ async fn certificates_are_valid_while_one_authority_replaces_another() {
     // A member that joins now gets the second key, and finds the first one in the ledger.
     let keys = KeyStore::new(setup.dir.path().join("joined"), setup.dir.path().join("joined.kek"));
     keys.import(&setup.keys.export().unwrap()).unwrap();
-    let joined = Authority::open(&keys, setup.ledger.clone()).unwrap();
+    let joined = CaSigner::open(&keys, setup.ledger.clone()).unwrap();
     assert_eq!(joined.decrypt("shop", &secret).unwrap()[..], b"secret"[..]);
     for one in [&before, &after] {
         joined.sign(one.record.entry_number).unwrap();
     }
-    let remove = AuthorityStep::Remove;
-    setup.issuer.step_authority(trusted[0].issuer_key, remove, "a test".to_owned()).await.unwrap();
+    let remove = RotationStep::Remove;
+    setup.issuer.advance_rotation(trusted[0].issuer_key, remove, "a test".to_owned()).await.unwrap();
     assert_eq!(renew(&setup.issuer).await.roots, after.roots[..1]);
     assert_eq!(server(&setup.issuer).await.roots, after.roots[..1]);
     rotate(&setup.issuer).await;
-    joined.keep_active(&keys, &setup.ledger.authorities().unwrap()).unwrap();
+    joined.keep_active(&keys, &setup.ledger.trusted_cas().unwrap()).unwrap();
     assert_ne!(keys.export().unwrap().root, after.roots[0]);
 }
 
 #[tokio::test]
 async fn a_restored_ledger_continues_with_the_authority_that_all_trust() {
-    let setup = TestAuthority::new();
+    let setup = TestCa::new();
     let first = setup.ledger.genesis().unwrap().unwrap();
     rotate(&setup.issuer).await;
-    let trusted = setup.ledger.authorities().unwrap();
-    setup.issuer.authority.keep_active(&setup.keys, &trusted).unwrap();
+    let trusted = setup.ledger.trusted_cas().unwrap();
+    setup.issuer.ca.keep_active(&setup.keys, &trusted).unwrap();
 
     // The member is killed after so many entries, and starts again.
     for entries in 0..4 {
         let (log, ledger) = TestLog::new();
         log.apply_one(LedgerCommand::Genesis(first.clone())).unwrap();
-        let authority = Arc::new(Authority::open(&setup.keys, ledger.clone()).unwrap());
-        let later = authority.later_on_disk(&setup.keys, &first, Time::now()).unwrap().expect("the key is there");
+        let ca = Arc::new(CaSigner::open(&setup.keys, ledger.clone()).unwrap());
+        let later = ca.later_on_disk(&setup.keys, &first, Time::now()).unwrap().expect("the key is there");
         let step = |issuer_key, step| {
-            LedgerCommand::StepAuthority(StepAuthority { time: Time::now(), issuer_key, step, reason: String::new() })
+            LedgerCommand::AdvanceRotation(AdvanceRotation {
+                time: Time::now(),
+                issuer_key,
+                step,
+                reason: String::new(),
+            })
         };
-        let (activate, remove) = (AuthorityStep::Activate, AuthorityStep::Remove);
+        let (activate, remove) = (RotationStep::Activate, RotationStep::Remove);
         let all = [step(later.issuer_key, activate), step(first.issuer_key, remove)];
-        for command in [LedgerCommand::PublishAuthority(later)].into_iter().chain(all).take(entries) {
+        for command in [LedgerCommand::PublishCa(later)].into_iter().chain(all).take(entries) {
             log.apply_one(command).unwrap();
         }
-        let restored = Issuer::new(Arc::new(log), ledger.clone(), authority, Limits::default());
+        let restored = Issuer::new(Arc::new(log), ledger.clone(), ca, Limits::default());
         if entries == 0 {
             assert!(restored.renew(id("default", "a"), None, csr(), None).await.is_err(), "the earlier key is gone");
         }
-        restored.adopt_later_authority(&setup.keys).await.unwrap();
-        restored.adopt_later_authority(&setup.keys).await.expect("nothing to do");
+        restored.adopt_newer_ca(&setup.keys).await.unwrap();
+        restored.adopt_newer_ca(&setup.keys).await.expect("nothing to do");
         let issued = restored.renew(id("default", "a"), None, csr(), None).await.unwrap();
         assert_eq!(issued.roots, [trusted[1].root.clone()], "after {entries} entries");
     }
@@ -378,7 +383,7 @@ async fn a_restored_ledger_continues_with_the_authority_that_all_trust() {
 
 #[tokio::test]
 async fn an_authority_is_replaced_by_itself() {
-    let setup = TestAuthority::with(Limits { ca_ttl: Duration::ZERO, svid_ttl: Duration::ZERO, ..Limits::default() });
+    let setup = TestCa::with(Limits { ca_ttl: Duration::ZERO, svid_ttl: Duration::ZERO, ..Limits::default() });
     let first = setup.ledger.genesis().unwrap().unwrap();
     let asked = Arc::new(Mutex::new(0));
     let proxies: LaggingProxies = Arc::new({
@@ -390,7 +395,7 @@ async fn an_authority_is_replaced_by_itself() {
             Box::pin(async { Ok(lagging) })
         }
     });
-    let keeper = tokio::spawn(keep_authorities(Arc::clone(&setup.issuer), setup.keys.clone(), proxies));
+    let keeper = tokio::spawn(run_rotation(Arc::clone(&setup.issuer), setup.keys.clone(), proxies));
     let wait = async {
         while setup.ledger.genesis().unwrap().unwrap() == first {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -403,7 +408,7 @@ async fn an_authority_is_replaced_by_itself() {
 
 #[tokio::test]
 async fn openssl_reads_our_revocation_lists() {
-    let setup = TestAuthority::new();
+    let setup = TestCa::new();
     let admin = SpiffeId::admin(trust_domain());
     let mut issued = Vec::new();
     for account in ["a", "b"] {

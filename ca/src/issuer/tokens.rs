@@ -10,7 +10,7 @@ use tracing::info;
 use types::SpiffeId;
 
 use super::{IssueError, Issuer};
-use crate::{authority::AuthorityError, bundle};
+use crate::{bundle, signer::CaError};
 
 /// Most audiences of a token, and the longest one.
 const AUDIENCES_MAX: usize = 16;
@@ -45,8 +45,8 @@ impl Issuer {
         let _request = self.request()?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let (sub, exp) = (identity.to_string(), now + self.limits.jwt_svid_ttl.as_secs());
-        let (authority, to) = (self.authority.clone(), audience.join(" "));
-        let signed = move || authority.token_key()?.sign(&Claims { sub, aud: &audience, exp, iat: now });
+        let (ca, to) = (self.ca.clone(), audience.join(" "));
+        let signed = move || ca.token_key()?.sign(&Claims { sub, aud: &audience, exp, iat: now });
         let token = self.compute(signed).await??;
         info!(%proxy, spiffe_id = %identity, audience = to, entry, "JWT-SVID issued");
         Ok(token)
@@ -59,7 +59,7 @@ impl Issuer {
     pub fn bundle(&self) -> Result<String, IssueError> {
         let trust = self.trust()?;
         let roots = TrustBundle::from_pem(trust.roots.as_bytes());
-        let roots = roots.map_err(|_| AuthorityError::Crypto("read the roots"))?;
-        Ok(bundle::write(roots.roots(), &self.authority.token_keys()?, trust.version))
+        let roots = roots.map_err(|_| CaError::Crypto("read the roots"))?;
+        Ok(bundle::write(roots.roots(), &self.ca.token_keys()?, trust.version))
     }
 }

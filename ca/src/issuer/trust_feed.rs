@@ -7,7 +7,7 @@ use tls::{Credentials, Revocations, TrustBundle};
 use tokio::sync::watch;
 use tracing::error;
 
-use super::{IssueError, Issuer, ServerIdentityError, Trust};
+use super::{IssueError, Issuer, ServerIdentityError, TrustSnapshot};
 
 /// The delays after the ledger could not be read.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
@@ -20,7 +20,7 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_s
 pub async fn publish_trust<T: Send + Sync + 'static>(
     issuer: Arc<Issuer>,
     credentials: Credentials,
-    encode: fn(&Trust) -> T,
+    encode: fn(&TrustSnapshot) -> T,
     tasks: &TaskGroup,
 ) -> Result<watch::Receiver<T>, ServerIdentityError> {
     let mut changes = issuer.ledger().trust_changes();
@@ -54,12 +54,12 @@ pub async fn publish_trust<T: Send + Sync + 'static>(
     Ok(receiver)
 }
 
-async fn read(issuer: &Arc<Issuer>) -> Result<Trust, IssueError> {
+async fn read(issuer: &Arc<Issuer>) -> Result<TrustSnapshot, IssueError> {
     let issuer = Arc::clone(issuer);
     tokio::task::spawn_blocking(move || issuer.trust()).await.map_err(|_| IssueError::Interrupted)?
 }
 
-fn apply(trust: &Trust, credentials: &Credentials) -> Result<(), ServerIdentityError> {
+fn apply(trust: &TrustSnapshot, credentials: &Credentials) -> Result<(), ServerIdentityError> {
     let revocations = Revocations::from_pem(trust.revocations.as_bytes())?;
     credentials.replace_bundle(&TrustBundle::from_pem(trust.roots.as_bytes())?)?;
     credentials.replace_revocations(&revocations);

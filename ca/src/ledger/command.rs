@@ -17,7 +17,7 @@ use crate::{
 
 const VERSION: u8 = 1;
 /// The first release that reads [`CreateToken::labels`], [`Caller::Certificate`], [`Caller::Administrator`],
-/// [`Caller::Program`], [`Caller::TracedToken`], [`ClaimApp`], [`DeleteToken`], [`PublishAuthority`], [`StepAuthority`],
+/// [`Caller::Program`], [`Caller::TracedToken`], [`ClaimApp`], [`DeleteToken`], [`PublishCa`], [`AdvanceRotation`],
 /// [`Revoke`] and [`LedgerCommand::RevokeSecrets`].
 pub(crate) const WITH_LABELS: Release = Release::WITH_CLUSTER_VERSION;
 
@@ -40,9 +40,9 @@ pub enum LedgerCommand {
     /// Uses an invitation.
     Admit(Admit),
     /// Introduces the next authority.
-    PublishAuthority(PublishAuthority),
+    PublishCa(PublishCa),
     /// Lets an authority issue, or ends it.
-    StepAuthority(StepAuthority),
+    AdvanceRotation(AdvanceRotation),
     /// Gives a value of the label `app` to a service account.
     ClaimApp(ClaimApp),
     /// Revokes certificates.
@@ -103,7 +103,7 @@ pub struct Genesis {
 
 /// Introduces the next authority, which is trusted from now on. Both keys are encrypted with the members' shared secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PublishAuthority {
+pub struct PublishCa {
     /// The proposer's clock.
     pub time: Time,
     /// The self-signed root, DER. Nobody keeps its key.
@@ -116,7 +116,7 @@ pub struct PublishAuthority {
     pub issuer_not_after: Time,
     /// The issuing key.
     pub sealed_key: Bytes,
-    /// The issuing key of the authority that is active now. Empty if it is lost: see `Authority::later_on_disk`.
+    /// The issuing key of the authority that is active now. Empty if it is lost: see `CaSigner::later_on_disk`.
     pub sealed_active_key: Bytes,
     /// Whether an administrator asked for it.
     pub asked: bool,
@@ -126,20 +126,20 @@ pub struct PublishAuthority {
 
 /// The next step of an authority.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StepAuthority {
+pub struct AdvanceRotation {
     /// The proposer's clock.
     pub time: Time,
     /// The identifier of its issuing key.
     pub issuer_key: [u8; 20],
     /// The step.
-    pub step: AuthorityStep,
+    pub step: RotationStep,
     /// Who asked for it, or why it was due.
     pub reason: String,
 }
 
 /// What an authority does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AuthorityStep {
+pub enum RotationStep {
     /// It issues the certificates. The one that did so until now drains.
     Activate,
     /// It is no longer trusted.
@@ -257,8 +257,8 @@ impl LedgerCommand {
             | Self::DeleteToken(_)
             | Self::Revoke(_)
             | Self::ClaimApp(_)
-            | Self::PublishAuthority(_)
-            | Self::StepAuthority(_)
+            | Self::PublishCa(_)
+            | Self::AdvanceRotation(_)
             | Self::RevokeSecrets => WITH_LABELS,
             Self::Genesis(_)
             | Self::CreateToken(_)
@@ -271,7 +271,7 @@ impl LedgerCommand {
 
     /// Whether it changes which certificates are trusted: authorities or revocations.
     pub(super) fn changes_trust(&self) -> bool {
-        matches!(self, Self::Genesis(_) | Self::PublishAuthority(_) | Self::StepAuthority(_) | Self::Revoke(_))
+        matches!(self, Self::Genesis(_) | Self::PublishCa(_) | Self::AdvanceRotation(_) | Self::Revoke(_))
     }
 
     /// Encodes the command for the log.
@@ -297,9 +297,9 @@ impl LedgerCommand {
             Self::Admit(Admit { time, token_hash, nonce, member }) => {
                 out.byte(5).time(*time).array(token_hash).array(nonce).u64(*member);
             }
-            Self::PublishAuthority(new) => new.write(out.byte(10)),
-            Self::StepAuthority(StepAuthority { time, issuer_key, step, reason }) => {
-                out.byte(11).time(*time).array(issuer_key).byte((*step == AuthorityStep::Remove).into()).text(reason);
+            Self::PublishCa(new) => new.write(out.byte(10)),
+            Self::AdvanceRotation(AdvanceRotation { time, issuer_key, step, reason }) => {
+                out.byte(11).time(*time).array(issuer_key).byte((*step == RotationStep::Remove).into()).text(reason);
             }
             Self::ClaimApp(ClaimApp { time, spiffe_id, app }) => {
                 out.byte(8).time(*time).text(spiffe_id).text(app);
@@ -347,11 +347,11 @@ impl LedgerCommand {
             }),
             8 => Self::ClaimApp(ClaimApp { time: input.time()?, spiffe_id: input.spiffe_id()?, app: input.text()? }),
             9 => Self::RevokeSecrets,
-            10 => Self::PublishAuthority(PublishAuthority::read(&mut input)?),
-            11 => Self::StepAuthority(StepAuthority {
+            10 => Self::PublishCa(PublishCa::read(&mut input)?),
+            11 => Self::AdvanceRotation(AdvanceRotation {
                 time: input.time()?,
                 issuer_key: input.array()?,
-                step: if input.flag()? { AuthorityStep::Remove } else { AuthorityStep::Activate },
+                step: if input.flag()? { RotationStep::Remove } else { RotationStep::Activate },
                 reason: input.text()?,
             }),
             13 => Self::DeleteToken(DeleteToken { time: input.time()?, token_hash: input.array()? }),
@@ -393,7 +393,7 @@ impl Genesis {
     }
 }
 
-impl PublishAuthority {
+impl PublishCa {
     fn write(&self, out: &mut Writer) {
         let Self { time, root, issuing, issuer_key, issuer_not_after, sealed_key, sealed_active_key, asked, reason } =
             self;

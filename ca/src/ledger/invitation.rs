@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use engine::Batch;
 
-use super::{Accepted, Admit, CheckError, Invite, Ledger, LedgerAnswer, LedgerError, Refusal, record::key};
+use super::{Accepted, Admit, CheckError, Invite, Ledger, LedgerError, LedgerResponse, Refusal, record::key};
 use crate::{
     codec::{DecodeError, Reader, Writer},
     time::Time,
@@ -73,7 +73,7 @@ impl Ledger {
         match self.invitation(&admit.token_hash)? {
             None => Err(Refusal::TokenUnknown.into()),
             Some(Invitation { admitted: Some((nonce, member)), .. }) if nonce == admit.nonce => {
-                Ok(Accepted::Repeat(LedgerAnswer::Admitted(member)))
+                Ok(Accepted::Repeat(LedgerResponse::Admitted(member)))
             }
             Some(Invitation { admitted: Some(_), .. }) => Err(Refusal::TokenUsed.into()),
             Some(invitation) if invitation.expires <= time => Err(Refusal::TokenExpired.into()),
@@ -88,12 +88,12 @@ impl Ledger {
         self.rows.put(batch, key::invitation(&token_hash), invitation.encode());
     }
 
-    pub(super) fn put_admission(&mut self, batch: &mut Batch, admit: &Admit) -> Result<LedgerAnswer, LedgerError> {
+    pub(super) fn put_admission(&mut self, batch: &mut Batch, admit: &Admit) -> Result<LedgerResponse, LedgerError> {
         let Admit { token_hash, nonce, member, time: _ } = admit;
         let invitation = self.invitation(token_hash)?.expect("checked: the invitation is there");
         let admitted = Some((*nonce, *member));
         self.rows.put(batch, key::invitation(token_hash), Invitation { admitted, ..invitation }.encode());
-        Ok(LedgerAnswer::Admitted(*member))
+        Ok(LedgerResponse::Admitted(*member))
     }
 
     fn invitation(&self, hash: &[u8; 32]) -> Result<Option<Invitation>, LedgerError> {

@@ -8,11 +8,10 @@ use sha2::{Digest, Sha256};
 use types::SpiffeId;
 
 use super::{
-    Accepted, Caller, CheckError, EntryNumber, Issue, IssuedRecord, Labels, Ledger, LedgerAnswer, LedgerError,
-    Position, Profile, Refusal, TokenId,
-    authorities::Signer,
-    is_system,
+    Accepted, Caller, CheckError, EntryNumber, Issue, IssuedRecord, Labels, Ledger, LedgerError, LedgerResponse,
+    Position, Profile, Refusal, TokenId, is_system,
     record::{RequestId, Token, key},
+    trusted_cas::Signer,
 };
 use crate::{
     codec::Writer,
@@ -36,8 +35,8 @@ impl Ledger {
         let time = self.time_after(issue.time)?;
         check_form(issue, signer?, time)?;
         self.check_trust_domain(&issue.spiffe_id)?;
-        if let Some(entry_number) = self.earlier_answer(issue, time)? {
-            return Ok(Accepted::Repeat(LedgerAnswer::Issued(entry_number)));
+        if let Some(entry_number) = self.previous_response(issue, time)? {
+            return Ok(Accepted::Repeat(LedgerResponse::Issued(entry_number)));
         }
         self.check_caller(issue, time)?;
         if self.is_key_revoked(&Sha256::digest(&issue.spki).into())? {
@@ -51,7 +50,7 @@ impl Ledger {
 
     /// The entry of an earlier certificate for the same request, if more than half of its lifetime is left. So a client that
     /// lost the reply can repeat the request without a second certificate or token.
-    fn earlier_answer(&self, issue: &Issue, time: Time) -> Result<Option<EntryNumber>, LedgerError> {
+    fn previous_response(&self, issue: &Issue, time: Time) -> Result<Option<EntryNumber>, LedgerError> {
         let Some(entry_number) = self.rows.get(&key::request(&request_id(issue)))? else { return Ok(None) };
         let entry_number = EntryNumber::decode(&entry_number)?;
         let Some(record) = self.rows.get(&key::issued(entry_number))? else { return Ok(None) };
@@ -69,7 +68,7 @@ impl Ledger {
             // Without its serial number, nobody can say whether the certificate is revoked.
             Caller::Svid(_) if self.has_revoked()? => Err(Refusal::CertificateRevoked),
             Caller::Svid(id) | Caller::Certificate(id, _) if *id == issue.spiffe_id => Ok(()),
-            Caller::Administrator(by) if may_vouch(by, &issue.spiffe_id) => Ok(()),
+            Caller::Administrator(by) if may_issue_for(by, &issue.spiffe_id) => Ok(()),
             Caller::Svid(_) | Caller::Certificate(..) | Caller::Administrator(_) => Err(not_allowed()),
             // No configuration can make a program one of the cluster's own members or administrators.
             Caller::Program(_) if is_system(&issue.spiffe_id) => Err(not_allowed()),
@@ -126,7 +125,7 @@ fn build(signer: Signer, position: Position, issue: &Issue) -> IssuedRecord {
     let not_after = position.time.plus(ttl(issue)).min(signer.not_after);
     let tbs = profile::leaf_tbs(&Leaf {
         serial: &issue.serial,
-        issuer: &profile::authority_name(profile::Tier::Issuing, &signer.key),
+        issuer: &profile::ca_name(profile::Tier::Issuing, &signer.key),
         issuer_key: &signer.key,
         not_before,
         not_after,
@@ -173,7 +172,7 @@ fn ttl(issue: &Issue) -> Duration {
 }
 
 /// Whether an administrator can get a certificate for this identity: a program's, or another administrator's.
-fn may_vouch(by: &SpiffeId, id: &SpiffeId) -> bool {
+fn may_issue_for(by: &SpiffeId, id: &SpiffeId) -> bool {
     by.is_administrator() && by.trust_domain() == id.trust_domain() && (!is_system(id) || id.is_administrator())
 }
 

@@ -9,10 +9,10 @@ use crate::time::Time;
 pub enum Refusal {
     /// Genesis is accepted only once.
     #[error("this cluster already has a CA")]
-    AuthorityExists,
+    CaExists,
     /// Nothing is issued before genesis.
     #[error("this cluster has no CA: run 'meshstore cluster bootstrap' first")]
-    NoAuthority,
+    NoCa,
     /// The command's time is more than an hour ahead of the ledger's. [`LedgerCommand::Tick`](super::LedgerCommand::Tick) advances the ledger's time.
     #[error(
         "the server's clock ({}) is over an hour ahead of the cluster's last entry ({}): try again in a minute, and check the servers' clocks",
@@ -66,10 +66,10 @@ pub enum Refusal {
     #[error(
         "the certificates of several previous CAs are still in use: 'meshstore identity rotate --status' lists them"
     )]
-    TooManyAuthorities,
+    TooManyCas,
     /// The authority that issues cannot be removed.
     #[error("this is the active CA: rotate it first, with 'meshstore identity rotate'")]
-    AuthorityActive,
+    CaActive,
     /// The authority is not at this step: another member has taken it, or the authority was removed.
     #[error("the CA has already completed this rotation step, or was removed")]
     StepTaken,

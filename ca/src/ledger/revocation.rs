@@ -15,7 +15,7 @@ use engine::{Batch, Engine};
 use types::SpiffeId;
 
 use super::{
-    CheckError, Ledger, LedgerAnswer, LedgerError, LedgerView, Refusal, SPACE, TokenId, is_server,
+    CheckError, Ledger, LedgerError, LedgerResponse, LedgerView, Refusal, SPACE, TokenId, is_server,
     record::{EntryNumber, IssuedRecord, Token, key},
     rows::Rows,
 };
@@ -272,7 +272,7 @@ impl Ledger {
         entry_number: EntryNumber,
         time: Time,
         revoke: Revoke,
-    ) -> Result<LedgerAnswer, LedgerError> {
+    ) -> Result<LedgerResponse, LedgerError> {
         let matching = self.matching(&revoke, time)?;
         for IssuedRecord { serial, issuer_key, .. } in &matching {
             let revoked = RevokedCertificate { serial: *serial, issuer_key: *issuer_key, time, entry_number };
@@ -295,7 +295,7 @@ impl Ledger {
             let revocation = Revocation { time, reason, administrator, left };
             self.rows.put(batch, key::revocation(entry_number), revocation.encode());
         }
-        Ok(LedgerAnswer::Revoked { certificates, tokens })
+        Ok(LedgerResponse::Revoked { certificates, tokens })
     }
 
     pub(super) fn is_revoked(&self, serial: &Serial) -> Result<bool, LedgerError> {

@@ -8,14 +8,14 @@ use crate::testing::{START, TestLog, genesis, id, latest, spki, time};
 
 pub(super) const HASH: [u8; 32] = [9; 32];
 
-pub(super) fn ledger_with_authority() -> (TestLog, LedgerView) {
+pub(super) fn ledger_with_ca() -> (TestLog, LedgerView) {
     let (log, view) = TestLog::new();
-    assert_eq!(log.apply_one(LedgerCommand::Genesis(genesis())), Ok(LedgerAnswer::Recorded(EntryNumber::new(0))));
+    assert_eq!(log.apply_one(LedgerCommand::Genesis(genesis())), Ok(LedgerResponse::Recorded(EntryNumber::new(0))));
     (log, view)
 }
 
 fn with_token() -> (TestLog, LedgerView) {
-    let (log, view) = ledger_with_authority();
+    let (log, view) = ledger_with_ca();
     log.apply_one(create_token()).unwrap();
     (log, view)
 }
@@ -58,12 +58,12 @@ fn by_svid(number: u8, at: u64) -> LedgerCommand {
 
 #[expect(clippy::unnecessary_wraps, reason = "compared with outcomes, which may be refusals")]
 pub(super) fn issued(entry_number: u64) -> Outcome {
-    Ok(LedgerAnswer::Issued(EntryNumber::new(entry_number)))
+    Ok(LedgerResponse::Issued(EntryNumber::new(entry_number)))
 }
 
 /// Ticks until the ledger's time is `at`.
 pub(super) fn wait_until(log: &TestLog, at: u64) {
-    while log.apply_one(LedgerCommand::Tick { time: time(at) }) != Ok(LedgerAnswer::Time(time(at))) {}
+    while log.apply_one(LedgerCommand::Tick { time: time(at) }) != Ok(LedgerResponse::Time(time(at))) {}
 }
 
 #[test]
@@ -76,9 +76,9 @@ fn a_token_is_good_for_one_certificate() {
 
 #[test]
 fn a_token_is_good_for_one_certificate_even_within_one_batch() {
-    let (log, view) = ledger_with_authority();
+    let (log, view) = ledger_with_ca();
     let outcomes = log.apply(vec![create_token(), by_token(1, START), by_token(2, START), by_token(1, START)]);
-    let recorded = Ok(LedgerAnswer::Recorded(EntryNumber::new(1)));
+    let recorded = Ok(LedgerResponse::Recorded(EntryNumber::new(1)));
     assert_eq!(outcomes, [recorded, issued(2), Err(Refusal::TokenUsed), issued(2)]);
     assert_eq!(latest(&view, 10).len(), 1);
 }
@@ -108,7 +108,7 @@ fn program() -> Caller {
 
 #[test]
 fn a_program_gets_another_identity_than_its_proxy() {
-    let (log, view) = ledger_with_authority();
+    let (log, view) = ledger_with_ca();
     let db = id("default", "db");
     let order = Issue { caller: program(), spiffe_id: db.clone(), ..order(program(), 1, START) };
     assert_eq!(log.apply_one(LedgerCommand::Issue(order)), issued(1));
@@ -130,12 +130,12 @@ fn what_is_not_allowed_is_refused_and_changes_nothing() {
         })
     };
     let (admin, server) = (id(SYSTEM_NAMESPACE, "admin"), id(SYSTEM_NAMESPACE, "server"));
-    let vouching = Caller::Administrator;
+    let by_admin = Caller::Administrator;
     let foreign = SpiffeId::parse("spiffe://other/ns/default/sa/reviews").unwrap();
     let not_allowed = |id: &SpiffeId| Refusal::IdentityNotAllowed(id.clone());
     let issue = LedgerCommand::Issue;
     let cases = [
-        (LedgerCommand::Genesis(genesis()), Refusal::AuthorityExists),
+        (LedgerCommand::Genesis(genesis()), Refusal::CaExists),
         (token(admin.clone(), START + 1), not_allowed(&admin)),
         (token(foreign.clone(), START + 1), not_allowed(&foreign)),
         (token(id("default", "a"), START), Refusal::Malformed("token expiry")),
@@ -151,9 +151,9 @@ fn what_is_not_allowed_is_refused_and_changes_nothing() {
         (issue(Issue { caller: program(), spiffe_id: admin.clone(), ..base() }), not_allowed(&admin)),
         (issue(Issue { dns: vec!["a.b".into()], ..base() }), Refusal::NamesNotAllowed),
         (issue(Issue { ips: vec![IpAddr::from([127, 0, 0, 1])], ..base() }), Refusal::NamesNotAllowed),
-        (issue(Issue { caller: vouching(admin.clone()), dns: vec!["a.b".into()], ..base() }), Refusal::NamesNotAllowed),
-        (issue(Issue { caller: vouching(id("default", "admin")), ..base() }), not_allowed(&id("default", "reviews"))),
-        (issue(Issue { caller: vouching(admin), spiffe_id: server.clone(), ..base() }), not_allowed(&server)),
+        (issue(Issue { caller: by_admin(admin.clone()), dns: vec!["a.b".into()], ..base() }), Refusal::NamesNotAllowed),
+        (issue(Issue { caller: by_admin(id("default", "admin")), ..base() }), not_allowed(&id("default", "reviews"))),
+        (issue(Issue { caller: by_admin(admin), spiffe_id: server.clone(), ..base() }), not_allowed(&server)),
         (delete_token(8), Refusal::TokenUnknown),
         (issue(Issue { issuer_key: [8; 20], ..base() }), Refusal::WrongIssuer),
         (issue(Issue { serial: [0; 16], ..base() }), Refusal::Malformed("serial")),
@@ -197,7 +197,7 @@ fn a_deleted_token_works_no_more() {
 fn nothing_happens_before_genesis() {
     let (log, view) = TestLog::new();
     for command in [create_token(), by_svid(1, START), LedgerCommand::Tick { time: time(START) }] {
-        assert_eq!(log.apply_one(command), Err(Refusal::NoAuthority));
+        assert_eq!(log.apply_one(command), Err(Refusal::NoCa));
     }
     assert_eq!(log.rows(), []);
     assert_eq!(view.genesis().unwrap(), None);
@@ -212,7 +212,7 @@ fn an_expired_token_is_refused() {
 
 #[test]
 fn administrators_and_members_may_have_system_identities_and_names() {
-    let (log, view) = ledger_with_authority();
+    let (log, view) = ledger_with_ca();
     let server = Issue {
         spiffe_id: id(SYSTEM_NAMESPACE, "server"),
         dns: vec!["node-1.example".into()],
@@ -228,7 +228,7 @@ fn administrators_and_members_may_have_system_identities_and_names() {
 
 #[test]
 fn no_leaf_outlives_the_issuing_certificate() {
-    let (log, view) = ledger_with_authority();
+    let (log, view) = ledger_with_ca();
     let end = START + 30 * 86_400;
     let greedy = Issue { ttl_seconds: 60 * 86_400, ..order(Caller::Admin, 1, START) };
     assert_eq!(log.apply_one(LedgerCommand::Issue(greedy)), issued(1));
@@ -239,14 +239,14 @@ fn no_leaf_outlives_the_issuing_certificate() {
 
 #[test]
 fn time_never_goes_back_and_is_never_dragged_far() {
-    let (log, view) = ledger_with_authority();
+    let (log, view) = ledger_with_ca();
     assert_eq!(log.apply_one(by_svid(1, START + 3600)), issued(1));
     assert_eq!(log.apply_one(by_svid(2, 5)), issued(2));
     let record = view.issued(EntryNumber::new(2)).unwrap().unwrap();
     assert_eq!((record.not_before, record.not_after), (time(START + 3540), time(START + 3600 + 24 * 3600)));
     let tick = |at| log.apply_one(LedgerCommand::Tick { time: time(at) });
-    assert_eq!(tick(5), Ok(LedgerAnswer::Time(time(START + 3600))));
-    assert_eq!(tick(START * 2), Ok(LedgerAnswer::Time(time(START + 7200))));
+    assert_eq!(tick(5), Ok(LedgerResponse::Time(time(START + 3600))));
+    assert_eq!(tick(START * 2), Ok(LedgerResponse::Time(time(START + 7200))));
     assert_eq!(view.time().unwrap(), time(START + 7200));
 }
 
@@ -275,7 +275,7 @@ fn what_has_expired_is_forgotten_a_few_rows_at_a_time() {
 
 #[test]
 fn the_latest_come_first() {
-    let (log, view) = ledger_with_authority();
+    let (log, view) = ledger_with_ca();
     assert_eq!(latest(&view, 3), []);
     for number in 0..5 {
         log.apply_one(by_svid(number, START)).unwrap();
@@ -286,7 +286,7 @@ fn the_latest_come_first() {
 
 #[test]
 fn pages_follow_each_other_and_have_each_match_once() {
-    let (log, view) = ledger_with_authority();
+    let (log, view) = ledger_with_ca();
     for number in 0..5 {
         log.apply_one(by_svid(number, START)).unwrap();
     }
@@ -334,13 +334,13 @@ fn admit(hash: u8, nonce: u8, member: u64, at: u64) -> LedgerCommand {
 
 #[test]
 fn an_invitation_admits_one_member() {
-    let (log, view) = ledger_with_authority();
+    let (log, view) = ledger_with_ca();
     log.apply_one(invite(1, START, START + 3600)).unwrap();
     assert_eq!(log.apply_one(invite(1, START, START + 3600)), Err(Refusal::TokenExists));
     assert_eq!(view.open_invitations().unwrap().len(), 1);
     assert_eq!(log.apply_one(admit(2, 1, 7, START)), Err(Refusal::TokenUnknown));
-    assert_eq!(log.apply_one(admit(1, 1, 7, START)), Ok(LedgerAnswer::Admitted(7)));
-    assert_eq!(log.apply_one(admit(1, 1, 8, START)), Ok(LedgerAnswer::Admitted(7)), "the reply was lost");
+    assert_eq!(log.apply_one(admit(1, 1, 7, START)), Ok(LedgerResponse::Admitted(7)));
+    assert_eq!(log.apply_one(admit(1, 1, 8, START)), Ok(LedgerResponse::Admitted(7)), "the reply was lost");
     assert_eq!(log.apply_one(admit(1, 2, 8, START)), Err(Refusal::TokenUsed));
     assert_eq!(view.open_invitations().unwrap(), []);
     wait_until(&log, START + 3601);
@@ -349,7 +349,7 @@ fn an_invitation_admits_one_member() {
 
 #[test]
 fn an_expired_or_nameless_invitation_is_none() {
-    let (log, view) = ledger_with_authority();
+    let (log, view) = ledger_with_ca();
     log.apply_one(invite(1, START, START + 60)).unwrap();
     assert_eq!(log.apply_one(admit(1, 1, 7, START + 60)), Err(Refusal::TokenExpired));
     assert_eq!(log.apply_one(invite(2, START, START)), Err(Refusal::Malformed("invitation expiry")));
@@ -362,7 +362,7 @@ fn an_expired_or_nameless_invitation_is_none() {
 
 #[test]
 fn revoked_secrets_are_unknown_and_certificates_stay() {
-    let (log, view) = ledger_with_authority();
+    let (log, view) = ledger_with_ca();
     let unused = |hash| {
         let LedgerCommand::CreateToken(token) = create_token() else { panic!("a token") };
         LedgerCommand::CreateToken(CreateToken { token_hash: [hash; 32], ..token })
@@ -391,8 +391,8 @@ fn revoked_secrets_are_unknown_and_certificates_stay() {
 }
 
 /// The authority with this issuing key.
-fn next(key: u8, issuer_not_after: Time) -> PublishAuthority {
-    PublishAuthority {
+fn next(key: u8, issuer_not_after: Time) -> PublishCa {
+    PublishCa {
         time: time(START),
         root: Bytes::from_static(b"next root"),
         issuing: Bytes::from_static(b"next issuing"),
@@ -405,8 +405,8 @@ fn next(key: u8, issuer_not_after: Time) -> PublishAuthority {
     }
 }
 
-fn step(key: u8, step: AuthorityStep) -> LedgerCommand {
-    LedgerCommand::StepAuthority(StepAuthority {
+fn step(key: u8, step: RotationStep) -> LedgerCommand {
+    LedgerCommand::AdvanceRotation(AdvanceRotation {
         time: time(START),
         issuer_key: [key; 20],
         step,
@@ -416,10 +416,10 @@ fn step(key: u8, step: AuthorityStep) -> LedgerCommand {
 
 #[test]
 fn one_authority_replaces_another() {
-    use AuthorityPhase::{Active, Draining, Published};
-    let (log, view) = ledger_with_authority();
-    let publish = |key| LedgerCommand::PublishAuthority(next(key, time(START + 90 * 86_400)));
-    let phases = || view.authorities().unwrap().iter().map(|one| (one.issuer_key[0], one.phase)).collect::<Vec<_>>();
+    use CaPhase::{Active, Draining, Published};
+    let (log, view) = ledger_with_ca();
+    let publish = |key| LedgerCommand::PublishCa(next(key, time(START + 90 * 86_400)));
+    let phases = || view.trusted_cas().unwrap().iter().map(|one| (one.issuer_key[0], one.phase)).collect::<Vec<_>>();
     let by = |key, order| LedgerCommand::Issue(Issue { issuer_key: [key; 20], ..order });
     let workload = |number| order(Caller::Svid(id("default", "reviews")), number, START);
     let server = |number| Issue { spiffe_id: id(SYSTEM_NAMESPACE, "server"), ..order(Caller::Admin, number, START) };
@@ -430,21 +430,21 @@ fn one_authority_replaces_another() {
     for order in [workload(1), server(1)] {
         assert_eq!(log.apply_one(by(8, order)), Err(Refusal::WrongIssuer), "its root may not be known yet");
     }
-    assert_eq!(log.apply_one(step(7, AuthorityStep::Remove)), Err(Refusal::AuthorityActive));
-    assert_eq!(log.apply_one(step(9, AuthorityStep::Activate)), Err(Refusal::StepTaken));
+    assert_eq!(log.apply_one(step(7, RotationStep::Remove)), Err(Refusal::CaActive));
+    assert_eq!(log.apply_one(step(9, RotationStep::Activate)), Err(Refusal::StepTaken));
     log.apply_one(by(7, workload(1))).unwrap();
 
-    log.apply_one(step(8, AuthorityStep::Activate)).unwrap();
+    log.apply_one(step(8, RotationStep::Activate)).unwrap();
     assert_eq!(phases(), [(7, Draining), (8, Active)]);
     assert_eq!(view.genesis().unwrap().unwrap().issuing, &b"next issuing"[..]);
-    assert_eq!(log.apply_one(step(8, AuthorityStep::Activate)), Err(Refusal::StepTaken));
+    assert_eq!(log.apply_one(step(8, RotationStep::Activate)), Err(Refusal::StepTaken));
     assert_eq!(log.apply_one(by(7, workload(2))), Err(Refusal::WrongIssuer));
     log.apply_one(by(8, workload(2))).unwrap();
     log.apply_one(by(7, server(3))).expect("for clients that know only the earlier root");
     let in_use = |key| view.in_use([key; 20]).unwrap().len();
     assert_eq!((in_use(7), in_use(8)), (1, 1));
 
-    log.apply_one(step(7, AuthorityStep::Remove)).unwrap();
+    log.apply_one(step(7, RotationStep::Remove)).unwrap();
     assert_eq!(phases(), [(8, Active)]);
     assert_eq!(log.apply_one(by(7, server(4))), Err(Refusal::WrongIssuer));
     let (reopened, _) = Ledger::open(log.engine.clone()).unwrap();
@@ -490,9 +490,9 @@ fn any_command() -> impl Strategy<Value = LedgerCommand> {
     let claim = (any_time(), any_id(), "[a-c/]{0,2}")
         .prop_map(|(time, spiffe_id, app)| LedgerCommand::ClaimApp(ClaimApp { time, spiffe_id, app }));
     let publication = (7..10_u8, any_time(), any::<bool>())
-        .prop_map(|(key, end, asked)| LedgerCommand::PublishAuthority(PublishAuthority { asked, ..next(key, end) }));
+        .prop_map(|(key, end, asked)| LedgerCommand::PublishCa(PublishCa { asked, ..next(key, end) }));
     let step = (7..10_u8, any::<bool>())
-        .prop_map(|(key, is_last)| step(key, if is_last { AuthorityStep::Remove } else { AuthorityStep::Activate }));
+        .prop_map(|(key, is_last)| step(key, if is_last { RotationStep::Remove } else { RotationStep::Activate }));
     let names = (vec("[a-z*]{1,3}(\\.[a-z]{1,3})?", 0..3), vec(any::<IpAddr>(), 0..3));
     let issue = (any_time(), any_caller(), any_id(), 0..18_u8, names, 0..200_000_u32);
     let issue = issue.prop_map(|(time, caller, spiffe_id, number, (dns, ips), ttl_seconds)| {
@@ -520,7 +520,7 @@ proptest! {
         commands in vec(any_command(), 0..60),
         cuts in vec(1..8_usize, 60),
     ) {
-        let (one_by_one, in_batches) = (ledger_with_authority().0, ledger_with_authority().0);
+        let (one_by_one, in_batches) = (ledger_with_ca().0, ledger_with_ca().0);
         let expected: Vec<_> = commands.iter().cloned().map(|command| one_by_one.apply_one(command)).collect();
         let (mut rest, mut outcomes) = (&commands[..], Vec::new());
         for cut in cuts {
@@ -552,7 +552,7 @@ proptest! {
         bytes[at] = byte;
         if let Ok(command) = LedgerCommand::decode(&bytes) {
             prop_assert_eq!(&command.encode()[..], &bytes[..]);
-            let _outcome = ledger_with_authority().0.apply_one(command);
+            let _outcome = ledger_with_ca().0.apply_one(command);
         }
         prop_assert!(LedgerCommand::decode(&bytes[..bytes.len() - 1]).is_err());
     }

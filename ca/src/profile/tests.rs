@@ -6,7 +6,7 @@ use crate::testing::{START, id, spki, time, trust_domain};
 fn leaf() -> Vec<u8> {
     leaf_tbs(&Leaf {
         serial: &[0x5a; 16],
-        issuer: &authority_name(Tier::Issuing, &[7; 20]),
+        issuer: &ca_name(Tier::Issuing, &[7; 20]),
         issuer_key: &[7; 20],
         not_before: time(START - 60),
         not_after: time(START + 86_400),
@@ -60,7 +60,7 @@ fn a_leaf_says_what_it_should() {
 #[test]
 fn authorities_may_sign_and_nothing_else() {
     for (tier, path_length) in [(Tier::Root, None), (Tier::Issuing, Some(0))] {
-        let bytes = authority_tbs(&AuthorityCertificate {
+        let bytes = ca_tbs(&CaCertificate {
             tier,
             serial: &[0x5a; 16],
             trust_domain: &trust_domain(),
@@ -70,11 +70,11 @@ fn authorities_may_sign_and_nothing_else() {
             subject_key: &[1; 20],
             root_key: &[2; 20],
         });
-        let ([], authority) = TbsCertificate::from_der(&bytes).unwrap() else { panic!("bytes are left over") };
-        let constraints = authority.basic_constraints().unwrap().unwrap();
+        let ([], ca) = TbsCertificate::from_der(&bytes).unwrap() else { panic!("bytes are left over") };
+        let constraints = ca.basic_constraints().unwrap().unwrap();
         assert!(constraints.critical && constraints.value.ca);
         assert_eq!(constraints.value.path_len_constraint, path_length);
-        let usage = authority.key_usage().unwrap().unwrap();
+        let usage = ca.key_usage().unwrap().unwrap();
         assert!(usage.critical && usage.value.key_cert_sign() && usage.value.crl_sign());
         assert_eq!(usage.value.flags.count_ones(), 2);
     }

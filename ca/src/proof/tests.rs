@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     EntryNumber, Labels, Ledger, LedgerCommand, LedgerView,
     ledger::CreateToken,
-    testing::{START, TestAuthority, TestLog, csr, genesis, id, time},
+    testing::{START, TestCa, TestLog, csr, genesis, id, time},
 };
 
 /// Appends an entry without a certificate.
@@ -51,7 +51,7 @@ fn every_tree_is_the_beginning_of_every_later_one() {
 
 #[tokio::test]
 async fn a_certificate_is_proven_to_be_in_the_ledger() {
-    let setup = TestAuthority::new();
+    let setup = TestCa::new();
     let mut issued = Vec::new();
     for _ in 0..20 {
         issued.push(setup.issuer.renew(id("default", "a"), None, csr(), None).await.unwrap());
@@ -80,12 +80,12 @@ async fn a_certificate_is_proven_to_be_in_the_ledger() {
 
 #[tokio::test]
 async fn a_tree_head_is_signed_by_a_key_of_the_mesh() {
-    let setup = TestAuthority::new();
+    let setup = TestCa::new();
     let root = [setup.ledger.genesis().unwrap().unwrap().root];
     let signed = setup.issuer.prove(None, 0).await.unwrap().tree_head;
     signed.verify(&root).unwrap();
-    let stranger = [TestAuthority::new().ledger.genesis().unwrap().unwrap().root];
-    assert_eq!(signed.verify(&stranger), Err(ProofError::Signer));
+    let outsider = [TestCa::new().ledger.genesis().unwrap().unwrap().root];
+    assert_eq!(signed.verify(&outsider), Err(ProofError::Signer));
     let later = SignedTreeHead { timestamp: signed.timestamp + 1, ..signed.clone() };
     assert_eq!(later.verify(&root), Err(ProofError::Signature));
     // A workload of the mesh is not its authority.

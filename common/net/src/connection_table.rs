@@ -66,7 +66,7 @@ struct Connection {
 
 /// How much is lost with a connection, the least first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Importance {
+enum EvictionRank {
     Idle,
     /// It serves a request, but its client has many more connections.
     Busy,
@@ -96,7 +96,7 @@ impl ConnectionTable {
         let client = client.into();
         let mut table = self.table.lock();
         if table.open.len() >= self.max {
-            let evicted = table.least_important(&client);
+            let evicted = table.eviction_candidate(&client);
             if table.warned.is_none_or(|time| time.elapsed() > WARNING_INTERVAL) {
                 table.warned = Some(Instant::now());
                 let loser = evicted.map_or(&client, |key| &table.open[key].client);
@@ -115,7 +115,7 @@ impl ConnectionTable {
 
 impl Table {
     /// The connection that a new one of `client` evicts.
-    fn least_important(&self, client: &ClientKey) -> Option<usize> {
+    fn eviction_candidate(&self, client: &ClientKey) -> Option<usize> {
         let count = |client| self.clients.get(client).copied().unwrap_or_default();
         let own = count(client);
         let now = Instant::now();
@@ -129,9 +129,9 @@ impl Table {
             let idle_since = connection.activity.idle_since();
             let has_more = others > SHARE * (own + 1);
             let importance = match idle_since {
-                Some(since) if has_more || (others >= own && since + NEW < now) => Importance::Idle,
-                None if has_more => Importance::Busy,
-                Some(_) if others >= own => Importance::New,
+                Some(since) if has_more || (others >= own && since + NEW < now) => EvictionRank::Idle,
+                None if has_more => EvictionRank::Busy,
+                Some(_) if others >= own => EvictionRank::New,
                 _ => return None,
             };
             let order = (importance, connection.has_identity, Reverse(others), idle_since);

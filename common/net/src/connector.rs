@@ -18,7 +18,7 @@ use hyper_util::{
 use rustls::{ClientConfig, pki_types::ServerName};
 use tls::{
     Credentials, CredentialsError, Expect, H2, Svid, UNKNOWN_AUTHORITY, handshake_error, is_refused_as_revoked,
-    web::{self, Trust},
+    web::{self, ServerVerification},
 };
 use tokio::{
     io::{AsyncRead, ReadBuf},
@@ -140,7 +140,7 @@ impl Connector {
         if url.scheme_str() == Some("http") {
             return Ok(Self::plain());
         }
-        web::client_config(&Trust::System, None, alpn).map(Self::tls)
+        web::client_config(&ServerVerification::System, None, alpn).map(Self::tls)
     }
 
     /// Connects only to the addresses that `filter` allows.

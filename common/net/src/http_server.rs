@@ -52,7 +52,7 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// Timeout for the first bytes of a connection, and for the headers of an HTTP/1.1 request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// HTTP/2 flow control window of a connection without a certificate, and of its streams.
-const STRANGER_WINDOW_BYTES: u32 = 64 << 10;
+const UNAUTHENTICATED_WINDOW_BYTES: u32 = 64 << 10;
 /// How long the open requests may take after the client's certificate has expired.
 const LAST_REQUESTS: Duration = Duration::from_secs(5);
 /// The longest sleep. After it the clock is looked at again, since it may have been set.
@@ -203,20 +203,21 @@ impl Worker {
             Some((thread, connections)) => incoming.balanced(thread, connections),
             None => incoming,
         };
-        let (for_clients, for_strangers) = (protocols(http2), self.budget.as_ref().map(protocols_for_strangers));
+        let (for_clients, for_unauthenticated) =
+            (protocols(http2), self.budget.as_ref().map(unauthenticated_protocols));
         let connections = TaskTracker::new();
         while let Some(Some(accepted)) = self.stop.run_until_cancelled(incoming.next()).await {
             let connection = accepted?;
             let is_client = connection.is_client();
             let budget = self.budget.as_ref().map(|budget| budget.connection(is_client));
-            let protocols = if is_client { &for_clients } else { for_strangers.as_ref().unwrap_or(&for_clients) };
+            let protocols = if is_client { &for_clients } else { for_unauthenticated.as_ref().unwrap_or(&for_clients) };
             let time_max = self.budget.as_ref().filter(|_| !is_client).map(Budget::unauthenticated_connection_age_max);
             let peer = connection.peer();
             let proven = credentials.as_ref().zip(peer.spiffe_id.as_ref());
             let is_federated = proven.is_some_and(|(own, id)| *id.trust_domain() != own.trust_domain());
             let service = router.service(&connection, is_federated, budget);
             let live = proven.map(|(own, id)| own.live_peer_by(id.trust_domain(), peer.serial.unwrap_or_default()));
-            let until = Until { time_max, live, stop: self.stop.clone() };
+            let until = ConnectionExpiry { time_max, live, stop: self.stop.clone() };
             let serving = serve_connection::<R>(connection, service, protocols.clone(), until);
             connections.spawn(serving);
         }
@@ -243,18 +244,18 @@ fn protocols(http2: Http2Config) -> auto::Builder<TokioExecutor> {
 }
 
 /// HTTP/2 limits of a connection that has shown no certificate to a port that asks for one.
-fn protocols_for_strangers(budget: &Budget) -> auto::Builder<TokioExecutor> {
+fn unauthenticated_protocols(budget: &Budget) -> auto::Builder<TokioExecutor> {
     let mut protocols =
         protocols(Http2Config { streams_max: budget.unauthenticated_streams_max(), ..Http2Config::default() });
     protocols
         .http2()
-        .initial_connection_window_size(STRANGER_WINDOW_BYTES)
-        .initial_stream_window_size(STRANGER_WINDOW_BYTES);
+        .initial_connection_window_size(UNAUTHENTICATED_WINDOW_BYTES)
+        .initial_stream_window_size(UNAUTHENTICATED_WINDOW_BYTES);
     protocols
 }
 
 /// When a connection ends.
-struct Until {
+struct ConnectionExpiry {
     /// How long it may last; `None`: until the client's certificate expires.
     time_max: Option<Duration>,
     /// The client, whose certificate may be revoked.
@@ -268,7 +269,7 @@ async fn serve_connection<R: Router>(
     mut connection: Connection,
     service: R::Service,
     protocols: auto::Builder<TokioExecutor>,
-    Until { time_max, live, stop }: Until,
+    ConnectionExpiry { time_max, live, stop }: ConnectionExpiry,
 ) {
     let peer = connection.peer().clone();
     let evicted = connection.evicted.take().expect("a connection is served once");

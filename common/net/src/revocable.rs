@@ -86,11 +86,11 @@ mod tests {
     use tokio::io::AsyncReadExt;
 
     use super::*;
-    use crate::testing::Authority;
+    use crate::testing::TestCa;
 
     #[tokio::test]
     async fn a_waiting_read_fails_when_the_peer_is_revoked() {
-        let server = Authority::new("cluster.local").credentials("server");
+        let server = TestCa::new("cluster.local").credentials("server");
         let (near, _far) = tokio::io::duplex(1);
         let mut connection = Revocable::new(near, Some(server.live_peer_by(&server.trust_domain(), [1; 16])));
         let reading = tokio::spawn(async move { connection.read_u8().await.unwrap_err().to_string() });

@@ -4,12 +4,12 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair,
 use tls::{Credentials, Svid, TrustBundle};
 
 /// A root CA.
-pub(crate) struct Authority {
+pub(crate) struct TestCa {
     trust_domain: &'static str,
     issuer: CertifiedIssuer<'static, KeyPair>,
 }
 
-impl Authority {
+impl TestCa {
     pub(crate) fn new(trust_domain: &'static str) -> Self {
         let mut params = params(&format!("spiffe://{trust_domain}"), KeyUsagePurpose::KeyCertSign);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

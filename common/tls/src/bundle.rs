@@ -62,7 +62,7 @@ impl TrustBundle {
     fn of_roots(roots: Vec<CertificateDer<'static>>) -> Result<Self, CredentialsError> {
         let mut stated: Option<TrustDomain> = None;
         for root in &roots {
-            let found = peer::parse(root).and_then(|root| peer::authority_trust_domain(&root));
+            let found = peer::parse(root).and_then(|root| peer::ca_trust_domain(&root));
             let found = found.map_err(|error| CredentialsError::Root(error.to_string()))?;
             match &stated {
                 Some(expected) if *expected != found => {

@@ -60,17 +60,17 @@ fn reason(error: &CertificateError) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Authority;
+    use crate::testing::TestCa;
 
     #[test]
     fn a_certificate_is_valid_by_its_own_roots_and_in_its_time() {
-        let (ours, others) = (Authority::new("cluster.local"), Authority::new("cluster.local"));
+        let (ours, others) = (TestCa::new("cluster.local"), TestCa::new("cluster.local"));
         let (chain, _) = ours.issue("a", |_| ()).der();
         let now = SystemTime::now();
         assert!(ours.bundle().check(&chain, now).is_ok_and(|id| id.to_string().ends_with("/sa/a")));
         let problem = |bundle: TrustBundle, at| bundle.check(&chain, at).unwrap_err().to_string();
         assert!(problem(others.bundle(), now).contains("none of the roots has signed it"));
-        assert!(problem(Authority::new("other").bundle(), now).contains("trust domain cluster.local"));
+        assert!(problem(TestCa::new("other").bundle(), now).contains("trust domain cluster.local"));
         assert!(problem(ours.bundle(), SystemTime::UNIX_EPOCH).contains("not valid yet"));
     }
 }

@@ -14,9 +14,9 @@ use crate::{CredentialsError, LivePeer, Revocations, Svid, TrustBundle, TrustBun
 /// Our certificate, if we have one yet, and the roots that we trust. Clones share them: a replacement through one clone
 /// counts for all, and for every configuration made from them, from the next handshake on.
 #[derive(Clone)]
-pub struct Credentials(Arc<Shared>);
+pub struct Credentials(Arc<CredentialsInner>);
 
-struct Shared {
+struct CredentialsInner {
     state: ArcSwap<State>,
     /// Told after each replacement.
     subscribers: Mutex<Vec<mpsc::Sender<()>>>,
@@ -74,7 +74,7 @@ impl Credentials {
     /// [`CredentialsError::TrustDomain`] if `svid` is not of our own trust domain.
     pub fn new(bundles: impl Into<TrustBundles>, svid: Option<Svid>) -> Result<Self, CredentialsError> {
         let state = ArcSwap::from_pointee(State::new(bundles.into(), svid, Revocations::default())?);
-        Ok(Self(Arc::new(Shared { state, subscribers: Mutex::default(), live: LivePeers::default() })))
+        Ok(Self(Arc::new(CredentialsInner { state, subscribers: Mutex::default(), live: LivePeers::default() })))
     }
 
     /// Reads PEM files: our chain and key, and the roots.

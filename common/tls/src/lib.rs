@@ -42,7 +42,7 @@ pub use handshake_error::{
 pub use live_peer::LivePeer;
 pub use peer::{PeerError, PeerInfo, peer_id};
 pub use pem::{certificate_pem, private_key_pem, public_key_hash, revocation_list_pem, write_private, write_public};
-pub use pinned::{AuthorityHash, pinned_client_config};
+pub use pinned::{CaCertHash, pinned_client_config};
 pub use policy::{Policy, Version};
 pub use provider::provider;
 pub use revocations::Revocations;

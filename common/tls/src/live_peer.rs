@@ -92,16 +92,16 @@ mod tests {
 
     use crate::{
         ClientAuth, Credentials, Expect, H2, Revocations, TrustBundle, client_config, server_config,
-        testing::{Authority, handshake},
+        testing::{TestCa, handshake},
     };
 
     #[test]
     fn a_revoked_peer_loses_its_connection_and_gets_no_other() {
-        let authority = Authority::new("cluster.local");
-        let server = authority.credentials("server");
+        let test_ca = TestCa::new("cluster.local");
+        let server = test_ca.credentials("server");
         let client = |number: u8| {
-            let issued = authority.issue("client", |params| params.serial_number = Some([number; 16].to_vec().into()));
-            Credentials::new(authority.bundle(), Some(issued.svid())).unwrap()
+            let issued = test_ca.issue("client", |params| params.serial_number = Some([number; 16].to_vec().into()));
+            Credentials::new(test_ca.bundle(), Some(issued.svid())).unwrap()
         };
         let (stolen, honest) = (client(1), client(2));
         let connect = |client| {
@@ -122,18 +122,18 @@ mod tests {
 
     #[test]
     fn another_trust_domain_revokes_only_its_own_certificates() {
-        let (ours, theirs) = (Authority::new("east"), Authority::new("west"));
+        let (ours, theirs) = (TestCa::new("east"), TestCa::new("west"));
         let server = ours.credentials("server");
-        let revoking = |authority: &Authority, serial| {
-            let mut bundle = authority.bundle();
+        let revoking = |test_ca: &TestCa, serial| {
+            let mut bundle = test_ca.bundle();
             bundle.revocations = Revocations::default().with([serial; 16]);
             bundle
         };
         server.replace_federated(&[theirs.bundle()]);
-        let live = |authority: &Authority, serial| server.live_peer_by(authority.bundle().trust_domain(), [serial; 16]);
+        let live = |test_ca: &TestCa, serial| server.live_peer_by(test_ca.bundle().trust_domain(), [serial; 16]);
         let (own, stolen, honest) = (live(&ours, 1), live(&theirs, 1), live(&theirs, 2));
 
-        server.replace_federated(&[revoking(&theirs, 1), revoking(&Authority::new("east"), 1)]);
+        server.replace_federated(&[revoking(&theirs, 1), revoking(&TestCa::new("east"), 1)]);
         assert!(stolen.is_revoked() && !own.is_revoked() && !honest.is_revoked());
         assert_eq!(server.bundle().roots(), ours.bundle().roots());
         server.replace_federated(&[]);

@@ -34,7 +34,7 @@ pub enum PeerError {
     Identity(#[from] IdentityError),
     /// The certificate is that of an authority, not of a workload.
     #[error("the certificate is a CA certificate")]
-    Authority,
+    CaCertificate,
     /// The key usage does not allow handshakes, or allows signing certificates.
     #[error("the certificate's key usage must allow digital signatures, and must not allow signing certificates")]
     KeyUsage,
@@ -120,15 +120,15 @@ pub(crate) fn leaf_id(leaf: &X509Certificate<'_>) -> Result<SpiffeId, PeerError>
 }
 
 /// The trust domain of an authority's certificate. Its only URI is `spiffe://TRUST_DOMAIN`.
-pub(crate) fn authority_trust_domain(authority: &X509Certificate<'_>) -> Result<TrustDomain, PeerError> {
-    let uri = one_uri(authority)?;
+pub(crate) fn ca_trust_domain(test_ca: &X509Certificate<'_>) -> Result<TrustDomain, PeerError> {
+    let uri = one_uri(test_ca)?;
     let name = uri.strip_prefix("spiffe://").ok_or_else(|| IdentityError::SpiffeId(uri.to_owned()))?;
     Ok(TrustDomain::parse(name)?)
 }
 
 fn check_constraints(leaf: &X509Certificate<'_>) -> Result<(), PeerError> {
     let constraints = leaf.basic_constraints().map_err(|_| PeerError::Malformed)?;
-    if constraints.is_some_and(|constraints| constraints.value.ca) { Err(PeerError::Authority) } else { Ok(()) }
+    if constraints.is_some_and(|constraints| constraints.value.ca) { Err(PeerError::CaCertificate) } else { Ok(()) }
 }
 
 fn check_key_usage(leaf: &X509Certificate<'_>) -> Result<(), PeerError> {
@@ -179,7 +179,7 @@ pub(crate) fn common_name(chain: &[CertificateDer<'_>]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Authority;
+    use crate::testing::TestCa;
     use proptest::prelude::*;
 
     proptest! {
@@ -190,7 +190,7 @@ mod tests {
 
         #[test]
         fn a_damaged_certificate_never_panics(at in any::<prop::sample::Index>(), byte: u8) {
-            let (chain, _) = Authority::new("cluster.local").issue("a", |_| ()).der();
+            let (chain, _) = TestCa::new("cluster.local").issue("a", |_| ()).der();
             let mut bytes = chain[0].to_vec();
             let at = at.index(bytes.len());
             bytes[at] = byte;
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn bytes_after_the_certificate_are_refused() {
-        let (chain, _) = Authority::new("cluster.local").issue("a", |_| ()).der();
+        let (chain, _) = TestCa::new("cluster.local").issue("a", |_| ()).der();
         assert!(peer_id(&chain).is_ok());
         let longer = [&chain[0][..], &[0]].concat();
         assert_eq!(peer_id(&[CertificateDer::from(longer)]), Err(PeerError::Malformed));

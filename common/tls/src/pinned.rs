@@ -22,9 +22,9 @@ use crate::{PeerError, config, peer, provider};
 
 /// The SHA-256 hash of an authority's certificate in DER. Printed in lower-case hexadecimal.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct AuthorityHash([u8; 32]);
+pub struct CaCertHash([u8; 32]);
 
-impl AuthorityHash {
+impl CaCertHash {
     /// The hash of a certificate, DER.
     pub fn of(certificate: &[u8]) -> Self {
         Self(digest(&SHA256, certificate).as_ref().try_into().expect("SHA-256 has 32 bytes"))
@@ -36,13 +36,13 @@ impl AuthorityHash {
     }
 }
 
-impl fmt::Display for AuthorityHash {
+impl fmt::Display for CaCertHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&const_hex::encode(self.0))
     }
 }
 
-impl fmt::Debug for AuthorityHash {
+impl fmt::Debug for CaCertHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
@@ -51,7 +51,7 @@ impl fmt::Debug for AuthorityHash {
 /// For a client without a certificate. It accepts only servers with this service account, whose certificate the authority
 /// with this hash has issued. The trust domain is not checked. `alpn`: as for [`crate::client_config`].
 pub fn pinned_client_config(
-    authority: AuthorityHash,
+    ca_cert_hash: CaCertHash,
     namespace: Namespace,
     account: ServiceAccount,
     alpn: &[&[u8]],
@@ -60,13 +60,13 @@ pub fn pinned_client_config(
         .with_protocol_versions(&[&TLS13])
         .expect("the provider has TLS 1.3 suites")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Pinned { authority, namespace, account }));
+        .with_custom_certificate_verifier(Arc::new(Pinned { ca_cert_hash, namespace, account }));
     config::finish_client(builder.with_no_client_auth(), alpn)
 }
 
 #[derive(Debug)]
 struct Pinned {
-    authority: AuthorityHash,
+    ca_cert_hash: CaCertHash,
     namespace: Namespace,
     account: ServiceAccount,
 }
@@ -88,7 +88,7 @@ impl ServerCertVerifier for Pinned {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let pinned = intermediates.iter().find(|shown| AuthorityHash::of(shown) == self.authority);
+        let pinned = intermediates.iter().find(|shown| CaCertHash::of(shown) == self.ca_cert_hash);
         let pinned = pinned.ok_or(Error::InvalidCertificate(CertificateError::UnknownIssuer))?;
         let mut anchor = RootCertStore::empty();
         anchor.add(pinned.clone())?;
@@ -108,25 +108,25 @@ mod tests {
     use super::*;
     use crate::{
         ClientAuth, Credentials, Expect, H2, Svid, server_config,
-        testing::{Authority, handshake, say_hello},
+        testing::{TestCa, handshake, say_hello},
     };
 
     /// A server that shows its authority's certificate too, and that certificate's hash.
-    fn server(authority: &Authority, account: &str) -> (Credentials, AuthorityHash) {
-        let issued = authority.issue(account, |_| ());
-        let svid = Svid::from_pem((issued.chain + &authority.pem()).as_bytes(), issued.key.as_bytes()).unwrap();
-        let hash = AuthorityHash::of(svid.chain().last().unwrap());
-        (Credentials::new(authority.bundle(), Some(svid)).unwrap(), hash)
+    fn server(ca_cert_hash: &TestCa, account: &str) -> (Credentials, CaCertHash) {
+        let issued = ca_cert_hash.issue(account, |_| ());
+        let svid = Svid::from_pem((issued.chain + &ca_cert_hash.pem()).as_bytes(), issued.key.as_bytes()).unwrap();
+        let hash = CaCertHash::of(svid.chain().last().unwrap());
+        (Credentials::new(ca_cert_hash.bundle(), Some(svid)).unwrap(), hash)
     }
 
-    fn client(authority: AuthorityHash, account: &str) -> Arc<ClientConfig> {
+    fn client(ca_cert_hash: CaCertHash, account: &str) -> Arc<ClientConfig> {
         let namespace = Namespace::parse("default").unwrap();
-        pinned_client_config(authority, namespace, ServiceAccount::parse(account).unwrap(), H2)
+        pinned_client_config(ca_cert_hash, namespace, ServiceAccount::parse(account).unwrap(), H2)
     }
 
     #[test]
     fn only_the_account_that_is_meant_of_the_authority_that_is_pinned_is_accepted() {
-        let (ours, theirs) = (Authority::new("cluster.local"), Authority::new("cluster.local"));
+        let (ours, theirs) = (TestCa::new("cluster.local"), TestCa::new("cluster.local"));
         let (credentials, hash) = server(&ours, "server");
         let (_, other) = server(&theirs, "server");
         let (workload, _) = server(&ours, "reviews");
@@ -140,11 +140,11 @@ mod tests {
 
     #[test]
     fn a_hash_is_read_as_it_is_written() {
-        let hash = AuthorityHash::of(b"certificate");
-        assert_eq!(AuthorityHash::parse(&hash.to_string()), Some(hash));
+        let hash = CaCertHash::of(b"certificate");
+        assert_eq!(CaCertHash::parse(&hash.to_string()), Some(hash));
         let text = hash.to_string();
         for wrong in ["", "00", &text[1..], &format!("{text}0"), &text.replace(&text[..1], "g"), &"é".repeat(32)] {
-            assert_eq!(AuthorityHash::parse(wrong), None, "{wrong}");
+            assert_eq!(CaCertHash::parse(wrong), None, "{wrong}");
         }
     }
 }

@@ -19,7 +19,7 @@ use types::{SpiffeId, TrustDomain};
 use crate::{Credentials, Svid, TrustBundle};
 
 /// A root that can be told to issue anything.
-pub(crate) struct Authority {
+pub(crate) struct TestCa {
     trust_domain: TrustDomain,
     issuer: CertifiedIssuer<'static, KeyPair>,
 }
@@ -30,7 +30,7 @@ pub(crate) struct Issued {
     pub(crate) key: String,
 }
 
-impl Authority {
+impl TestCa {
     pub(crate) fn new(trust_domain: &str) -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

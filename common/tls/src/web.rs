@@ -20,7 +20,7 @@ use x509_parser::time::ASN1Time;
 
 pub use self::{
     certificates::CertificateFiles,
-    client::{Trust, client_config, client_config_for},
+    client::{ServerVerification, client_config, client_config_for},
     self_signed::self_signed,
     server::{ServerFiles, server_config},
 };

@@ -41,7 +41,7 @@ impl<K: Clone + Eq + Hash> RateLimiter<K> {
             return Err(wait);
         }
         if known.is_none() && self.full_at.len() >= self.keys_max {
-            self.make_room(now);
+            self.evict(now);
         }
         self.full_at.insert(key.clone(), full_at);
         Ok(())
@@ -53,7 +53,7 @@ impl<K: Clone + Eq + Hash> RateLimiter<K> {
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 
-    fn make_room(&mut self, now: Instant) {
+    fn evict(&mut self, now: Instant) {
         self.full_at.retain(|_, full_at| *full_at > now);
         if self.full_at.len() >= self.keys_max {
             let first = self.full_at.iter().min_by_key(|(_, full_at)| **full_at).map(|(key, _)| key.clone());

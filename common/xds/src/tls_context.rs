@@ -24,7 +24,7 @@ use proto::envoy::{
     },
     r#type::matcher::v3::string_matcher::MatchPattern,
 };
-use tls::web::Trust;
+use tls::web::ServerVerification;
 use types::{SpiffeId, names::ROOTS_SECRET};
 
 use super::{
@@ -61,7 +61,7 @@ pub struct WebTls {
     /// The server name to send.
     pub sni: Option<String>,
     /// The CAs that may have issued the server's certificate.
-    pub trust: Trust,
+    pub trust: ServerVerification,
     /// The server's certificate must be valid for one of these DNS names and URIs. Empty: for the one in `sni`.
     pub names: Vec<String>,
     /// The files of the proxy's certificate and key.
@@ -226,7 +226,7 @@ fn web(mut context: UpstreamTlsContext) -> Result<WebTls, Invalid> {
             reject_unread_fields(&validation)?;
             (trust, names.into_iter().map(server_name).collect::<Result<_, _>>()?)
         }
-        _ => ((Trust::Unchecked, None), Vec::new()),
+        _ => ((ServerVerification::Unchecked, None), Vec::new()),
     };
     check_versions(common.tls_params.take())?;
     let web = WebTls {
@@ -244,16 +244,23 @@ fn web(mut context: UpstreamTlsContext) -> Result<WebTls, Invalid> {
 }
 
 /// The authorities of servers, and the file with their revocation lists.
-fn trust(wire: &mut CertificateValidationContext) -> Result<(Trust, Option<PathBuf>), Invalid> {
+fn trust(wire: &mut CertificateValidationContext) -> Result<(ServerVerification, Option<PathBuf>), Invalid> {
     let (roots, lists) = (wire.trusted_ca.take(), wire.crl.take());
     // The lists are never used for authorities.
     wire.only_verify_leaf_cert_crl = false;
     let Ok(path) = file("trusted_ca", roots.clone()) else {
         let (ca_certificates, revocations) = (inline("trusted_ca", roots)?.into(), inline("crl", lists)?.into());
-        return Ok((Trust::Pem { ca_certificates, revocations }, None));
+        return Ok((ServerVerification::Pem { ca_certificates, revocations }, None));
     };
     let lists = lists.map(|lists| file("crl", Some(lists))).transpose()?;
-    Ok((if path == Path::new(SYSTEM_ROOTS) && lists.is_none() { Trust::System } else { Trust::File(path) }, lists))
+    Ok((
+        if path == Path::new(SYSTEM_ROOTS) && lists.is_none() {
+            ServerVerification::System
+        } else {
+            ServerVerification::File(path)
+        },
+        lists,
+    ))
 }
 
 fn server_name(name: SubjectAltNameMatcher) -> Result<String, Invalid> {

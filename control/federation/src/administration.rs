@@ -58,7 +58,7 @@ async fn verify(config: &Config, request: &VerifyRequest) -> Result<VerifyRespon
     let known = Record::read(&config.store, &peer).await.map_err(|error| error.to_string())?.ledger;
     let serial = proof::serial(&chain[0]).map_err(|error| error.to_string())?;
     let mut client = ProofsClient::new(dial::peer(config, &peer, peer.learned().servers).await?);
-    let proven = dial::answer(client.prove(ProveRequest { serial, first_tree_size: known.size })).await?;
+    let proven = dial::response_of(client.prove(ProveRequest { serial, first_tree_size: known.size })).await?;
     ledger::check_included(&chain[0], &proven, &roots, &known).map_err(|error| error.to_string())?;
     let (peer, spiffe_id) = (peer.name().to_owned(), id.to_string());
     Ok(VerifyResponse { peer, spiffe_id, entry_number: proven.leaf_index, ledger_size: proven.tree_size })

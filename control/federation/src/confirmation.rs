@@ -24,8 +24,8 @@ pub(crate) async fn lagging(config: &Config) -> Result<ListLaggingResponse, Stat
     let digest = config.own_trust().await?.digest;
     let answers =
         join_all(peers.iter().map(|peer| timeout(dial::COMMAND_TIMEOUT, confirm(config, peer, &digest)))).await;
-    let lagging = peers.iter().zip(answers).filter_map(|(peer, answer)| {
-        let reason = answer.unwrap_or_else(|_| Err("it does not respond".to_owned())).err()?;
+    let lagging = peers.iter().zip(answers).filter_map(|(peer, response_of)| {
+        let reason = response_of.unwrap_or_else(|_| Err("it does not respond".to_owned())).err()?;
         Some(LaggingPeer { name: peer.name().to_owned(), reason })
     });
     Ok(ListLaggingResponse { lagging: lagging.collect() })
@@ -33,8 +33,8 @@ pub(crate) async fn lagging(config: &Config) -> Result<ListLaggingResponse, Stat
 
 async fn confirm(config: &Config, peer: &Peer, digest: &str) -> Result<(), String> {
     let mut client = PeeringClient::new(dial::peer(config, peer, peer.learned().servers).await?);
-    let answer = dial::answer(client.confirm_trust(ConfirmTrustRequest {})).await?;
-    match (answer.digest == digest, answer.in_force) {
+    let response_of = dial::response_of(client.confirm_trust(ConfirmTrustRequest {})).await?;
+    match (response_of.digest == digest, response_of.in_force) {
         (true, true) => Ok(()),
         (true, false) => Err("some of its proxies have not acknowledged the change".to_owned()),
         (false, _) => Err("it has not received the change".to_owned()),
@@ -43,7 +43,8 @@ async fn confirm(config: &Config, peer: &Peer, digest: &str) -> Result<(), Strin
 
 /// Whether all connected proxies have acknowledged the secrets of `revision`, among which are the roots of peers.
 pub(crate) fn have_secrets(all: &ProxiesResponse, revision: Revision) -> bool {
-    let connected = all.proxies.iter().filter(|proxy| proxy.gone_seconds == 0).filter_map(|proxy| proxy.state.as_ref());
+    let connected =
+        all.proxies.iter().filter(|proxy| proxy.disconnected_seconds == 0).filter_map(|proxy| proxy.state.as_ref());
     let mut secrets = connected.flat_map(|state| &state.types).filter(|one| one.type_url.ends_with(".Secret"));
     all.members.iter().all(|member| member.problem.is_empty()) && secrets.all(|one| one.acknowledged >= revision.get())
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use config::Peer;
 use net::Connector;
 use rand::seq::SliceRandom;
-use tls::{AuthorityHash, Expect};
+use tls::{CaCertHash, Expect};
 use tokio::time::timeout;
 use tonic::{
     Response, Status,
@@ -30,15 +30,15 @@ pub(crate) async fn peer(config: &Config, peer: &Peer, learned: Vec<String>) -> 
 }
 
 /// Connects to any server of a cluster that is known by its invitation only.
-pub(crate) async fn inviting(servers: Vec<String>, authority: AuthorityHash) -> Result<Channel, String> {
+pub(crate) async fn inviting(servers: Vec<String>, ca_cert_hash: CaCertHash) -> Result<Channel, String> {
     let connector =
-        Connector::tls(tls::pinned_client_config(authority, Namespace::system(), ServiceAccount::server(), tls::H2));
+        Connector::tls(tls::pinned_client_config(ca_cert_hash, Namespace::system(), ServiceAccount::server(), tls::H2));
     let silent = format!("{} does not respond: is a firewall blocking it?", servers.join(", "));
     timeout(COMMAND_TIMEOUT, any(servers, &connector)).await.map_err(|_| excerpt(&silent))?
 }
 
 /// The answer to a call, or the reason for people.
-pub(crate) async fn answer<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, String> {
+pub(crate) async fn response_of<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, String> {
     in_time(call).await.map_err(|status| reason(&status))
 }
 

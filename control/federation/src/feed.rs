@@ -38,7 +38,7 @@ pub(crate) struct Feed {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cause {
     Start,
-    Trust,
+    PeerTrust,
     Configuration,
     Heartbeat,
 }
@@ -71,7 +71,7 @@ impl Feed {
             self.configuration.changed().await;
         };
         tokio::select! {
-            Ok(()) = self.trust_changes.changed() => Cause::Trust,
+            Ok(()) = self.trust_changes.changed() => Cause::PeerTrust,
             () = configuration_changed => Cause::Configuration,
             () = sleep_until(heartbeat) => Cause::Heartbeat,
         }
@@ -90,7 +90,7 @@ impl Feed {
             (update, self.known.services) = compared.await.map_err(unavailable)?;
             self.next_comparison = begun + begun.elapsed() * COMPARISON_SHARE;
         }
-        if matches!(cause, Cause::Start | Cause::Trust) {
+        if matches!(cause, Cause::Start | Cause::PeerTrust) {
             let trust = self.config.own_trust().await?;
             update.trust = (mem::replace(&mut self.known.trust, trust.digest.clone()) != trust.digest).then_some(trust);
         }

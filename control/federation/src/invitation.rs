@@ -18,7 +18,7 @@ use resources::{
     Author, Id, Kind, Resource, Spec, is_label,
     kinds::cluster_peer::{ClusterPeer, PEERS_NAMESPACE, is_host_port},
 };
-use tls::AuthorityHash;
+use tls::CaCertHash;
 use tonic::{Request, Response, Status};
 use tracing::info;
 use types::Revision;
@@ -42,7 +42,7 @@ pub(crate) async fn invite(config: &Config, request: InviteRequest) -> Result<St
     let invitation = Invitation {
         servers: own.addresses.unwrap_or_default().servers,
         trust_domain: own.trust_domain,
-        authority: AuthorityHash::of(&config.issuer.oldest_authority().map_err(unavailable)?.issuing).to_string(),
+        ca_cert_hash: CaCertHash::of(&config.issuer.oldest_ca().map_err(unavailable)?.issuing).to_string(),
         secret: secret.to_vec().into(),
     };
     let lease = config.store.lease_grant(ttl, None).await.map_err(unavailable)?.id;
@@ -59,7 +59,7 @@ pub(crate) async fn join(
     config: &Config,
     JoinRequest { line, name, own }: JoinRequest,
 ) -> Result<JoinResponse, Status> {
-    let (Invitation { servers, trust_domain, secret, .. }, authority) = parse(&line).ok_or_else(|| {
+    let (Invitation { servers, trust_domain, secret, .. }, ca_cert_hash) = parse(&line).ok_or_else(|| {
         Status::invalid_argument("this is not the whole line that 'meshstore federation invite' has printed")
     })?;
     let name =
@@ -68,9 +68,9 @@ pub(crate) async fn join(
     check_free(config, &name, &trust_domain).await?;
     let request = AcceptRequest { secret, introduction: Some(introduction(config, own).await?) };
     let failed = |reason| Status::failed_precondition(format!("cannot join {name}: {reason}"));
-    let channel = dial::inviting(servers, authority).await.map_err(failed)?;
+    let channel = dial::inviting(servers, ca_cert_hash).await.map_err(failed)?;
     let mut inviting = InvitationsClient::new(channel).max_decoding_message_size(BYTES_MAX);
-    let other = dial::answer(inviting.accept(request)).await.map_err(failed)?;
+    let other = dial::response_of(inviting.accept(request)).await.map_err(failed)?;
     if other.trust_domain != trust_domain {
         return Err(failed("it has another trust domain than its invitation says".to_owned()));
     }
@@ -110,10 +110,10 @@ fn unexpired(value: &[u8]) -> Option<InviteRequest> {
     InviteRequest::decode(request).ok().filter(|_| now() <= u64::from_be_bytes(*end))
 }
 
-fn parse(line: &str) -> Option<(Invitation, AuthorityHash)> {
+fn parse(line: &str) -> Option<(Invitation, CaCertHash)> {
     let bytes = BASE64_URL_SAFE_NO_PAD.decode(line.trim().strip_prefix(LINE_PREFIX)?).ok()?;
     let invitation = Invitation::decode(&*bytes).ok().filter(|invitation| !invitation.secret.is_empty())?;
-    AuthorityHash::parse(&invitation.authority).map(|authority| (invitation, authority))
+    CaCertHash::parse(&invitation.ca_cert_hash).map(|ca_cert_hash| (invitation, ca_cert_hash))
 }
 
 /// What this cluster tells a new peer. `given`: the addresses that the administrator has named.

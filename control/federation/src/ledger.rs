@@ -32,9 +32,9 @@ impl KnownLedger {
         let proven = match dial::in_time(client.prove(since)).await {
             // The peer has a smaller tree, or has forgotten ours.
             Err(status) if status.code() == Code::NotFound => {
-                dial::answer(client.prove(ProveRequest::default())).await?
+                dial::response_of(client.prove(ProveRequest::default())).await?
             }
-            answer => answer.map_err(|status| dial::reason(&status))?,
+            response_of => response_of.map_err(|status| dial::reason(&status))?,
         };
         let head = signed_head(&proven, roots).map_err(|error| error.to_string())?;
         let problem = match self.check_continued(&head, &proven) {

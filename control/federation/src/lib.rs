@@ -22,13 +22,13 @@ mod supervisor;
 use std::{fmt::Display, sync::Arc, time::Duration};
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
-use ca::{AuthorityPhase, Issuer, LaggingProxies, Time};
+use ca::{CaPhase, Issuer, LaggingProxies, Time};
 use client::{Client, Get};
 use control::{Directory, Editor, StreamLimiter, federation::FederationWatch};
 use futures_util::future::BoxFuture;
 use proto::{
     federation::{
-        Trust,
+        PeerTrust,
         federation_server::{self, FederationServer},
         invitations_server::{Invitations, InvitationsServer},
     },
@@ -156,13 +156,13 @@ impl Config {
     }
 
     /// This cluster's roots and revocations.
-    async fn own_trust(&self) -> Result<Trust, Status> {
+    async fn own_trust(&self) -> Result<PeerTrust, Status> {
         let issuer = self.issuer.clone();
         let read = tokio::task::spawn_blocking(move || issuer.trust()).await.map_err(unavailable)?;
-        let ca::Trust { roots, revocations, .. } = read.map_err(unavailable)?;
+        let ca::PeerTrust { roots, revocations, .. } = read.map_err(unavailable)?;
         // Each member signs lists of its own, so their bytes differ.
         let serials = Revocations::from_pem(revocations.as_bytes()).map_err(unavailable)?.serials();
-        Ok(Trust { digest: digest(&[roots.as_bytes(), serials.as_flattened()].concat()), roots, revocations })
+        Ok(PeerTrust { digest: digest(&[roots.as_bytes(), serials.as_flattened()].concat()), roots, revocations })
     }
 
     fn own_servers(&self) -> Vec<String> {
@@ -171,8 +171,8 @@ impl Config {
 
     /// Whether the next authority has waited long enough. A lost peer must not let the present one expire.
     fn has_waited_for_peers(&self) -> bool {
-        let authorities = self.issuer.ledger().authorities().unwrap_or_default();
-        let mut published = authorities.iter().filter(|one| one.phase == AuthorityPhase::Published);
+        let authorities = self.issuer.ledger().trusted_cas().unwrap_or_default();
+        let mut published = authorities.iter().filter(|one| one.phase == CaPhase::Published);
         published.any(|one| Time::now().since(one.since) >= self.limits.peer_rotation_wait)
     }
 }

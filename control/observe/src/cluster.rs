@@ -16,16 +16,16 @@ use tonic::{
 use types::SpiffeId;
 
 /// Bytes of another member's answer.
-const ANSWER_BYTES_MAX: usize = 64 << 20;
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 /// The connections to other members.
-pub(crate) struct Others {
+pub(crate) struct MemberClients {
     connector: Connector,
     member_query_timeout: Duration,
     channels: Mutex<HashMap<String, Channel>>,
 }
 
-impl Others {
+impl MemberClients {
     pub(crate) fn new(credentials: &Credentials, member_query_timeout: Duration) -> Self {
         let server = SpiffeId::server(credentials.trust_domain());
         let connector = Connector::mesh(credentials, Expect::OneOf(vec![server]));
@@ -72,7 +72,7 @@ impl Others {
 
     /// A client for one member.
     pub(crate) fn client(&self, address: &str) -> Result<ObserveClient<Channel>, String> {
-        Ok(ObserveClient::new(self.channel(address)?).max_decoding_message_size(ANSWER_BYTES_MAX))
+        Ok(ObserveClient::new(self.channel(address)?).max_decoding_message_size(RESPONSE_BYTES_MAX))
     }
 
     /// The connection to a member. It is opened at the first call, and again after a failure.

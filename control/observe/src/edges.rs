@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::mesh::{Edge, Party};
+use proto::mesh::{Edge, TrafficPeer};
 
 use crate::{
     counts::{merge, requests},
@@ -29,18 +29,19 @@ pub(crate) fn each_once(all: Vec<Edge>, reporting: &BTreeSet<String>) -> Vec<Edg
 
 /// What tells edges apart, in the order in which they are listed.
 fn ends(edge: &Edge) -> impl Ord + use<> {
-    let party = |party: &Option<Party>| {
-        let Party { namespace, service_account, app, version, service, workload } = party.clone().unwrap_or_default();
+    let traffic_peer = |traffic_peer: &Option<TrafficPeer>| {
+        let TrafficPeer { namespace, service_account, app, version, service, workload } =
+            traffic_peer.clone().unwrap_or_default();
         (service, app, version, namespace, service_account, workload)
     };
-    (party(&edge.source), party(&edge.destination), edge.mutual_tls, edge.inbound)
+    (traffic_peer(&edge.source), traffic_peer(&edge.destination), edge.mutual_tls, edge.inbound)
 }
 
 /// The caller's account, which is empty in plain text, and the called service.
-type Ends = (String, String);
+type EdgeEnds = (String, String);
 
 /// The calls that callers' proxies report.
-fn reported_calls(all: &[Edge]) -> BTreeMap<Ends, u64> {
+fn reported_calls(all: &[Edge]) -> BTreeMap<EdgeEnds, u64> {
     let mut calls = BTreeMap::new();
     for edge in all.iter().filter(|edge| !edge.inbound) {
         *calls.entry(account_and_service(edge)).or_default() += calls_of(edge);
@@ -50,15 +51,15 @@ fn reported_calls(all: &[Edge]) -> BTreeMap<Ends, u64> {
 
 /// Whether a caller's proxy reports this callee's edge, too: it does so now, or what it has reported explains most of the edge.
 /// In plain text the caller is not known, so only the latter counts.
-fn is_reported(edge: &Edge, reporting: &BTreeSet<String>, reported: &BTreeMap<Ends, u64>) -> bool {
+fn is_reported(edge: &Edge, reporting: &BTreeSet<String>, reported: &BTreeMap<EdgeEnds, u64>) -> bool {
     let ends = account_and_service(edge);
     reporting.contains(&ends.0) || reported.get(&ends).is_some_and(|calls| calls * 2 > calls_of(edge))
 }
 
-fn account_and_service(edge: &Edge) -> Ends {
+fn account_and_service(edge: &Edge) -> EdgeEnds {
     let source = edge.source.clone().filter(|_| edge.mutual_tls);
     let account = source.map(|source| format!("{}/{}", source.namespace, source.service_account));
-    let service = edge.destination.as_ref().map(|party| party.service.clone());
+    let service = edge.destination.as_ref().map(|traffic_peer| traffic_peer.service.clone());
     (account.unwrap_or_default(), service.unwrap_or_default())
 }
 
@@ -74,14 +75,14 @@ mod tests {
 
     use super::*;
 
-    fn party(app: &str) -> Party {
+    fn traffic_peer(app: &str) -> TrafficPeer {
         let (namespace, service_account) = ("default".to_owned(), app.to_owned());
-        Party { namespace, service_account, app: app.to_owned(), ..Party::default() }
+        TrafficPeer { namespace, service_account, app: app.to_owned(), ..TrafficPeer::default() }
     }
 
     fn edge(source: &str, inbound: bool, succeeded: u64) -> Edge {
         let traffic = Some(Traffic { succeeded, ..Traffic::default() });
-        let (source, destination) = (Some(party(source)), Some(party("orders")));
+        let (source, destination) = (Some(traffic_peer(source)), Some(traffic_peer("orders")));
         Edge { source, destination, inbound, traffic, mutual_tls: true, ..Edge::default() }
     }
 

@@ -47,9 +47,9 @@ pub use requests::{AccessLogs, Spans};
 pub use service::ObserveService;
 
 use self::{
-    api::RecentAnswers,
+    api::ResponseCaches,
     backends::Backends,
-    cluster::Others,
+    cluster::MemberClients,
     history::{Capacity, History},
     objectives::Objectives,
     proxies::Reports,
@@ -140,7 +140,7 @@ pub struct Config {
 }
 
 /// The state of one member. All handlers share it.
-struct Shared {
+struct ObserveState {
     own_server: OwnServer,
     connected: ConnectedProxies,
     directory: Directory,
@@ -148,7 +148,7 @@ struct Shared {
     peers: federation::Statuses,
     settings: watch::Receiver<Arc<TelemetrySettings>>,
     streams: StreamLimiter,
-    others: Others,
+    others: MemberClients,
     trust_domain: TrustDomain,
     dashboard: DashboardAccess,
     limits: Limits,
@@ -160,7 +160,7 @@ struct Shared {
     clients: Clients,
     history: Mutex<History>,
     sessions: Mutex<Sessions>,
-    answers: RecentAnswers,
+    answers: ResponseCaches,
 }
 
 /// The service `Observe` of a member.
@@ -175,12 +175,12 @@ pub fn service(config: Config) -> ObserveService {
         folder: telemetry_folder,
         pause_max: limits.backend_backoff_max,
     };
-    ObserveService(Arc::new(Shared {
+    ObserveService(Arc::new(ObserveState {
         requests: Requests::new(log_streams, envoy_streams, &limits),
         backends: Backends::new(backends),
         objectives: Objectives::default(),
         clients,
-        others: Others::new(&credentials, limits.member_query_timeout),
+        others: MemberClients::new(&credentials, limits.member_query_timeout),
         trust_domain: credentials.trust_domain(),
         own_server,
         connected,
@@ -195,6 +195,6 @@ pub fn service(config: Config) -> ObserveService {
         reports: Mutex::new(Reports::new(limits.proxies_max, limits.account_proxies_max)),
         history: Mutex::new(History::new(capacity)),
         sessions: Mutex::new(Sessions::new(limits.sessions_max)),
-        answers: RecentAnswers::new(limits.dashboard_queries_max),
+        answers: ResponseCaches::new(limits.dashboard_queries_max),
     }))
 }

@@ -6,7 +6,7 @@ use std::{fs, sync::Arc, time::Duration};
 
 use config::{EndpointDescription, ServiceDescription};
 use prost::Message;
-use proto::mesh::{Party, ProxyReport, ReportedEdge, Responses, Traffic};
+use proto::mesh::{ProxyReport, ReportedEdge, Responses, Traffic, TrafficPeer};
 
 use crate::{
     api::{Catalog, Selection, draw},
@@ -45,15 +45,15 @@ fn report(proxy: usize, second: u32) -> Vec<u8> {
     ProxyReport { edges: (0..EDGES).map(edge).collect(), ..ProxyReport::default() }.encode_to_vec()
 }
 
-fn workload(number: usize) -> Party {
+fn workload(number: usize) -> TrafficPeer {
     let name = format!("service-{number}");
-    Party {
+    TrafficPeer {
         namespace: format!("team-{}", number % 10),
         service_account: name.clone(),
         workload: format!("{name}-v1"),
         app: name,
         version: "v1".to_owned(),
-        ..Party::default()
+        ..TrafficPeer::default()
     }
 }
 
@@ -64,7 +64,7 @@ fn host(number: usize) -> String {
 fn receive(history: &mut History, proxy: usize, report: &[u8], now: Duration) {
     let report = ProxyReport::decode(report).expect("it was encoded");
     for edge in report.edges {
-        let destination = Party { service: edge.service, ..edge.peer.unwrap_or_default() };
+        let destination = TrafficPeer { service: edge.service, ..edge.peer.unwrap_or_default() };
         let key = EdgeKey { source: workload(proxy), destination, mutual_tls: true, inbound: false };
         history.add(key, &edge.traffic.unwrap_or_default(), &edge.responses, now);
     }
@@ -84,7 +84,7 @@ fn cpu() -> Duration {
 
 fn services() -> Arc<Vec<ServiceDescription>> {
     let service = |number: usize| {
-        let Party { namespace, app, version, workload, .. } = workload(number);
+        let TrafficPeer { namespace, app, version, workload, .. } = workload(number);
         let endpoints = vec![EndpointDescription { workload, version, ..EndpointDescription::default() }];
         ServiceDescription { namespace, name: app, host: host(number), endpoints, ..ServiceDescription::default() }
     };

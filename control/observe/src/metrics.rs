@@ -3,7 +3,7 @@
 //! - The names and labels are those of the proxies' own metrics.
 //! - Each member's counts have a label for it. Only so do they never fall when a member restarts or does not answer.
 
-use proto::mesh::{Edge, ObservedMember, Party, ProxiesResponse, Responses, Traffic, TrafficResponse};
+use proto::mesh::{Edge, ObservedMember, ProxiesResponse, Responses, Traffic, TrafficPeer, TrafficResponse};
 use types::{
     Durations, TrustDomain,
     istio_labels::{self, UNKNOWN, or_unknown},
@@ -11,14 +11,14 @@ use types::{
 };
 
 use crate::{
-    Shared,
+    ObserveState,
     counts::{requests, was_connected},
     series::{Histogram, Sample, Series, number},
 };
 
 type Labels = Vec<(&'static str, String)>;
 
-impl Shared {
+impl ObserveState {
     /// The metrics of this member's proxies.
     pub(crate) fn series(&self) -> Vec<Series> {
         series(&self.history.lock().totals(|_| true).edges, &self.trust_domain)
@@ -104,7 +104,7 @@ fn tcp(traffic: &Traffic, count: u64) -> Vec<(Labels, Sample)> {
 }
 
 fn labels(edge: &Edge, domain: &TrustDomain) -> Labels {
-    let unknown = Party::default();
+    let unknown = TrafficPeer::default();
     let (source, destination) =
         (edge.source.as_ref().unwrap_or(&unknown), edge.destination.as_ref().unwrap_or(&unknown));
     let mut labels = vec![(istio_labels::REPORTER, if edge.inbound { "destination" } else { "source" }.to_owned())];
@@ -125,8 +125,8 @@ fn labels(edge: &Edge, domain: &TrustDomain) -> Labels {
     labels
 }
 
-fn end_labels(labels: &mut Labels, names: [&'static str; 8], end: &Party, domain: &TrustDomain) {
-    let Party { namespace, service_account, app, version, workload, .. } = end;
+fn end_labels(labels: &mut Labels, names: [&'static str; 8], end: &TrafficPeer, domain: &TrustDomain) {
+    let TrafficPeer { namespace, service_account, app, version, workload, .. } = end;
     let principal = match service_account.as_str() {
         "" => UNKNOWN.to_owned(),
         account => format!("spiffe://{domain}/ns/{namespace}/sa/{account}"),
@@ -193,7 +193,8 @@ pub(crate) fn targets(proxies: &ProxiesResponse) -> Vec<Targets> {
     let members = proxies.members.iter().filter_map(|one| member(one, "/metrics", "meshstore-server"));
     let working = proxies.members.iter().find(|member| member.problem.is_empty());
     let objectives = working.and_then(|one| member(one, OBJECTIVES, "meshstore-objectives"));
-    let reachable = proxies.proxies.iter().filter(|proxy| proxy.gone_seconds == 0 && !proxy.metrics_address.is_empty());
+    let reachable =
+        proxies.proxies.iter().filter(|proxy| proxy.disconnected_seconds == 0 && !proxy.metrics_address.is_empty());
     let proxies = reachable.filter_map(|proxy| {
         let state = proxy.state.as_ref()?;
         let node = crate::ProxyNode::parse(&state.id);
@@ -222,14 +223,14 @@ pub(crate) fn scrape(totals: &TrafficResponse, more: Vec<Series>, domain: &Trust
 mod tests {
     use super::*;
 
-    fn party(name: &str, service: &str) -> Party {
-        Party {
+    fn traffic_peer(name: &str, service: &str) -> TrafficPeer {
+        TrafficPeer {
             namespace: "default".to_owned(),
             service_account: name.to_owned(),
             app: name.to_owned(),
             workload: format!("{name}-v1"),
             service: service.to_owned(),
-            ..Party::default()
+            ..TrafficPeer::default()
         }
     }
 
@@ -242,8 +243,8 @@ mod tests {
     fn requests_have_istios_labels() {
         let traffic = Traffic { succeeded: 3, durations: vec![0, 2, 1], duration_micros: 4500, ..Traffic::default() };
         let text = scraped(Edge {
-            source: Some(party("shop", "")),
-            destination: Some(party("orders", "orders.default.svc.cluster.local")),
+            source: Some(traffic_peer("shop", "")),
+            destination: Some(traffic_peer("orders", "orders.default.svc.cluster.local")),
             mutual_tls: true,
             traffic: Some(traffic),
             responses: vec![Responses { code: 200, flags: "-".to_owned(), count: 3, ..Responses::default() }],

@@ -5,23 +5,23 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use proto::mesh::{Party, ProxyReport, ReportedEdge};
+use proto::mesh::{ProxyReport, ReportedEdge, TrafficPeer};
 use types::{Durations, SpiffeId};
 
-use crate::{Shared, history::EdgeKey, proxies::ProxyKey};
+use crate::{ObserveState, history::EdgeKey, proxies::ProxyKey};
 
 /// Characters of a name in a report.
 const NAME_LENGTH_MAX: usize = 253;
 
 /// The reports of one proxy. Dropping it marks the proxy as gone.
 pub(crate) struct ReportingProxy {
-    shared: Arc<Shared>,
+    shared: Arc<ObserveState>,
     stream: u64,
     key: Option<ProxyKey>,
 }
 
 impl ReportingProxy {
-    pub(crate) fn new(shared: Arc<Shared>) -> Self {
+    pub(crate) fn new(shared: Arc<ObserveState>) -> Self {
         let stream = shared.reports.lock().new_stream();
         Self { shared, stream, key: None }
     }
@@ -32,13 +32,13 @@ impl ReportingProxy {
         let node = || ProxyKey { account: account.clone(), node: shorten(&report.node) };
         let key = self.key.get_or_insert_with(node);
         self.shared.reports.lock().put(key, self.stream, &report);
-        self.shared.add_edges(&own_party(account, report.workload.unwrap_or_default()), report.edges);
+        self.shared.add_edges(&own_peer(account, report.workload.unwrap_or_default()), report.edges);
     }
 }
 
-impl Shared {
+impl ObserveState {
     /// Counts the traffic of a proxy. `own`: its workload, with the account of its certificate.
-    pub(crate) fn add_edges(&self, own: &Party, edges: Vec<ReportedEdge>) {
+    pub(crate) fn add_edges(&self, own: &TrafficPeer, edges: Vec<ReportedEdge>) {
         let now = unix_time();
         let mut history = self.history.lock();
         for edge in edges {
@@ -69,16 +69,16 @@ pub(crate) fn unix_time() -> Duration {
 }
 
 /// A proxy's own workload. Its account is that of the certificate, whatever the report says.
-pub(crate) fn own_party(account: &SpiffeId, workload: Party) -> Party {
+pub(crate) fn own_peer(account: &SpiffeId, workload: TrafficPeer) -> TrafficPeer {
     let account = account.account();
     let (namespace, service_account) =
         account.map(|(namespace, account)| (namespace.to_string(), account.to_string())).unwrap_or_default();
-    Party { namespace, service_account, service: String::new(), ..named(workload) }
+    TrafficPeer { namespace, service_account, service: String::new(), ..named(workload) }
 }
 
-pub(crate) fn named(party: Party) -> Party {
-    let Party { namespace, service_account, app, version, service, workload } = party;
-    Party {
+pub(crate) fn named(traffic_peer: TrafficPeer) -> TrafficPeer {
+    let TrafficPeer { namespace, service_account, app, version, service, workload } = traffic_peer;
+    TrafficPeer {
         namespace: shorten(&namespace),
         service_account: shorten(&service_account),
         app: shorten(&app),

@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 use control::{require_admin, require_operator};
 use futures_util::stream::BoxStream;
 use proto::mesh::{
-    LoggedRequests, ObjectivesRequest, ObjectivesResponse, ObserveRequest, ProxiesResponse, ProxyReport, ReportEnd,
-    ServicesResponse, SignInRequest, SignInResponse, TapOrder, TapRequest, TrafficResponse,
+    LoggedRequests, ObjectivesRequest, ObjectivesResponse, ObserveRequest, ProxiesResponse, ProxyReport,
+    ReportResponse, ServicesResponse, SignInRequest, SignInResponse, TapConfig, TapRequest, TrafficResponse,
     observe_server::{Observe, ObserveServer},
 };
 use tasks::TaskGroup;
@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
-    AccessLogs, Dashboard, Shared, Spans, api::ServiceHealth, backends::MetricsSource, objectives,
+    AccessLogs, Dashboard, ObserveState, Spans, api::ServiceHealth, backends::MetricsSource, objectives,
     report::ReportingProxy, requests,
 };
 
@@ -23,11 +23,11 @@ const REPORT_PAUSE: Duration = Duration::from_millis(50);
 
 /// The service `Observe` of one member.
 #[derive(Clone)]
-pub struct ObserveService(pub(crate) Arc<Shared>);
+pub struct ObserveService(pub(crate) Arc<ObserveState>);
 
 #[tonic::async_trait]
 impl Observe for ObserveService {
-    type LogRequestsStream = BoxStream<'static, Result<TapOrder, Status>>;
+    type LogRequestsStream = BoxStream<'static, Result<TapConfig, Status>>;
     type TapStream = BoxStream<'static, Result<LoggedRequests, Status>>;
 
     async fn log_requests(
@@ -59,7 +59,7 @@ impl Observe for ObserveService {
         Ok(Response::new(ObjectivesResponse { objectives }))
     }
 
-    async fn report(&self, request: Request<Streaming<ProxyReport>>) -> Result<Response<ReportEnd>, Status> {
+    async fn report(&self, request: Request<Streaming<ProxyReport>>) -> Result<Response<ReportResponse>, Status> {
         let open = self.0.streams.open(&request)?;
         let mut proxy = ReportingProxy::new(Arc::clone(&self.0));
         let mut reports = request.into_inner();
@@ -69,7 +69,7 @@ impl Observe for ObserveService {
                 next = timeout(self.0.limits.proxy_report_timeout, reports.message()) => next,
             };
             let next = next.map_err(|_| Status::deadline_exceeded("the proxy sent no report in time"))?;
-            let Some(report) = next? else { return Ok(Response::new(ReportEnd {})) };
+            let Some(report) = next? else { return Ok(Response::new(ReportResponse {})) };
             proxy.receive(open.account(), report);
             sleep(REPORT_PAUSE).await;
         }
@@ -139,7 +139,7 @@ impl ObserveService {
     }
 }
 
-async fn export(shared: Arc<Shared>) {
+async fn export(shared: Arc<ObserveState>) {
     let source = Arc::clone(&shared);
     let metrics =
         MetricsSource { member: shared.own_server.server.name.clone(), read: Arc::new(move || source.own_series()) };

@@ -4,13 +4,13 @@ use std::{collections::BTreeSet, time::Duration};
 
 use control::ServerEntry;
 use proto::mesh::{
-    ObserveRequest, ObservedMember, Party, ProxiesResponse, TrafficResponse, observe_client::ObserveClient,
+    ObserveRequest, ObservedMember, ProxiesResponse, TrafficPeer, TrafficResponse, observe_client::ObserveClient,
 };
 use tonic::{Status, transport::Channel};
 use types::Revision;
 
 use crate::{
-    Shared, edges,
+    ObserveState, edges,
     history::{EdgeKey, Range, SHORT},
     proxies::newest,
     report::unix_time,
@@ -20,7 +20,7 @@ const MINUTE: u64 = 60;
 /// For this many seconds, traffic is known in steps of five seconds. Before that, it is known in minutes.
 const SHORT_KNOWN: u64 = 15 * MINUTE;
 
-impl Shared {
+impl ObserveState {
     /// This member. Without a leader it delivers no changes.
     fn this_member(&self) -> ObservedMember {
         let problem =
@@ -126,8 +126,8 @@ impl Shared {
 }
 
 /// Whether the party is the workload with this name, or has it as its label `app`.
-fn is_workload(party: &Party, namespace: &str, name: &str) -> bool {
-    party.namespace == namespace && (party.workload == name || party.app == name)
+fn is_workload(traffic_peer: &TrafficPeer, namespace: &str, name: &str) -> bool {
+    traffic_peer.namespace == namespace && (traffic_peer.workload == name || traffic_peer.app == name)
 }
 
 /// The time that a request asks for. `now`: since the beginning of Unix time.

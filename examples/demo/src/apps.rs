@@ -112,18 +112,19 @@ fn router(app: App, version: Version, pod: Arc<str>, upstream: Upstream) -> Rout
 }
 
 /// Parses the product id of a path.
-fn product_id(text: &str) -> Result<u32, Refusal> {
-    text.parse().map_err(|_| Refusal { status: StatusCode::BAD_REQUEST, message: "the product id must be a number" })
+fn product_id(text: &str) -> Result<u32, ErrorResponse> {
+    text.parse()
+        .map_err(|_| ErrorResponse { status: StatusCode::BAD_REQUEST, message: "the product id must be a number" })
 }
 
 /// An error response: a status and `{"error": message}`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Refusal {
+struct ErrorResponse {
     status: StatusCode,
     message: &'static str,
 }
 
-impl IntoResponse for Refusal {
+impl IntoResponse for ErrorResponse {
     fn into_response(self) -> Response {
         (self.status, Json(json!({ "error": self.message }))).into_response()
     }

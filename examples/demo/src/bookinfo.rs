@@ -18,7 +18,7 @@ use super::{
     admin_client::AdminClient,
     apps::App,
     command_lines::{self, DemoDir},
-    examples::{self, Example, Folder},
+    examples::{self, Example, ExamplesDir},
     http::{Call, Client, HttpError, HttpResponse},
     process::CommandLine,
     processes::Processes,
@@ -31,14 +31,14 @@ const READY_DEADLINE: Duration = Duration::from_mins(1);
 /// Interval of readiness checks.
 const READY_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout of one readiness check.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
+const RESPONSE_DEADLINE: Duration = Duration::from_secs(5);
 
 /// The demo mesh.
 #[derive(Debug)]
 pub(crate) struct Bookinfo {
     pub(crate) topology: Topology,
     pub(crate) dir: DemoDir,
-    examples: Folder,
+    examples: ExamplesDir,
     /// `None` until the cluster is bootstrapped.
     admin: Option<AdminClient>,
     client: Client,
@@ -58,7 +58,7 @@ impl Bookinfo {
         TcpListener::bind(page).await.with_context(taken)?;
         let topology = Topology::pick(cluster, page, &mut ports)?;
         let dir = DemoDir::create(root)?;
-        let examples = Folder::write(&dir.examples(), page)?;
+        let examples = ExamplesDir::write(&dir.examples(), page)?;
         let processes = Processes::new(dir.logs());
         Ok(Self { topology, dir, examples, admin: None, client: Client::new(), processes, ports })
     }
@@ -184,8 +184,8 @@ impl Bookinfo {
     }
 
     /// Waits until an app or a proxy ends by itself, and returns its name. Fails if the server ends.
-    pub(crate) async fn next_end(&mut self) -> anyhow::Result<String> {
-        self.processes.next_end().await
+    pub(crate) async fn next_exit(&mut self) -> anyhow::Result<String> {
+        self.processes.next_exit().await
     }
 
     /// Stops every process.
@@ -212,7 +212,7 @@ async fn pods_ready(topology: &Topology, client: &Client) -> anyhow::Result<()> 
 /// Waits until all workloads are registered, and all proxies know them.
 async fn proxies_synced(topology: &Topology, client: &Client) -> anyhow::Result<()> {
     let list = async |path: &str, name: &str| -> Vec<Value> {
-        let text = get(client, topology.etcd, path).await.map(|answer| answer.text()).unwrap_or_default();
+        let text = get(client, topology.etcd, path).await.map(|response| response.text()).unwrap_or_default();
         let document: Value = serde_json::from_str(&text).unwrap_or_default();
         document[name].as_array().cloned().unwrap_or_default()
     };
@@ -238,7 +238,7 @@ async fn page_complete(topology: &Topology, client: &Client) -> anyhow::Result<(
 
 async fn get(client: &Client, to: SocketAddr, path: &str) -> Result<HttpResponse, HttpError> {
     let host = to.to_string();
-    client.get(Call { to, host: &host, path, headers: HeaderMap::new(), deadline: ANSWER_DEADLINE }).await
+    client.get(Call { to, host: &host, path, headers: HeaderMap::new(), deadline: RESPONSE_DEADLINE }).await
 }
 
 fn is_ok(response: &Result<HttpResponse, HttpError>) -> bool {

@@ -26,8 +26,8 @@ impl DemoDir {
     /// Creates the folders.
     pub(crate) fn create(root: &Path) -> anyhow::Result<Self> {
         let dir = Self { root: root.to_owned() };
-        for folder in [dir.logs(), dir.state()] {
-            fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
+        for directory in [dir.logs(), dir.state()] {
+            fs::create_dir_all(&directory).with_context(|| format!("cannot create {}", directory.display()))?;
         }
         Ok(dir)
     }

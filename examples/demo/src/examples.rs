@@ -52,18 +52,18 @@ const GATEWAY_PORT: &str = "number: 8080";
 
 /// The folder with the written examples.
 #[derive(Clone, Debug)]
-pub(crate) struct Folder {
+pub(crate) struct ExamplesDir {
     root: PathBuf,
 }
 
-impl Folder {
+impl ExamplesDir {
     /// Writes all examples below `root`, with the port of `page` in the Gateway.
     pub(crate) fn write(root: &Path, page: SocketAddr) -> anyhow::Result<Self> {
         for example in BASE.iter().chain(&ROUTES).chain([&SHARED_REVIEWS]) {
             let path = root.join(example.name);
-            let folder = path.parent().context("an example has a directory")?;
+            let directory = path.parent().context("an example has a directory")?;
             let text = example.text.replace(GATEWAY_PORT, &format!("number: {}", page.port()));
-            let written = fs::create_dir_all(folder).and_then(|()| fs::write(&path, text));
+            let written = fs::create_dir_all(directory).and_then(|()| fs::write(&path, text));
             written.with_context(|| format!("cannot write {}", path.display()))?;
         }
         Ok(Self { root: root.to_owned() })
@@ -87,8 +87,8 @@ mod tests {
         let others = BASE.iter().chain(&ROUTES).filter(|example| example.name != "gateway.yaml");
         assert!(others.into_iter().all(|example| !example.text.contains(GATEWAY_PORT)));
 
-        let folder = tempfile::tempdir().unwrap();
-        let written = Folder::write(folder.path(), "127.0.0.1:9999".parse().unwrap()).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let written = ExamplesDir::write(directory.path(), "127.0.0.1:9999".parse().unwrap()).unwrap();
         let text = written.read(*gateway).unwrap();
         assert!(text.contains("number: 9999") && !text.contains(GATEWAY_PORT), "{text}");
     }

@@ -89,14 +89,14 @@ pub async fn run(args: Args, open: fn(&str)) -> anyhow::Result<()> {
 
 async fn demo(args: Args) -> anyhow::Result<()> {
     let terminal = Terminal::stdout();
-    let folder = Folder::open(args.dir.clone())?;
+    let directory = WorkDir::open(args.dir.clone())?;
     terminal.heading("meshstore demo: Bookinfo on loopback");
-    terminal.line(&format!("  files in {}", folder.path().display()));
+    terminal.line(&format!("  files in {}", directory.path().display()));
     let result = match args.clusters {
-        1 => one_cluster(folder.path(), terminal, &args).await,
-        _ => two_clusters::run(folder.path(), terminal, &args).await,
+        1 => one_cluster(directory.path(), terminal, &args).await,
+        _ => two_clusters::run(directory.path(), terminal, &args).await,
     };
-    result.inspect_err(|_| folder.keep(terminal))
+    result.inspect_err(|_| directory.keep(terminal))
 }
 
 async fn one_cluster(root: &Path, terminal: Terminal, args: &Args) -> anyhow::Result<()> {
@@ -128,15 +128,15 @@ async fn show(bookinfo: &mut Bookinfo, terminal: Terminal, args: &Args) -> anyho
     let visitors =
         async { if args.no_visitors { std::future::pending().await } else { light_traffic::visit(page).await } };
     tokio::select! {
-        ended = visitors => ended,
-        ended = report_ends(bookinfo, terminal) => ended,
+        exited = visitors => exited,
+        exited = report_exits(bookinfo, terminal) => exited,
     }
 }
 
 /// People may kill processes to see what the dashboard says. Only the server is needed.
-async fn report_ends(bookinfo: &mut Bookinfo, terminal: Terminal) -> anyhow::Result<()> {
+async fn report_exits(bookinfo: &mut Bookinfo, terminal: Terminal) -> anyhow::Result<()> {
     loop {
-        let name = bookinfo.next_end().await?;
+        let name = bookinfo.next_exit().await?;
         terminal.line(&format!("  {name} was stopped: look at the map"));
     }
 }
@@ -213,18 +213,18 @@ fn print_suggestions(bookinfo: &Bookinfo, terminal: Terminal) {
 
 /// The folder of the demo's files.
 #[derive(Debug)]
-enum Folder {
+enum WorkDir {
     /// Removed when dropped.
     Temporary(tempfile::TempDir),
     /// From `--dir`, kept.
     Given(PathBuf),
 }
 
-impl Folder {
+impl WorkDir {
     fn open(given: Option<PathBuf>) -> anyhow::Result<Self> {
         let Some(path) = given else {
-            let folder = tempfile::Builder::new().prefix("meshstore-demo-").tempdir();
-            return Ok(Self::Temporary(folder.context("cannot create a temporary directory")?));
+            let directory = tempfile::Builder::new().prefix("meshstore-demo-").tempdir();
+            return Ok(Self::Temporary(directory.context("cannot create a temporary directory")?));
         };
         fs::create_dir_all(&path).with_context(|| format!("cannot create {}", path.display()))?;
         let mut entries = fs::read_dir(&path).with_context(|| format!("cannot read {}", path.display()))?;
@@ -236,7 +236,7 @@ impl Folder {
 
     fn path(&self) -> &Path {
         match self {
-            Self::Temporary(folder) => folder.path(),
+            Self::Temporary(directory) => directory.path(),
             Self::Given(path) => path,
         }
     }
@@ -244,7 +244,7 @@ impl Folder {
     /// Keeps the files, to look into a failure.
     fn keep(self, terminal: Terminal) {
         let path = match self {
-            Self::Temporary(folder) => folder.keep(),
+            Self::Temporary(directory) => directory.keep(),
             Self::Given(path) => path,
         };
         terminal.line(&format!("  files are kept in {}", path.display()));

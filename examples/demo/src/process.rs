@@ -93,7 +93,7 @@ impl Process {
     }
 
     /// Waits until it ends. Cancel safe.
-    pub(crate) async fn ended(&mut self) -> anyhow::Result<ExitStatus> {
+    pub(crate) async fn exited(&mut self) -> anyhow::Result<ExitStatus> {
         self.child.wait().await.with_context(|| format!("cannot wait for {}", self.name))
     }
 

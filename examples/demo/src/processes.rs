@@ -34,7 +34,7 @@ impl Processes {
     pub(crate) async fn watch<T>(&mut self, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
         tokio::select! {
             done = work => done,
-            (index, status) = self.first_end() => Err(self.report(index, status)),
+            (index, status) = self.first_exit() => Err(self.report(index, status)),
         }
     }
 
@@ -42,19 +42,19 @@ impl Processes {
     ///
     /// # Errors
     /// If the server ended.
-    pub(crate) async fn next_end(&mut self) -> anyhow::Result<String> {
-        match self.first_end().await {
+    pub(crate) async fn next_exit(&mut self) -> anyhow::Result<String> {
+        match self.first_exit().await {
             (0, status) => Err(self.report(0, status)),
             (index, _) => Ok(self.processes.remove(index).name().to_owned()),
         }
     }
 
     /// The place of the first process that ends, and how it ended. Cancel safe.
-    async fn first_end(&mut self) -> (usize, anyhow::Result<ExitStatus>) {
+    async fn first_exit(&mut self) -> (usize, anyhow::Result<ExitStatus>) {
         if self.processes.is_empty() {
             return std::future::pending().await;
         }
-        let ends = self.processes.iter_mut().map(|process| Box::pin(process.ended()));
+        let ends = self.processes.iter_mut().map(|process| Box::pin(process.exited()));
         let (status, index, _) = select_all(ends).await;
         (index, status)
     }

@@ -39,7 +39,7 @@ pub(crate) async fn run(bookinfo: &mut Bookinfo, terminal: Terminal) -> anyhow::
     report.add(routes::delay(bookinfo, &visitors, &jason).await?);
     report.add(mutual_tls::identities(bookinfo).await?);
     report.add(mutual_tls::plain_text_refused(bookinfo).await?);
-    report.add(authorization::stranger_refused(bookinfo).await?);
+    report.add(authorization::unauthorized_denied(bookinfo).await?);
     report.add(edge::token_required(bookinfo).await?);
     report.add(edge::https(bookinfo).await?);
     report.add(rotation::under_traffic(bookinfo, &visitors).await?);

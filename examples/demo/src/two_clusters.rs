@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::{
     Args,
     bookinfo::{Bookinfo, eventually},
-    command_lines, dashboard_url, examples, light_traffic, page_url, report_ends, stop_signal,
+    command_lines, dashboard_url, examples, light_traffic, page_url, report_exits, stop_signal,
     terminal::Terminal,
     topology::{EAST, WEST},
     tour,
@@ -47,9 +47,9 @@ async fn show(east: &mut Bookinfo, west: &mut Bookinfo, terminal: Terminal, args
         open(&dashboard_url(east));
     }
     tokio::select! {
-        ended = light_traffic::visit(east.topology.page), if !args.no_visitors => ended,
-        ended = report_ends(east, terminal) => ended,
-        ended = report_ends(west, terminal) => ended,
+        exited = light_traffic::visit(east.topology.page), if !args.no_visitors => exited,
+        exited = report_exits(east, terminal) => exited,
+        exited = report_exits(west, terminal) => exited,
     }
 }
 

@@ -98,9 +98,9 @@ fn inherit() -> anyhow::Result<NamedFiles> {
 }
 
 /// Kills a process unless it was taken out.
-struct Unproven(Option<Child>);
+struct KillOnDrop(Option<Child>);
 
-impl Drop for Unproven {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         // An error means that it has ended.
         let _ended = self.0.as_mut().map(Child::start_kill);
@@ -117,7 +117,7 @@ async fn start_successor(binary: &Path, handover: &Handover) -> anyhow::Result<u
         .env_remove(exit_with_parent::VARIABLE)
         .stdin(theirs)
         .spawn();
-    let mut successor = Unproven(Some(started.with_context(|| format!("cannot run {}", binary.display()))?));
+    let mut successor = KillOnDrop(Some(started.with_context(|| format!("cannot run {}", binary.display()))?));
     let answer = timeout(READY_DEADLINE, tokio::task::spawn_blocking(move || hand_over(&socket, &files))).await;
     if !answer.context("the new process did not become ready in time")??.is_ok_and(|answer| answer == READY) {
         bail!("the new process has exited: see its log");

@@ -27,7 +27,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use types::prometheus::Page;
 
 use self::web_pages::is_from_web_page;
-use crate::{ads::Resources, handover::Handover, telemetry::SharedFlag, worker::Shared};
+use crate::{ads::Resources, handover::Handover, telemetry::SharedFlag, worker::ProxyShared};
 
 const CONNECTIONS_MAX: usize = 64;
 /// Time for a request's head to arrive, also for the next one on a connection.
@@ -37,7 +37,7 @@ const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
 
 /// The state that the admin server shows.
 pub(crate) struct AdminState {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<ProxyShared>,
     pub(crate) resources: Resources,
     pub(crate) ready: Arc<SharedFlag>,
 }

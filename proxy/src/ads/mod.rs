@@ -23,14 +23,14 @@ use types::names::ROOTS_SECRET;
 use xds::{Invalid, MeshRoots, unpack};
 
 use crate::{
-    identity::Trust,
+    identity::TrustStore,
     listener::Listeners,
     servers::Links,
     settings::Config,
     snapshot::{Refused, ResourceType, SnapshotBuilder},
     state_dir::StateDir,
     telemetry::{Part, SharedFlag},
-    worker::{Shared, Workers},
+    worker::{ProxyShared, Workers},
 };
 
 pub(crate) use disk::keep_on_disk;
@@ -43,8 +43,8 @@ pub(crate) struct Client {
     pub(crate) resources: Resources,
     listeners: Listeners,
     workers: Arc<Workers>,
-    shared: Arc<Shared>,
-    trust: Trust,
+    shared: Arc<ProxyShared>,
+    trust: TrustStore,
     ready: Arc<SharedFlag>,
     open: watch::Sender<BTreeSet<SocketAddr>>,
     /// When to apply the configuration again without a message from the server.
@@ -59,8 +59,8 @@ impl Client {
         builder: SnapshotBuilder,
         listeners: Listeners,
         workers: Arc<Workers>,
-        shared: Arc<Shared>,
-        trust: Trust,
+        shared: Arc<ProxyShared>,
+        trust: TrustStore,
         ready: Arc<SharedFlag>,
     ) -> Self {
         Self {
@@ -197,7 +197,7 @@ impl Client {
 }
 
 /// Takes over the secret [`ROOTS_SECRET`], and saves it.
-pub(crate) fn accept_roots(trust: &Trust, any: &Any) -> Result<(), Invalid> {
+pub(crate) fn accept_roots(trust: &TrustStore, any: &Any) -> Result<(), Invalid> {
     let MeshRoots { roots, revocations } = MeshRoots::compile(unpack(any)?)?;
     trust.replace(&roots, &revocations).map_err(|error| Invalid::bad(ROOTS_SECRET, error))
 }

@@ -71,8 +71,8 @@ pub(super) async fn run(client: &mut Client, link: &Link, stop: &CancellationTok
             }
         };
         match client.apply_while(next, stop).await {
-            Some(Some(response)) => session.answer(client, response?.ok_or(SessionEnd::Closed)?)?,
-            Some(None) => session.ask_for_hosts(client)?,
+            Some(Some(response)) => session.respond_to(client, response?.ok_or(SessionEnd::Closed)?)?,
+            Some(None) => session.subscribe_to_hosts(client)?,
             None => return Ok(()),
         }
     }
@@ -100,7 +100,7 @@ impl Session {
     fn open(&mut self, client: &mut Client) -> Result<(), SessionEnd> {
         // The server has to know the loaded hosts first, or it would remove their clusters. New hosts come last, or their routes
         // would arrive before their clusters: the calls that wait for them ask again.
-        client.builder.forget_unanswered_hosts();
+        client.builder.forget_unresolved_hosts();
         client.shared.awaited_hosts.snapshot_replaced.notify_waiters();
         if let Some(routes) = ResourceType::find(&RouteConfiguration::type_url())
             && client.builder.hosts.tables().next().is_some()
@@ -124,7 +124,7 @@ impl Session {
     }
 
     /// Subscribes to the hosts that calls wait for.
-    fn ask_for_hosts(&mut self, client: &mut Client) -> Result<(), SessionEnd> {
+    fn subscribe_to_hosts(&mut self, client: &mut Client) -> Result<(), SessionEnd> {
         for host in client.shared.awaited_hosts.take() {
             self.awaits_hosts |= client.builder.hosts.add(&host);
         }
@@ -137,7 +137,7 @@ impl Session {
     }
 
     /// Applies a response, and acknowledges or rejects it.
-    fn answer(&mut self, client: &mut Client, response: DeltaDiscoveryResponse) -> Result<(), SessionEnd> {
+    fn respond_to(&mut self, client: &mut Client, response: DeltaDiscoveryResponse) -> Result<(), SessionEnd> {
         let (type_url, nonce) = (response.type_url.clone(), response.nonce.clone());
         self.awaits_hosts &= type_url != RouteConfiguration::type_url();
         client.builder.unanswered.remove(type_url.as_str());

@@ -18,13 +18,13 @@ use super::{BodyError, Upload};
 
 /// The body as one attempt reads it.
 pub(crate) struct Replay {
-    shared: Arc<Mutex<Shared>>,
+    shared: Arc<Mutex<ReplayBuffer>>,
     attempt: u32,
     /// The number of kept parts that this attempt has sent.
     position: usize,
 }
 
-struct Shared {
+struct ReplayBuffer {
     body: Upload,
     attempt: u32,
     kept: Vec<Bytes>,
@@ -36,7 +36,7 @@ struct Shared {
 
 impl Replay {
     pub(crate) fn new(body: Upload, bytes_max: usize) -> Self {
-        let shared = Shared {
+        let shared = ReplayBuffer {
             body,
             attempt: 0,
             kept: Vec::new(),
@@ -64,7 +64,7 @@ impl Replay {
     }
 }
 
-impl Shared {
+impl ReplayBuffer {
     fn keep(&mut self, data: &Bytes) {
         if self.overflowed || data.len() > self.bytes_left {
             self.overflowed = true;

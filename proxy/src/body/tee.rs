@@ -29,7 +29,7 @@ impl MirrorBudget {
     }
 }
 
-enum Part {
+enum MirroredFrame {
     Frame(Frame<Bytes>, OwnedSemaphorePermit),
     End,
 }
@@ -37,13 +37,13 @@ enum Part {
 /// Passes the frames of a body on to one copy. Dropping it before [`Tee::finish`] breaks the copy off.
 pub(crate) struct Tee {
     /// Bounded by the permits of `bytes`.
-    parts: mpsc::UnboundedSender<Part>,
+    parts: mpsc::UnboundedSender<MirroredFrame>,
     bytes: Arc<Semaphore>,
 }
 
 /// The body of a copy.
 pub(crate) struct CopiedBody {
-    parts: mpsc::UnboundedReceiver<Part>,
+    parts: mpsc::UnboundedReceiver<MirroredFrame>,
     /// `None` while the length is unknown.
     bytes_left: Option<u64>,
     ended: bool,
@@ -64,13 +64,13 @@ impl Tee {
         };
         let bytes = u32::try_from(bytes.max(FRAME_BYTES_MIN)).unwrap_or(u32::MAX);
         let room = self.bytes.clone().try_acquire_many_owned(bytes);
-        room.is_ok_and(|room| self.parts.send(Part::Frame(copy, room)).is_ok())
+        room.is_ok_and(|room| self.parts.send(MirroredFrame::Frame(copy, room)).is_ok())
     }
 
     /// Says that the body is complete.
     pub(crate) fn finish(self) {
         // The copy may have failed already.
-        let _ = self.parts.send(Part::End);
+        let _ = self.parts.send(MirroredFrame::End);
     }
 }
 
@@ -80,13 +80,13 @@ impl Body for CopiedBody {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         Poll::Ready(match ready!(self.parts.poll_recv(cx)) {
-            Some(Part::Frame(frame, _room)) => {
+            Some(MirroredFrame::Frame(frame, _room)) => {
                 let bytes = frame.data_ref().map_or(0, |data| data.len() as u64);
                 self.bytes_left = self.bytes_left.map(|left| left.saturating_sub(bytes));
                 Some(Ok(frame))
             }
             None if !self.ended => Some(Err(BodyError::CopyBrokenOff)),
-            Some(Part::End) | None => {
+            Some(MirroredFrame::End) | None => {
                 self.ended = true;
                 None
             }

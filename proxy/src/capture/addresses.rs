@@ -35,7 +35,7 @@ impl Addresses {
 
     /// The address of a host.
     pub(super) fn of(&self, host: &str) -> Ipv4Addr {
-        let (mut place, mut table) = (first_place(host), self.table.lock());
+        let (mut place, mut table) = (first_slot(host), self.table.lock());
         while table.hosts.get(&place).is_some_and(|holder| **holder != *host) {
             place = (place + 1) % RANGE;
         }
@@ -57,14 +57,14 @@ impl Addresses {
         if let Some(host) = self.table.lock().hosts.get(&place) {
             return Some(host.clone());
         }
-        let mut fitting = known.filter(|host| first_place(host) == place);
+        let mut fitting = known.filter(|host| first_slot(host) == place);
         let host = fitting.next()?;
         (fitting.all(|other| other == host) && self.of(host) == address).then(|| host.into())
     }
 }
 
 /// The place in the range that a host gets, unless another host has it.
-fn first_place(host: &str) -> u32 {
+fn first_slot(host: &str) -> u32 {
     let hash = Sha1::digest(host);
     u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]) % RANGE
 }
@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn hosts_with_the_same_hash_are_not_confused() {
         let mut seen = HashMap::new();
-        let collides = |host: String| seen.insert(first_place(&host), host.clone()).map(|other| (other, host));
+        let collides = |host: String| seen.insert(first_slot(&host), host.clone()).map(|other| (other, host));
         let (one, other) = (0..RANGE).map(|number| format!("host-{number}")).find_map(collides).expect("a collision");
         let addresses = Addresses::new(2);
         let address = addresses.of(&one);

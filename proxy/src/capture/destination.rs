@@ -8,7 +8,7 @@ use types::names::{ALLOW_ANY_ROUTE, BLOCK_ALL_ROUTE, ClusterName};
 use xds::{Action, ConnectionInfo, RequestView, Route, Routes};
 
 use crate::{
-    downstream::Destination, resolve::HostFailure, snapshot::Snapshot, tcp, upstream::Cluster, worker::Shared,
+    downstream::Destination, resolve::HostFailure, snapshot::Snapshot, tcp, upstream::Cluster, worker::ProxyShared,
 };
 
 /// Istio's names of the routes for hosts that the mesh does not know.
@@ -23,7 +23,7 @@ fn declared<'a>(snapshot: &'a Snapshot, destination: &Destination) -> Option<&'a
 }
 
 /// Waits for a while if nobody serves a host of the mesh yet. Its programs may have been started together with this one.
-pub(crate) async fn await_endpoint(shared: &Shared, destination: &Destination) {
+pub(crate) async fn await_endpoint(shared: &ProxyShared, destination: &Destination) {
     if shared.load_host(&destination.to_string()).await.is_err() {
         return;
     }
@@ -42,7 +42,7 @@ pub(crate) async fn await_endpoint(shared: &Shared, destination: &Destination) {
 }
 
 /// Whether the mesh knows that the destination takes no HTTP requests.
-pub(crate) fn is_declared_tcp(shared: &Shared, routes: &Routes, destination: &Destination) -> bool {
+pub(crate) fn is_declared_tcp(shared: &ProxyShared, routes: &Routes, destination: &Destination) -> bool {
     let authority = destination.to_string();
     shared.snapshot.load().route_table(routes, &authority).is_some_and(|table| !table.has_requests(&authority))
 }
@@ -50,7 +50,7 @@ pub(crate) fn is_declared_tcp(shared: &Shared, routes: &Routes, destination: &De
 /// The cluster of a connection that carries no HTTP. It has the route that `CONNECT` would have: to the name that it asks for
 /// by TLS, if the mesh knows that name, or else to its destination.
 pub(crate) async fn tcp_cluster(
-    shared: &Shared,
+    shared: &ProxyShared,
     routes: &Routes,
     destination: &Destination,
     server_name: Option<&str>,
@@ -73,7 +73,7 @@ pub(crate) async fn tcp_cluster(
 
 /// The route of `CONNECT` to this host and port.
 async fn connect_route(
-    shared: &Shared,
+    shared: &ProxyShared,
     routes: &Routes,
     authority: &str,
     client: &ConnectionInfo,
@@ -90,7 +90,7 @@ async fn connect_route(
 /// # Errors
 /// The destination's address cannot be found.
 pub(crate) async fn original_cluster(
-    shared: &Shared,
+    shared: &ProxyShared,
     cluster: Arc<Cluster>,
     destination: &Destination,
     own: SocketAddr,

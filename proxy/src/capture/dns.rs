@@ -24,7 +24,7 @@ use tokio::{
 use types::{ClusterDomain, Namespace};
 
 use super::Captured;
-use crate::{resolve::Resolver, worker::Shared};
+use crate::{resolve::Resolver, worker::ProxyShared};
 
 /// How long a program may use an answer. A host keeps its address, so it can be long.
 const LIFETIME_SECONDS: u32 = 60;
@@ -39,7 +39,7 @@ const MESSAGE_BYTES_MAX: usize = 65_535;
 
 /// The DNS server.
 struct DnsServer {
-    shared: Arc<Shared>,
+    shared: Arc<ProxyShared>,
     network: Arc<Captured>,
     /// The program's namespace, whose Services have names without a dot.
     namespace: Namespace,
@@ -51,7 +51,7 @@ struct DnsServer {
 
 /// Answers the questions of a program that has a network of its own, unless a socket fails. `resolver`: that of the host.
 pub(crate) async fn serve_dns(
-    shared: Arc<Shared>,
+    shared: Arc<ProxyShared>,
     network: Arc<Captured>,
     namespace: Namespace,
     domain: ClusterDomain,
@@ -74,20 +74,20 @@ impl DnsServer {
         let tcp = TcpListener::from_std(tcp.try_clone()?)?;
         let (this, slots) = (Arc::new(self), Arc::new(Semaphore::new(FORWARDED_MAX)));
         let mut tasks = tokio::task::JoinSet::new();
-        let mut question = vec![0; MESSAGE_BYTES_MAX];
+        let mut query = vec![0; MESSAGE_BYTES_MAX];
         loop {
             tokio::select! {
-                received = udp.recv_from(&mut question) => {
+                received = udp.recv_from(&mut query) => {
                     let Ok((length, client)) = received else { continue };
-                    let question = &question[..length];
-                    if let Some(answer) = this.answer(question) {
+                    let query = &query[..length];
+                    if let Some(respond_to) = this.respond_to(query) {
                         // If it is lost, the program asks again.
-                        let _lost = udp.send_to(&answer, client).await;
+                        let _lost = udp.send_to(&respond_to, client).await;
                     } else if let Ok(slot) = slots.clone().try_acquire_owned() {
-                        let (this, udp, question) = (this.clone(), udp.clone(), question.to_vec());
+                        let (this, udp, query) = (this.clone(), udp.clone(), query.to_vec());
                         tasks.spawn(async move {
-                            let answer = this.answer_later(&question, false).await;
-                            let _lost = udp.send_to(&answer, client).await;
+                            let respond_to = this.respond_later(&query, false).await;
+                            let _lost = udp.send_to(&respond_to, client).await;
                             drop(slot);
                         });
                     }
@@ -110,30 +110,30 @@ impl DnsServer {
 
     /// Answers the questions of one TCP connection.
     async fn serve(&self, mut stream: TcpStream) -> io::Result<()> {
-        while let Ok(Ok(question)) = timeout(IDLE_TIMEOUT, read(&mut stream)).await {
-            let answer = match self.answer(&question) {
-                Some(answer) => answer,
-                None => self.answer_later(&question, true).await,
+        while let Ok(Ok(query)) = timeout(IDLE_TIMEOUT, read(&mut stream)).await {
+            let respond_to = match self.respond_to(&query) {
+                Some(respond_to) => respond_to,
+                None => self.respond_later(&query, true).await,
             };
-            write(&mut stream, &answer).await?;
+            write(&mut stream, &respond_to).await?;
         }
         Ok(())
     }
 
     /// The answer for which a mesh server, or one of the host's DNS servers, has to be asked.
-    async fn answer_later(&self, question: &[u8], by_tcp: bool) -> Vec<u8> {
-        let name = Message::from_vec(question).ok().and_then(|message| message.queries.first().map(name_of));
+    async fn respond_later(&self, query: &[u8], by_tcp: bool) -> Vec<u8> {
+        let name = Message::from_vec(query).ok().and_then(|message| message.queries.first().map(name_of));
         if self.shared.load_host(&name.unwrap_or_default()).await.is_err() {
-            return failure(question);
+            return failure(query);
         }
-        match self.answer(question) {
-            Some(answer) => answer,
-            None => self.forward(question, by_tcp).await,
+        match self.respond_to(query) {
+            Some(respond_to) => respond_to,
+            None => self.forward(query, by_tcp).await,
         }
     }
 
     /// The answer about a name of the mesh that is loaded; `None` for all other questions.
-    fn answer(&self, question: &[u8]) -> Option<Vec<u8>> {
+    fn respond_to(&self, question: &[u8]) -> Option<Vec<u8>> {
         let message = Message::from_vec(question).ok()?;
         let query = message.queries.first()?.clone();
         let name = name_of(&query);
@@ -144,19 +144,19 @@ impl DnsServer {
         if host.is_none() && !is_below(&name, self.domain.as_str()) {
             return None;
         }
-        let mut answer = message.into_response();
-        (answer.metadata.authoritative, answer.metadata.recursion_available) = (true, true);
-        answer.additionals.clear();
+        let mut respond_to = message.into_response();
+        (respond_to.metadata.authoritative, respond_to.metadata.recursion_available) = (true, true);
+        respond_to.additionals.clear();
         match host {
-            None => answer.metadata.response_code = ResponseCode::NXDomain,
+            None => respond_to.metadata.response_code = ResponseCode::NXDomain,
             Some(host) if query.query_type() == RecordType::A => {
                 let address = RData::A(self.network.addresses.of(&host).into());
-                answer.add_answer(Record::from_rdata(query.name().clone(), LIFETIME_SECONDS, address));
+                respond_to.add_answer(Record::from_rdata(query.name().clone(), LIFETIME_SECONDS, address));
             }
             // It has no other records, such as IPv6 addresses.
             Some(_) => {}
         }
-        answer.to_vec().ok()
+        respond_to.to_vec().ok()
     }
 
     /// The host of the mesh that a name means for this program.
@@ -169,17 +169,17 @@ impl DnsServer {
     }
 
     /// The answer of the first of the host's DNS servers that gives one.
-    async fn forward(&self, question: &[u8], by_tcp: bool) -> Vec<u8> {
+    async fn forward(&self, query: &[u8], by_tcp: bool) -> Vec<u8> {
         for server in &self.servers {
             let asked =
-                async { if by_tcp { ask_tcp(*server, question).await } else { ask_udp(*server, question).await } };
+                async { if by_tcp { query_tcp(*server, query).await } else { query_udp(*server, query).await } };
             match timeout(SERVER_TIMEOUT, asked).await {
-                Ok(Ok(answer)) => return answer,
+                Ok(Ok(respond_to)) => return respond_to,
                 Ok(Err(error)) => tracing::debug!(%server, %error, "cannot query a DNS server"),
                 Err(_) => tracing::debug!(%server, "a DNS server does not respond"),
             }
         }
-        failure(question)
+        failure(query)
     }
 }
 
@@ -201,25 +201,25 @@ fn is_below(name: &str, domain: &str) -> bool {
     name.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
-async fn ask_udp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
+async fn query_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let any = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind(SocketAddr::new(any, 0)).await?;
     socket.connect(server).await?;
-    socket.send(question).await?;
-    let mut answer = vec![0; MESSAGE_BYTES_MAX];
+    socket.send(query).await?;
+    let mut respond_to = vec![0; MESSAGE_BYTES_MAX];
     loop {
-        let length = socket.recv(&mut answer).await?;
+        let length = socket.recv(&mut respond_to).await?;
         // The first two bytes are the question's number.
-        if length >= 2 && question.get(..2) == answer.get(..2) {
-            answer.truncate(length);
-            return Ok(answer);
+        if length >= 2 && query.get(..2) == respond_to.get(..2) {
+            respond_to.truncate(length);
+            return Ok(respond_to);
         }
     }
 }
 
-async fn ask_tcp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
+async fn query_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(server).await?;
-    write(&mut stream, question).await?;
+    write(&mut stream, query).await?;
     read(&mut stream).await
 }
 
@@ -236,11 +236,11 @@ async fn write(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
 }
 
 /// The answer that tells the program that no server has answered. Empty for a malformed question.
-fn failure(question: &[u8]) -> Vec<u8> {
-    let Ok(message) = Message::from_vec(question) else { return Vec::new() };
-    let mut answer = message.into_response();
-    answer.metadata.response_code = ResponseCode::ServFail;
-    answer.to_vec().unwrap_or_default()
+fn failure(query: &[u8]) -> Vec<u8> {
+    let Ok(message) = Message::from_vec(query) else { return Vec::new() };
+    let mut respond_to = message.into_response();
+    respond_to.metadata.response_code = ResponseCode::ServFail;
+    respond_to.to_vec().unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ use self::addresses::Addresses;
 use crate::{
     downstream::Destination,
     settings::{Capture, Config},
-    worker::Shared,
+    worker::ProxyShared,
 };
 
 pub(crate) use self::{
@@ -52,7 +52,7 @@ impl Captured {
     }
 
     /// Where a connection was going. `None` if the program connected to the proxy's port itself.
-    pub(crate) fn destination(&self, shared: &Shared, stream: &TcpStream) -> Option<Destination> {
+    pub(crate) fn destination(&self, shared: &ProxyShared, stream: &TcpStream) -> Option<Destination> {
         let (socket, local) = (SockRef::from(stream), stream.local_addr().ok()?);
         let original = if local.is_ipv4() { socket.original_dst_v4() } else { socket.original_dst_v6() };
         let original: SocketAddr = original.ok()?.as_socket()?;

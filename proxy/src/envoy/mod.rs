@@ -76,7 +76,7 @@ pub(crate) async fn run(config: Config, program: &Path, stop: CancellationToken)
         biased;
         () = stop.cancelled() => Ok(()),
         error = agent.failure() => Err(error),
-        ended = envoy.wait() => Err(ended.map_or_else(cannot("run Envoy"), ProxyError::EnvoyEnded)),
+        ended = envoy.wait() => Err(ended.map_or_else(cannot("run Envoy"), ProxyError::EnvoyExited)),
     };
     if config.is_called() && matches!(outcome, Ok(()) | Err(ProxyError::Task(_))) {
         agent.leave().await;

@@ -21,7 +21,7 @@ use types::names::ROOTS_SECRET;
 
 use crate::{
     ads,
-    identity::Trust,
+    identity::TrustStore,
     servers::{Link, Links},
 };
 
@@ -29,7 +29,7 @@ use crate::{
 const REQUESTS_QUEUE: usize = 4;
 
 /// Keeps the roots up to date for ever.
-pub(super) async fn follow(node: Node, trust: Trust, mut links: Links) {
+pub(super) async fn follow(node: Node, trust: TrustStore, mut links: Links) {
     loop {
         let link = links.next().await;
         let Some(ended) = link.lost.run_until_cancelled(receive(&node, &trust, &link)).await else { continue };
@@ -43,7 +43,7 @@ pub(super) async fn follow(node: Node, trust: Trust, mut links: Links) {
     }
 }
 
-async fn receive(node: &Node, trust: &Trust, link: &Link) -> Result<(), Status> {
+async fn receive(node: &Node, trust: &TrustStore, link: &Link) -> Result<(), Status> {
     let (requests, mut queue) = mpsc::channel(REQUESTS_QUEUE);
     let first = DeltaDiscoveryRequest {
         node: Some(node.clone()),
@@ -68,7 +68,7 @@ async fn receive(node: &Node, trust: &Trust, link: &Link) -> Result<(), Status> 
     Ok(())
 }
 
-fn accept(trust: &Trust, response: DeltaDiscoveryResponse) -> Result<(), String> {
+fn accept(trust: &TrustStore, response: DeltaDiscoveryResponse) -> Result<(), String> {
     let roots = response.resources.into_iter().filter_map(|resource| resource.resource);
     roots.into_iter().try_for_each(|any| ads::accept_roots(trust, &any)).map_err(|error| error.to_string())
 }

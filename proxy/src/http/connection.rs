@@ -8,11 +8,11 @@ use tokio_util::sync::CancellationToken;
 use xds::{Codec, HttpConfig};
 
 use super::{http1_server, http2};
-use crate::{body::BodyError, downstream::Downstream, http1::Wire, telemetry::TagsId, worker::Shared};
+use crate::{body::BodyError, downstream::Downstream, http1::Wire, telemetry::TagsId, worker::ProxyShared};
 
 /// A connection, as its requests share it.
 pub(crate) struct HttpConnection {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<ProxyShared>,
     pub(crate) worker: usize,
     pub(crate) config: Arc<HttpConfig>,
     pub(crate) downstream: Downstream,

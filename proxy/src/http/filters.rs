@@ -9,8 +9,8 @@ use xds::{
 };
 
 use super::{
-    ask::ask,
     connection::HttpConnection,
+    ext_authz::check_authorization,
     grpc_web,
     headers::{client_at_edge, client_behind_proxies},
     reply::Failure,
@@ -40,14 +40,14 @@ pub(super) async fn run(
         loop {
             decision = match decision {
                 Decision::Continue => break,
-                Decision::LocalReply(answer) => return Err(Failure::Filter(Box::new(answer))),
+                Decision::LocalReply(respond_to) => return Err(Failure::Filter(Box::new(respond_to))),
                 Decision::Delay(time, next) => {
                     report.flag(Flags::DELAYED);
                     tokio::time::sleep(time).await;
                     *next
                 }
                 // Even without a route, unlike in Envoy: a later filter may find one, such as a route for a user's claims.
-                Decision::ExtAuthz(question) => decide(connection, &question, &mut request, body).await?,
+                Decision::ExtAuthz(query) => decide(connection, &query, &mut request, body).await?,
                 Decision::RouteAgain => {
                     route = table.and_then(|table| table.route(&RequestView::new(request.head, info))).cloned();
                     break;
@@ -80,11 +80,11 @@ pub(super) fn respond(
 /// Lets a service decide about a request.
 async fn decide(
     connection: &HttpConnection,
-    question: &ExtAuthzCheck,
+    query: &ExtAuthzCheck,
     request: &mut FilterRequest<'_>,
     body: &mut RequestBody,
 ) -> Result<Decision, Failure> {
-    let (shared, authorizer) = (&connection.shared, &question.authorizer);
+    let (shared, authorizer) = (&connection.shared, &query.authorizer);
     let shown = match (authorizer.body, body) {
         (Some(rules), RequestBody::Streaming(upload)) => {
             let read = upload.peek(rules.bytes_max, rules.allow_partial).await;
@@ -97,8 +97,8 @@ async fn decide(
         _ => None,
     };
     let reply = match authorizer.check_request(request, &shared.own_id, shown) {
-        Ok(question) => ask(shared, connection.worker, &authorizer.cluster, question).await,
+        Ok(query) => check_authorization(shared, connection.worker, &authorizer.cluster, query).await,
         Err(failed) => Err(failed),
     };
-    Ok(question.decide(request, reply))
+    Ok(query.decide(request, reply))
 }

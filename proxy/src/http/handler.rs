@@ -37,7 +37,7 @@ use crate::{
 const UPSTREAM_TIME: &str = "x-envoy-upstream-service-time";
 
 /// A normalized request.
-struct Received {
+struct NormalizedRequest {
     head: Parts,
     body: RequestBody,
     /// Counts the body's bytes; `None` without a body.
@@ -63,7 +63,7 @@ pub(crate) async fn handle(connection: Arc<HttpConnection>, request: Request<Cli
         Ok(received) => serve(&connection, received, grpc, &mut report).await,
         Err(failure) => reply(&failure, grpc, &mut report),
     };
-    answer(response, report)
+    respond_to(response, report)
 }
 
 /// Answers a request whose head could not be read. `line` is what could be read of its method and target.
@@ -77,10 +77,10 @@ pub(crate) fn refuse(
     let mut report = Report::begin(connection, &Request::new(()), active);
     report.unreadable(line);
     report.flag(Flags::PROTOCOL);
-    answer(plain(status, format!("bad request: {why}").into()), report)
+    respond_to(plain(status, format!("bad request: {why}").into()), report)
 }
 
-fn answer(response: Response<ResponseBody>, mut report: Report) -> Response<ResponseBody> {
+fn respond_to(response: Response<ResponseBody>, mut report: Report) -> Response<ResponseBody> {
     report.answered(response.status(), response.headers());
     if response.body().is_end_stream() {
         report.complete();
@@ -100,7 +100,7 @@ fn receive(
     connection: &HttpConnection,
     request: Request<ClientBody>,
     report: &mut Report,
-) -> Result<Received, Failure> {
+) -> Result<NormalizedRequest, Failure> {
     let (mut head, body) = request.into_parts();
     let rules = RequestRules { uri_bytes_max: connection.shared.limits.uri_bytes_max, paths: connection.config.paths };
     normalize(&mut head, rules).map_err(Failure::Malformed)?;
@@ -124,13 +124,13 @@ fn receive(
         Some(meter) => RequestBody::Streaming(Upload::new(body, meter.clone(), pause_max, is_grpc(&head.headers))),
         None => RequestBody::Empty,
     };
-    Ok(Received { head, body, meter, upgrade })
+    Ok(NormalizedRequest { head, body, meter, upgrade })
 }
 
 /// Finds the route, runs the filters, and acts on the route unless a filter has answered.
 async fn serve(
     connection: &HttpConnection,
-    mut received: Received,
+    mut received: NormalizedRequest,
     grpc: bool,
     report: &mut Report,
 ) -> Response<ResponseBody> {
@@ -198,13 +198,15 @@ async fn act(
     connection: &HttpConnection,
     route: &Route,
     destination: Option<Destination<'_>>,
-    received: Received,
+    received: NormalizedRequest,
     report: &mut Report,
 ) -> Outcome {
     match (&route.action, destination) {
-        (Action::DirectResponse(direct), _) => {
-            Ok(direct_reply(direct.status, answer_text(route, direct, &received.head), is_grpc(&received.head.headers)))
-        }
+        (Action::DirectResponse(direct), _) => Ok(direct_reply(
+            direct.status,
+            text_response(route, direct, &received.head),
+            is_grpc(&received.head.headers),
+        )),
         (Action::Redirect(to), _) => redirect(to, &RequestView::new(&received.head, &connection.downstream.info)),
         (Action::Forward(_), None) => Err(Failure::NoRoute),
         (Action::Forward(_), Some(destination)) => forward(connection, route, destination, received, report).await,
@@ -212,7 +214,7 @@ async fn act(
 }
 
 /// The body of a direct response. Istio's route for hosts that may not be reached has none: it gets a text.
-fn answer_text(route: &Route, direct: &DirectResponse, head: &Parts) -> bytes::Bytes {
+fn text_response(route: &Route, direct: &DirectResponse, head: &Parts) -> bytes::Bytes {
     if !direct.body.is_empty() || &*route.name != BLOCK_ALL_ROUTE {
         return direct.body.clone();
     }
@@ -225,11 +227,11 @@ async fn forward(
     connection: &HttpConnection,
     route: &Route,
     destination: Destination<'_>,
-    received: Received,
+    received: NormalizedRequest,
     report: &mut Report,
 ) -> Outcome {
     let Destination { forward, target, cluster } = destination;
-    let Received { head, body, meter, upgrade } = received;
+    let NormalizedRequest { head, body, meter, upgrade } = received;
     let mut request = Request::from_parts(head, body);
     let envoy_headers = connection.config.filters.envoy_headers;
     Rewrite { route, forward, target, envoy_headers }.apply(&mut request, report)?;

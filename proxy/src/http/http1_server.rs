@@ -26,8 +26,8 @@ use super::{
 use crate::{
     body::SharedWire,
     http1::{
-        Alarm, Answering, BodyLength, HeadLimits, Malformed, Outgoing, Refused, RequestHead, Wire, first_line,
-        take_request,
+        BodyLength, DeadlineTimer, HeadLimits, Malformed, Outgoing, Refused, RequestHead, ResponseContext, Wire,
+        first_line, take_request,
     },
 };
 
@@ -46,24 +46,24 @@ pub(crate) async fn serve(connection: Arc<HttpConnection>, wire: Wire) -> io::Re
         searched: 0,
         outgoing: Outgoing::default(),
         ended: false,
-        alarm: Alarm::after(connection.idle_timeout()),
+        timer: DeadlineTimer::after(connection.idle_timeout()),
         connection,
     };
     loop {
         let next = match server.read_head(drained.as_mut()).await? {
-            Arrived::Request(head) => server.answer(head).await?,
-            Arrived::Refused(refused) => server.refuse(&refused).await?,
-            Arrived::TimedOut => server.time_out().await?,
-            Arrived::Drain => return Ok(server.shared.0.lock().wire.take()),
-            Arrived::Closed => Next::Close { sending: false },
+            NextRequest::Request(head) => server.respond_to(head).await?,
+            NextRequest::Refused(refused) => server.refuse(&refused).await?,
+            NextRequest::TimedOut => server.time_out().await?,
+            NextRequest::Drain => return Ok(server.shared.0.lock().wire.take()),
+            NextRequest::Closed => AfterResponse::Close { sending: false },
         };
         match next {
-            Next::Request => {}
-            Next::Close { sending } => {
+            AfterResponse::Request => {}
+            AfterResponse::Close { sending } => {
                 let Some(wire) = server.shared.0.lock().wire.take() else { return Ok(None) };
                 return wire.close(sending, linger).await.map(|()| None);
             }
-            Next::Tunnel(tunnel) => {
+            AfterResponse::Tunnel(tunnel) => {
                 let Some(client) = server.shared.0.lock().wire.take() else { return Ok(None) };
                 tunnel.join(&server.connection, client).await;
                 return Ok(None);
@@ -74,7 +74,7 @@ pub(crate) async fn serve(connection: Arc<HttpConnection>, wire: Wire) -> io::Re
 
 /// What arrived next.
 #[expect(clippy::large_enum_variant, reason = "nearly all are requests")]
-enum Arrived {
+enum NextRequest {
     Request(RequestHead),
     Refused(Refused),
     /// The client began a request, but did not go on.
@@ -85,7 +85,7 @@ enum Arrived {
 }
 
 /// What follows a response.
-enum Next {
+enum AfterResponse {
     Request,
     Close {
         /// Whether the client has not sent its whole request.
@@ -103,7 +103,7 @@ struct Server {
     outgoing: Outgoing,
     /// Whether the whole response was added to `outgoing`.
     ended: bool,
-    alarm: Alarm,
+    timer: DeadlineTimer,
 }
 
 impl Drop for Server {
@@ -114,38 +114,38 @@ impl Drop for Server {
 }
 
 impl Server {
-    async fn read_head(&mut self, mut drained: Pin<&mut WaitForCancellationFuture<'_>>) -> io::Result<Arrived> {
+    async fn read_head(&mut self, mut drained: Pin<&mut WaitForCancellationFuture<'_>>) -> io::Result<NextRequest> {
         let (idle, limit) = (self.connection.idle_timeout(), self.connection.shared.limits.head_timeout);
         let (shared, mut begun) = (self.shared.clone(), false);
-        self.alarm.set(idle);
+        self.timer.set(idle);
         poll_fn(|cx| {
             let mut state = shared.0.lock();
             let wire = state.wire()?;
             loop {
                 match take_request(&mut wire.input, &mut self.searched, self.limits) {
-                    Ok(Some(head)) => return Poll::Ready(Ok(Arrived::Request(head))),
+                    Ok(Some(head)) => return Poll::Ready(Ok(NextRequest::Request(head))),
                     Ok(None) => {}
-                    Err(refused) => return Poll::Ready(Ok(Arrived::Refused(refused))),
+                    Err(refused) => return Poll::Ready(Ok(NextRequest::Refused(refused))),
                 }
                 if !begun && !wire.input.is_empty() {
                     begun = true;
-                    self.alarm.set(limit);
+                    self.timer.set(limit);
                 }
                 match wire.poll_fill(cx)? {
                     Poll::Ready(0) if begun => {
                         let head = wire.input.split().freeze();
-                        return Poll::Ready(Ok(Arrived::Refused(Refused { why: Malformed::Syntax, head })));
+                        return Poll::Ready(Ok(NextRequest::Refused(Refused { why: Malformed::Syntax, head })));
                     }
-                    Poll::Ready(0) => return Poll::Ready(Ok(Arrived::Closed)),
+                    Poll::Ready(0) => return Poll::Ready(Ok(NextRequest::Closed)),
                     Poll::Ready(_) => {}
                     Poll::Pending if !begun && drained.as_mut().poll(cx).is_ready() => {
-                        return Poll::Ready(Ok(Arrived::Drain));
+                        return Poll::Ready(Ok(NextRequest::Drain));
                     }
                     Poll::Pending => {
                         return self
-                            .alarm
+                            .timer
                             .poll(cx)
-                            .map(|()| Ok(if begun { Arrived::TimedOut } else { Arrived::Closed }));
+                            .map(|()| Ok(if begun { NextRequest::TimedOut } else { NextRequest::Closed }));
                     }
                 }
             }
@@ -153,9 +153,9 @@ impl Server {
         .await
     }
 
-    async fn answer(&mut self, head: RequestHead) -> io::Result<Next> {
+    async fn respond_to(&mut self, head: RequestHead) -> io::Result<AfterResponse> {
         let RequestHead { parts, length, keep_alive, waits } = head;
-        let to = Answering { method: parts.method.clone(), version: parts.version };
+        let to = ResponseContext { method: parts.method.clone(), version: parts.version };
         let body = self.shared.begin(length, waits);
         let mut handled = pin!(handle(self.connection.clone(), Request::from_parts(parts, body)));
         let shared = &self.shared;
@@ -165,34 +165,34 @@ impl Server {
         });
         match response.await {
             Some(response) => self.respond(response, &to, keep_alive).await,
-            None => Ok(Next::Close { sending: false }),
+            None => Ok(AfterResponse::Close { sending: false }),
         }
     }
 
     /// Answers a request whose head cannot be read.
-    async fn refuse(&mut self, refused: &Refused) -> io::Result<Next> {
+    async fn refuse(&mut self, refused: &Refused) -> io::Result<AfterResponse> {
         self.reject(first_line(&refused.head), refused.why.status(), &refused.why.to_string()).await
     }
 
     /// Answers a request whose head did not arrive in time.
-    async fn time_out(&mut self) -> io::Result<Next> {
+    async fn time_out(&mut self) -> io::Result<AfterResponse> {
         let seen = self.shared.0.lock().wire()?.input.split();
         self.reject(first_line(&seen), StatusCode::REQUEST_TIMEOUT, "the request's headers took too long").await
     }
 
-    async fn reject(&mut self, line: (String, String), status: StatusCode, why: &str) -> io::Result<Next> {
-        let to = Answering { method: Method::GET, version: Version::HTTP_11 };
+    async fn reject(&mut self, line: (String, String), status: StatusCode, why: &str) -> io::Result<AfterResponse> {
+        let to = ResponseContext { method: Method::GET, version: Version::HTTP_11 };
         let response = refuse(&self.connection, line, status, why);
         self.respond(response, &to, false).await?;
-        Ok(Next::Close { sending: true })
+        Ok(AfterResponse::Close { sending: true })
     }
 
     async fn respond(
         &mut self,
         response: Response<ResponseBody>,
-        to: &Answering,
+        to: &ResponseContext,
         keep_alive: bool,
-    ) -> io::Result<Next> {
+    ) -> io::Result<AfterResponse> {
         let (head, mut body) = response.into_parts();
         // The endpoint may go on reading the request while it answers.
         let readable = body.is_streaming() || self.shared.finish_request();
@@ -204,7 +204,7 @@ impl Server {
         if self.ended {
             body.finish();
         }
-        self.alarm.set(self.connection.idle_timeout());
+        self.timer.set(self.connection.idle_timeout());
         let sent = poll_fn(|cx| self.poll_send(cx, &mut body)).await;
         if sent.is_err() && self.outgoing.ends_with_connection() {
             // Otherwise the client could take the part that it has for the whole.
@@ -212,10 +212,10 @@ impl Server {
         }
         sent?;
         if let Some(tunnel) = body.take_tunnel() {
-            return Ok(Next::Tunnel(Box::new(tunnel)));
+            return Ok(AfterResponse::Tunnel(Box::new(tunnel)));
         }
         let read = self.shared.end_request();
-        Ok(if read && keep_alive { Next::Request } else { Next::Close { sending: !read } })
+        Ok(if read && keep_alive { AfterResponse::Request } else { AfterResponse::Close { sending: !read } })
     }
 
     /// Writes the response. While the client is slow, the request goes on.
@@ -242,12 +242,12 @@ impl Server {
             };
             if written.is_pending() {
                 body.poll_progress(cx).map_err(io::Error::other)?;
-                return self.alarm.poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()));
+                return self.timer.poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()));
             }
             if self.ended {
                 return Poll::Ready(Ok(()));
             }
-            self.alarm.set(self.connection.idle_timeout());
+            self.timer.set(self.connection.idle_timeout());
         }
     }
 

@@ -8,9 +8,9 @@
 //! - Every request passes the listener's filters before the proxy acts on its route.
 //! - Every request is reported once, whatever its outcome.
 
-mod ask;
 mod connection;
 mod exchange;
+mod ext_authz;
 mod filters;
 mod grpc_web;
 mod handler;
@@ -25,5 +25,5 @@ mod response_body;
 mod rewrite;
 mod tunnel;
 
-pub(crate) use ask::ask;
 pub(crate) use connection::HttpConnection;
+pub(crate) use ext_authz::check_authorization;

@@ -14,13 +14,13 @@ use super::{grpc_web::ResponseEncoder, report::Report, tunnel::Tunnel};
 use crate::{
     body::BodyError,
     io::ByteStream,
-    upstream::{Lease, UpstreamBody},
+    upstream::{PooledConnection, UpstreamBody},
 };
 
 /// A response's body on its way to the client.
 pub(crate) struct ResponseBody {
     inner: Inner,
-    lease: Option<Lease>,
+    pooled: Option<PooledConnection>,
     deadline: Option<Pin<Box<Sleep>>>,
     report: Option<Report>,
     /// Only for a client of gRPC-Web.
@@ -31,7 +31,7 @@ enum Inner {
     Empty,
     Full(Bytes),
     H2(Incoming),
-    /// The connection of `lease` delivers it.
+    /// The connection of `pooled` delivers it.
     H1,
     /// The endpoint has switched to another protocol.
     Tunnel(Box<dyn ByteStream>),
@@ -41,17 +41,17 @@ impl ResponseBody {
     /// A body from the proxy itself.
     pub(crate) fn full(bytes: Bytes) -> Self {
         let inner = if bytes.is_empty() { Inner::Empty } else { Inner::Full(bytes) };
-        Self { inner, lease: None, deadline: None, report: None, encoder: None }
+        Self { inner, pooled: None, deadline: None, report: None, encoder: None }
     }
 
-    /// An endpoint's body. After its end, the connection of `lease` can serve other requests.
-    pub(crate) fn upstream(body: UpstreamBody, lease: Lease) -> Self {
+    /// An endpoint's body. After its end, the connection of `pooled` can serve other requests.
+    pub(crate) fn upstream(body: UpstreamBody, pooled: PooledConnection) -> Self {
         let inner = match body {
             UpstreamBody::H1 => Inner::H1,
             UpstreamBody::H2(body) => Inner::H2(body),
             UpstreamBody::Tunnel(endpoint) => Inner::Tunnel(endpoint),
         };
-        let mut body = Self { inner, lease: Some(lease), deadline: None, report: None, encoder: None };
+        let mut body = Self { inner, pooled: Some(pooled), deadline: None, report: None, encoder: None };
         body.release_at_end();
         body
     }
@@ -59,7 +59,9 @@ impl ResponseBody {
     /// The connections to join after the head was sent, if the response switches protocols.
     pub(crate) fn take_tunnel(&mut self) -> Option<Tunnel> {
         match std::mem::replace(&mut self.inner, Inner::Empty) {
-            Inner::Tunnel(endpoint) => Some(Tunnel { endpoint, lease: self.lease.take(), report: self.report.take() }),
+            Inner::Tunnel(endpoint) => {
+                Some(Tunnel { endpoint, pooled: self.pooled.take(), report: self.report.take() })
+            }
             other => {
                 self.inner = other;
                 None
@@ -85,8 +87,8 @@ impl ResponseBody {
 
     /// Sends more of the request while the client reads no more of the response.
     pub(crate) fn poll_progress(&mut self, cx: &mut Context<'_>) -> Result<(), BodyError> {
-        match (&self.inner, &mut self.lease) {
-            (Inner::H1, Some(lease)) => lease.h1().map_or(Ok(()), |connection| connection.poll_progress(cx)),
+        match (&self.inner, &mut self.pooled) {
+            (Inner::H1, Some(pooled)) => pooled.h1().map_or(Ok(()), |connection| connection.poll_progress(cx)),
             _ => Ok(()),
         }
     }
@@ -112,14 +114,16 @@ impl ResponseBody {
     fn release_at_end(&mut self) {
         let ended = match &self.inner {
             Inner::H2(body) => body.is_end_stream(),
-            Inner::H1 => self.lease.as_mut().and_then(Lease::h1).is_none_or(|connection| connection.is_end()),
+            Inner::H1 => {
+                self.pooled.as_mut().and_then(PooledConnection::h1).is_none_or(|connection| connection.is_end())
+            }
             Inner::Empty | Inner::Full(_) | Inner::Tunnel(_) => false,
         };
         if ended {
             self.inner = Inner::Empty;
             self.deadline = None;
-            if let Some(mut lease) = self.lease.take() {
-                lease.finish();
+            if let Some(mut pooled) = self.pooled.take() {
+                pooled.finish();
             }
         }
     }
@@ -127,7 +131,7 @@ impl ResponseBody {
     fn poll_upstream(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         match &mut self.inner {
             Inner::H2(body) => Pin::new(body).poll_frame(cx).map_err(BodyError::from),
-            Inner::H1 => match self.lease.as_mut().and_then(Lease::h1) {
+            Inner::H1 => match self.pooled.as_mut().and_then(PooledConnection::h1) {
                 Some(connection) => connection.poll_frame(cx),
                 None => Poll::Ready(None),
             },
@@ -156,7 +160,7 @@ impl Body for ResponseBody {
         if let Some(deadline) = &mut this.deadline
             && deadline.as_mut().poll(cx).is_ready()
         {
-            (this.inner, this.lease, this.deadline) = (Inner::Empty, None, None);
+            (this.inner, this.pooled, this.deadline) = (Inner::Empty, None, None);
             if let Some(report) = &mut this.report {
                 report.timed_out();
             }
@@ -164,7 +168,7 @@ impl Body for ResponseBody {
         }
         let frame = match ready!(this.poll_upstream(cx)) {
             Some(Err(error)) => {
-                (this.inner, this.lease) = (Inner::Empty, None);
+                (this.inner, this.pooled) = (Inner::Empty, None);
                 if let Some(report) = &mut this.report {
                     report.terminated();
                 }
@@ -178,8 +182,8 @@ impl Body for ResponseBody {
         if let Some(frame) = &frame {
             this.note(frame);
         } else {
-            if let Some(mut lease) = this.lease.take() {
-                lease.finish();
+            if let Some(mut pooled) = this.pooled.take() {
+                pooled.finish();
             }
             this.inner = Inner::Empty;
         }
@@ -205,9 +209,11 @@ impl Body for ResponseBody {
             _ if self.encoder.is_some() => SizeHint::default(),
             Inner::Full(bytes) => SizeHint::with_exact(bytes.len() as u64),
             Inner::H2(body) => body.size_hint(),
-            Inner::H1 => {
-                self.lease.as_ref().and_then(Lease::bytes_left).map_or_else(SizeHint::default, SizeHint::with_exact)
-            }
+            Inner::H1 => self
+                .pooled
+                .as_ref()
+                .and_then(PooledConnection::bytes_left)
+                .map_or_else(SizeHint::default, SizeHint::with_exact),
         }
     }
 }

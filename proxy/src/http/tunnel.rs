@@ -17,14 +17,14 @@ use crate::{
     body::ClientBody,
     io::ByteStream,
     tcp,
-    upstream::Lease,
+    upstream::PooledConnection,
     websocket::{mark_upgrade, new_key},
 };
 
 /// A way to an endpoint that carries another protocol than HTTP from now on.
 pub(crate) struct Tunnel {
     pub(super) endpoint: Box<dyn ByteStream>,
-    pub(super) lease: Option<Lease>,
+    pub(super) pooled: Option<PooledConnection>,
     pub(super) report: Option<Report>,
 }
 
@@ -33,7 +33,7 @@ impl Tunnel {
     pub(crate) async fn join(mut self, connection: &HttpConnection, client: impl ByteStream) {
         let limits = &connection.shared.limits;
         let meter = tcp::Meter::default();
-        let timeouts = self.lease.as_ref().map(Lease::timeouts).unwrap_or_default();
+        let timeouts = self.pooled.as_ref().map(PooledConnection::timeouts).unwrap_or_default();
         let drained = async {
             connection.drain.cancelled().await;
             tokio::time::sleep(limits.drain_timeout).await;

@@ -8,18 +8,18 @@
 //! - A connection holds one head and one part of a body for each direction. It reads more only after that was sent on.
 //! - A connection is used again only if both messages of the last exchange were complete.
 
-mod alarm;
+mod deadline;
 mod decoder;
 mod framing;
 mod head;
 mod outgoing;
 mod wire;
 
-pub(crate) use alarm::Alarm;
+pub(crate) use deadline::DeadlineTimer;
 pub(crate) use decoder::{Decoded, Decoder};
 pub(crate) use framing::{BodyLength, Malformed};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use head::read_any;
 pub(crate) use head::{HeadLimits, Refused, RequestHead, ResponseHead, first_line, take_request, take_response};
-pub(crate) use outgoing::{Answering, Outgoing};
+pub(crate) use outgoing::{Outgoing, ResponseContext};
 pub(crate) use wire::Wire;

@@ -57,7 +57,7 @@ impl Outgoing {
     pub(crate) fn response(
         &mut self,
         head: &response::Parts,
-        to: &Answering,
+        to: &ResponseContext,
         length: BodyLength,
         keep_alive: bool,
     ) -> bool {
@@ -205,12 +205,12 @@ impl Outgoing {
 
 /// What a response must know about its request.
 #[derive(Clone, Debug)]
-pub(crate) struct Answering {
+pub(crate) struct ResponseContext {
     pub(crate) method: Method,
     pub(crate) version: Version,
 }
 
-impl Answering {
+impl ResponseContext {
     pub(crate) fn has_body(&self, status: StatusCode) -> bool {
         let empty = matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
         let tunnel = self.method == Method::CONNECT && status.is_success();

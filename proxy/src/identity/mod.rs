@@ -42,7 +42,7 @@ pub use self::host::host_credentials;
 pub(crate) use self::{
     request::{Proof, request},
     schedule::Schedule,
-    trust::{REVOCATIONS_FILE, ROOTS_FILE, Trust},
+    trust::{REVOCATIONS_FILE, ROOTS_FILE, TrustStore},
 };
 
 /// Key and chain, PEM, in one file so that they change together.
@@ -152,7 +152,7 @@ pub(crate) fn account(id: &SpiffeId) -> String {
 /// The proxy's identity and its renewal.
 pub(crate) struct Identity {
     credentials: Credentials,
-    trust: Trust,
+    trust: TrustStore,
     dir: StateDir,
     config: Config,
 }
@@ -173,12 +173,12 @@ impl Identity {
         if credentials.is_revoked() {
             credentials.forget_svid();
         }
-        let trust = Trust::new(credentials.clone(), config.trust_bundle.clone(), dir.clone());
+        let trust = TrustStore::new(credentials.clone(), config.trust_bundle.clone(), dir.clone());
         Ok(Self { credentials, trust, dir, config: config.clone() })
     }
 
     /// The roots, which the mesh replaces.
-    pub(crate) fn trust(&self) -> Trust {
+    pub(crate) fn trust(&self) -> TrustStore {
         self.trust.clone()
     }
 
@@ -236,7 +236,7 @@ impl Identity {
                     continue;
                 }
                 () = schedule.due() => {}
-                root = self.another_authority(replaced_for.as_ref()) => replaced_for = Some(root),
+                root = self.other_ca(replaced_for.as_ref()) => replaced_for = Some(root),
             }
             // An expired certificate proves nothing. A join token that was not used yet still does.
             let expired = self.credentials.svid().is_none_or(|svid| svid.validity().not_after <= SystemTime::now());
@@ -270,10 +270,10 @@ impl Identity {
 
     /// Waits until another authority issues than that of this certificate, and then for a random time, so that not all workloads
     /// ask at once. `known`: the root for which this has happened already.
-    async fn another_authority(&self, known: Option<&CertificateDer<'static>>) -> CertificateDer<'static> {
+    async fn other_ca(&self, known: Option<&CertificateDer<'static>>) -> CertificateDer<'static> {
         let mut replacements = self.credentials.replacements();
         loop {
-            if let Some(root) = self.later_authority().filter(|root| Some(root) != known) {
+            if let Some(root) = self.newer_ca().filter(|root| Some(root) != known) {
                 tokio::time::sleep(REPLACEMENT.mul_f64(rand::random())).await;
                 return root;
             }
@@ -303,7 +303,7 @@ impl Identity {
     }
 
     /// The root of the authority that issues now, if another one has issued this certificate. The mesh sends this root first.
-    fn later_authority(&self) -> Option<CertificateDer<'static>> {
+    fn newer_ca(&self) -> Option<CertificateDer<'static>> {
         let (bundle, svid) = (self.credentials.bundle(), self.credentials.svid()?);
         bundle.roots().first().filter(|root| !svid.is_issued_under(root)).cloned()
     }

@@ -24,7 +24,7 @@ const CONFIGURED_FILE: &str = "trust-bundle.pem";
 
 /// The trusted roots, in memory and on disk. Clones share them.
 #[derive(Clone)]
-pub(crate) struct Trust(Arc<Inner>);
+pub(crate) struct TrustStore(Arc<Inner>);
 
 struct Inner {
     credentials: Credentials,
@@ -57,7 +57,7 @@ pub(super) fn load_revocations(dir: &StateDir) -> Result<Revocations, IdentityEr
     Ok(saved.transpose()?.unwrap_or_default())
 }
 
-impl Trust {
+impl TrustStore {
     pub(super) fn new(credentials: Credentials, configured: Vec<u8>, dir: StateDir) -> Self {
         Self(Arc::new(Inner { credentials, configured, dir, saving: Mutex::new(()) }))
     }
@@ -115,13 +115,13 @@ mod tests {
     }
 
     /// Starts with the operator's bundle, and with what earlier starts have saved.
-    fn start(dir: &Path, configured: &str) -> Result<Trust, IdentityError> {
+    fn start(dir: &Path, configured: &str) -> Result<TrustStore, IdentityError> {
         let dir = StateDir::open(dir, &crate::Handover::default())?;
         let credentials = Credentials::new(load(configured.as_bytes(), &dir)?, None)?;
-        Ok(Trust::new(credentials, configured.into(), dir))
+        Ok(TrustStore::new(credentials, configured.into(), dir))
     }
 
-    fn trusted(trust: &Trust) -> String {
+    fn trusted(trust: &TrustStore) -> String {
         trust.0.credentials.bundle().to_pem()
     }
 

@@ -18,19 +18,19 @@ use xds::{
 
 use super::{
     Generation,
-    captured::{self, Carries},
+    captured::{self, DetectedProtocol},
     detect::detect,
     proxy_protocol,
     serve::Admitted,
 };
-use crate::{capture::Captured, downstream::Downstream, http, io::Io, worker::Shared};
+use crate::{capture::Captured, downstream::Downstream, http, io::Io, worker::ProxyShared};
 
 /// Wait after an accept that failed, for example for want of file descriptors.
 const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
 
 /// The accept loop of one worker and listener.
 pub(crate) struct Accept {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<ProxyShared>,
     pub(crate) worker: usize,
 
     pub(crate) current: Arc<ArcSwap<Generation>>,
@@ -100,7 +100,7 @@ impl Accept {
         };
         let chain = config.chain(&start).ok_or(Rejected::NoChain)?;
         let destination = self.captured.as_ref().and_then(|captured| captured.destination(&self.shared, &stream));
-        let Secured { io, identity, live, server_name } = self.secure(&generation, chain, stream).await?;
+        let SecuredConnection { io, identity, live, server_name } = self.secure(&generation, chain, stream).await?;
         // Of TLS that passes through, the start has shown the name.
         let server_name = server_name.or(start.server_name.as_deref().map(Into::into));
         if identity.is_some() {
@@ -112,7 +112,7 @@ impl Accept {
         let mut attempt = None;
         if let (TerminalFilter::Http(http), Some(destination), Io::Plain(stream)) =
             (&chain.terminal, &downstream.destination, &io)
-            && let Carries::Tcp(connected) =
+            && let DetectedProtocol::Tcp(connected) =
                 captured::detect(&self.shared, &http.routes, destination, &downstream.info, stream).await?
         {
             attempt = Some(connected);
@@ -139,8 +139,9 @@ impl Accept {
                 Admission::Admitted => true,
                 Admission::Refused => false,
                 Admission::ExtAuthz(authorizer) => {
-                    let question = authorizer.check_request(connection, &self.shared.own_id);
-                    authorizer.admits(http::ask(&self.shared, self.worker, &authorizer.cluster, question).await)
+                    let query = authorizer.check_request(connection, &self.shared.own_id);
+                    authorizer
+                        .admits(http::check_authorization(&self.shared, self.worker, &authorizer.cluster, query).await)
                 }
             };
             if !is_admitted {
@@ -160,9 +161,9 @@ impl Accept {
         generation: &Generation,
         chain: &FilterChain,
         stream: TcpStream,
-    ) -> Result<Secured, Rejected> {
+    ) -> Result<SecuredConnection, Rejected> {
         let Some(context) = &chain.tls else {
-            return Ok(Secured { io: Io::Plain(stream), identity: None, live: None, server_name: None });
+            return Ok(SecuredConnection { io: Io::Plain(stream), identity: None, live: None, server_name: None });
         };
         let acceptor = generation.tls.get(context).ok_or(Rejected::NoChain)?;
         let handshake = timeout(self.shared.limits.tls_handshake_timeout, acceptor.accept(stream)).await;
@@ -176,7 +177,12 @@ impl Accept {
         }
         let live = shown.and_then(|shown| self.shared.credentials.live_peer(shown));
         let server_name = stream.get_ref().1.server_name().map(Into::into);
-        Ok(Secured { io: Io::Tls(Box::new(Revocable::new(stream.into(), None))), identity, live, server_name })
+        Ok(SecuredConnection {
+            io: Io::Tls(Box::new(Revocable::new(stream.into(), None))),
+            identity,
+            live,
+            server_name,
+        })
     }
 
     /// `addresses` are those of the peer and of the proxy.
@@ -206,7 +212,7 @@ impl Accept {
 }
 
 /// A connection after its TLS handshake, if there was one.
-struct Secured {
+struct SecuredConnection {
     io: Io,
     identity: Option<SpiffeId>,
     /// Ends the connection when the client's certificate is revoked.

@@ -10,10 +10,10 @@ use tokio::{net::TcpStream, time::timeout};
 use xds::{ConnectionInfo, Routes, TransportProtocol};
 
 use super::detect::{read_start, transport_protocol};
-use crate::{capture, downstream::Destination, tcp::Attempt, worker::Shared};
+use crate::{capture, downstream::Destination, tcp::Attempt, worker::ProxyShared};
 
 /// What a captured connection carries.
-pub(super) enum Carries {
+pub(super) enum DetectedProtocol {
     Http,
     /// Any other protocol, with the connection to its server.
     Tcp(Box<Attempt>),
@@ -24,12 +24,12 @@ pub(super) enum Carries {
 /// # Errors
 /// The client's connection failed.
 pub(super) async fn detect(
-    shared: &Shared,
+    shared: &ProxyShared,
     routes: &Routes,
     destination: &Destination,
     client: &ConnectionInfo,
     stream: &TcpStream,
-) -> io::Result<Carries> {
+) -> io::Result<DetectedProtocol> {
     let limits = &shared.limits;
     let connect = async |server_name: Option<String>| {
         let cluster = capture::tcp_cluster(shared, routes, destination, server_name.as_deref(), client).await;
@@ -37,7 +37,7 @@ pub(super) async fn detect(
     };
     capture::await_endpoint(shared, destination).await;
     if capture::is_declared_tcp(shared, routes, destination) {
-        return Ok(Carries::Tcp(connect(None).await));
+        return Ok(DetectedProtocol::Tcp(connect(None).await));
     }
     let is_of_mesh = matches!(destination, Destination::Host(..));
     let (mut spoken, mut early) = (pin!(transport_protocol(stream)), None);
@@ -60,11 +60,11 @@ pub(super) async fn detect(
     if let Some(Ok(protocol)) = first {
         let start = read_start(stream, protocol, limits.protocol_detection_timeout).await?;
         if protocol == TransportProtocol::Raw && !start.application_protocols.is_empty() {
-            return Ok(Carries::Http);
+            return Ok(DetectedProtocol::Http);
         }
         server_name = start.server_name.filter(|_| !is_of_mesh);
     }
-    Ok(Carries::Tcp(match early.filter(|_| server_name.is_none()) {
+    Ok(DetectedProtocol::Tcp(match early.filter(|_| server_name.is_none()) {
         Some(attempt) => attempt,
         None => connect(server_name).await,
     }))

@@ -12,7 +12,7 @@ use std::{
 use parking_lot::Mutex;
 use xds::{SecretContent, SecretFiles, SecretSource};
 
-use crate::worker::Shared;
+use crate::worker::ProxyShared;
 
 /// How often, at most, files are checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -21,7 +21,7 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// A certificate, or the authorities of clients.
 pub(super) enum CurrentSecret {
-    Named(Arc<str>, Arc<Shared>),
+    Named(Arc<str>, Arc<ProxyShared>),
     Files(SecretFiles, Mutex<Loaded>),
 }
 
@@ -35,7 +35,7 @@ pub(super) struct Loaded {
 }
 
 impl CurrentSecret {
-    pub(super) fn new(source: &SecretSource, shared: &Arc<Shared>) -> Self {
+    pub(super) fn new(source: &SecretSource, shared: &Arc<ProxyShared>) -> Self {
         match source {
             SecretSource::Named(name) => Self::Named(name.clone(), shared.clone()),
             SecretSource::Files(files) => {
@@ -118,8 +118,8 @@ mod tests {
 
     #[test]
     fn a_renewed_certificate_serves_once_its_key_is_there() {
-        let folder = tempfile::tempdir().unwrap();
-        let (chain, key) = (folder.path().join("crt"), folder.path().join("key"));
+        let directory = tempfile::tempdir().unwrap();
+        let (chain, key) = (directory.path().join("crt"), directory.path().join("key"));
         let files = SecretFiles::Certificate { chain: chain.clone(), key: key.clone() };
         let [old, new] =
             ["a.test", "a-longer-name.test"].map(|name| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap());

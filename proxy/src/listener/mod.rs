@@ -40,7 +40,7 @@ use crate::{
     handover::Handover,
     settings::Config,
     telemetry::Part,
-    worker::{Shared, Workers},
+    worker::{ProxyShared, Workers},
 };
 
 /// Connections that the kernel queues for one worker.
@@ -59,7 +59,7 @@ pub(crate) struct Generation {
 }
 
 impl Generation {
-    fn new(config: Arc<ListenerConfig>, shared: &Arc<Shared>) -> Self {
+    fn new(config: Arc<ListenerConfig>, shared: &Arc<ProxyShared>) -> Self {
         let contexts = config.tls_contexts().map(|context| (context.clone(), tls_acceptor(context, shared)));
         Self { tls: contexts.collect(), drain: CancellationToken::new(), config }
     }
@@ -84,7 +84,7 @@ struct FailedListener {
 
 /// All listeners.
 pub(crate) struct Listeners {
-    shared: Arc<Shared>,
+    shared: Arc<ProxyShared>,
 
     /// Only if the workload is captured.
     captured: Option<Arc<Captured>>,
@@ -97,7 +97,7 @@ pub(crate) struct Listeners {
 }
 
 impl Listeners {
-    pub(crate) fn new(shared: Arc<Shared>, captured: Option<Arc<Captured>>, config: &Config) -> Self {
+    pub(crate) fn new(shared: Arc<ProxyShared>, captured: Option<Arc<Captured>>, config: &Config) -> Self {
         Self {
             shared,
 

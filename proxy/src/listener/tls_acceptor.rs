@@ -19,10 +19,10 @@ use tokio_rustls::{
 use xds::{ClientCertificate, ClientValidation, DownstreamTls, EdgeTls, SecretContent};
 
 use super::current_secret::CurrentSecret;
-use crate::worker::Shared;
+use crate::worker::ProxyShared;
 
 /// Accepts TLS as `context` says.
-pub(super) fn tls_acceptor(context: &DownstreamTls, shared: &Arc<Shared>) -> TlsAcceptor {
+pub(super) fn tls_acceptor(context: &DownstreamTls, shared: &Arc<ProxyShared>) -> TlsAcceptor {
     let config = match context {
         DownstreamTls::Mesh { require_client_certificate, alpn, peers } => {
             let auth = if *require_client_certificate { ClientAuth::Required } else { ClientAuth::Optional };
@@ -34,7 +34,7 @@ pub(super) fn tls_acceptor(context: &DownstreamTls, shared: &Arc<Shared>) -> Tls
     TlsAcceptor::from(config)
 }
 
-fn edge_config(context: &EdgeTls, shared: &Arc<Shared>) -> ServerConfig {
+fn edge_config(context: &EdgeTls, shared: &Arc<ProxyShared>) -> ServerConfig {
     let builder = ServerConfig::builder_with_provider(context.parameters.provider())
         .with_protocol_versions(&context.parameters.versions())
         .expect("the parameters leave a curve, and a suite of each version");

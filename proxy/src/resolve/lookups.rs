@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use tokio_util::sync::DropGuard;
 use xds::{Dns, DnsType, EndpointConfig};
 
-use super::{Shared, lookup_interval::LookupInterval, resolver::Answer};
+use super::{LookupContext, lookup_interval::LookupInterval, resolver::DnsResponse};
 use crate::telemetry::DnsFailure;
 
 /// The lookups of one cluster. Dropping the value ends them.
@@ -23,10 +23,10 @@ pub(super) struct Lookups {
 
 impl Lookups {
     /// Starts the lookups. Until they have ended, the addresses that `old` has found for the same names are used.
-    pub(super) fn start(cluster: &Arc<str>, dns: &Arc<Dns>, old: Option<&Self>, shared: &Arc<Shared>) -> Self {
+    pub(super) fn start(cluster: &Arc<str>, dns: &Arc<Dns>, old: Option<&Self>, shared: &Arc<LookupContext>) -> Self {
         let alike = |old: &&Self| (old.dns.family, old.dns.kind) == (dns.family, dns.kind);
         let old = old.filter(alike).map(|old| old.results.known.lock());
-        let mut known = Known::default();
+        let mut known = ResolvedName::default();
 
         let hosts: BTreeSet<_> = dns.endpoints.iter().map(|endpoint| endpoint.address.host.clone()).collect();
         let names: Vec<_> = hosts.iter().filter(|host| host.parse::<IpAddr>().is_err()).cloned().collect();
@@ -66,11 +66,11 @@ impl Lookups {
 struct Results {
     cluster: Arc<str>,
     dns: Arc<Dns>,
-    known: Mutex<Known>,
+    known: Mutex<ResolvedName>,
 }
 
 #[derive(Default)]
-struct Known {
+struct ResolvedName {
     /// By host name; `None` before the end of the first lookup.
     addresses: BTreeMap<Arc<str>, Option<Vec<IpAddr>>>,
     /// `None` until the first lookup of each name has ended.
@@ -79,7 +79,7 @@ struct Known {
     ignored: usize,
 }
 
-impl Known {
+impl ResolvedName {
     /// Builds the endpoints from the addresses. Returns true if they have changed.
     fn update(&mut self, dns: &Dns, max: usize) -> bool {
         let Some(mut endpoints) = self.all(dns) else { return false };
@@ -109,7 +109,7 @@ impl Known {
 
 impl Results {
     /// Records the result of a lookup. `None` is a failure, which removes no address.
-    fn record(&self, host: &Arc<str>, addresses: Option<Vec<IpAddr>>, shared: &Shared) {
+    fn record(&self, host: &Arc<str>, addresses: Option<Vec<IpAddr>>, shared: &LookupContext) {
         let mut known = self.known.lock();
         let before = known.addresses.get(host).cloned().flatten();
         let addresses = addresses.or(before).unwrap_or_default();
@@ -126,18 +126,18 @@ impl Results {
 }
 
 /// Looks up one name again and again.
-async fn look_up(host: Arc<str>, results: Arc<Results>, shared: Arc<Shared>) {
+async fn look_up(host: Arc<str>, results: Arc<Results>, shared: Arc<LookupContext>) {
     let dns = results.dns.clone();
     let (mut interval, mut failure) =
         (LookupInterval::new(dns.refresh), shared.telemetry.dns_failure(&results.cluster, &host));
     loop {
         let wait = match shared.resolver.lookup(&host, dns.family).await {
-            Ok(Answer::Addresses(addresses, ttl)) => {
+            Ok(DnsResponse::Addresses(addresses, ttl)) => {
                 results.record(&host, Some(usable(dns.kind, addresses)), &shared);
                 failure.recovered();
                 interval.answered(ttl)
             }
-            Ok(Answer::Nothing) => {
+            Ok(DnsResponse::Nothing) => {
                 // A `LOGICAL_DNS` endpoint keeps its address and connections.
                 let addresses = (dns.kind == DnsType::Strict).then(Vec::new);
                 results.record(&host, addresses, &shared);
@@ -198,7 +198,7 @@ mod tests {
         texts.iter().map(|text| text.parse().expect("an address")).collect()
     }
 
-    fn shown(known: &Known) -> Option<Vec<String>> {
+    fn shown(known: &ResolvedName) -> Option<Vec<String>> {
         let endpoints = known.endpoints.as_ref()?;
         Some(endpoints.iter().map(|one| format!("{} {}", one.address, one.weight)).collect())
     }
@@ -206,7 +206,7 @@ mod tests {
     #[test]
     fn each_address_of_each_name_is_an_endpoint_after_the_first_lookups() {
         let dns = dns(vec![endpoint("a", 80, 1), endpoint("b", 81, 3), endpoint("a", 82, 2)]);
-        let mut known = Known::default();
+        let mut known = ResolvedName::default();
         known.addresses.insert("a".into(), Some(ips(&["10.0.0.1", "10.0.0.2"])));
         known.addresses.insert("b".into(), None);
         assert!(!known.update(&dns, 10));
@@ -223,7 +223,7 @@ mod tests {
     #[test]
     fn endpoints_are_bounded_and_counted_once() {
         let dns = dns(vec![endpoint("a", 80, 1), endpoint("b", 80, 1)]);
-        let mut known = Known::default();
+        let mut known = ResolvedName::default();
         known.addresses.insert("a".into(), Some(ips(&["10.0.0.1", "10.0.0.2"])));
         known.addresses.insert("b".into(), Some(ips(&["10.0.0.2", "10.0.0.3"])));
         known.update(&dns, 10);

@@ -28,12 +28,12 @@ pub(crate) use self::{
 
 /// The DNS clusters and their lookups.
 pub(crate) struct Names {
-    shared: Arc<Shared>,
+    shared: Arc<LookupContext>,
     clusters: BTreeMap<Arc<str>, Lookups>,
 }
 
 /// The state that all lookups share.
-struct Shared {
+struct LookupContext {
     resolver: Resolver,
     telemetry: Arc<Telemetry>,
     /// Most endpoints of one cluster; more are ignored.
@@ -44,7 +44,10 @@ struct Shared {
 impl Names {
     pub(crate) fn new(resolver: Resolver, telemetry: Arc<Telemetry>, endpoints_max: usize) -> Self {
         let changed = Arc::new(Notify::new());
-        Self { shared: Arc::new(Shared { resolver, telemetry, endpoints_max, changed }), clusters: BTreeMap::new() }
+        Self {
+            shared: Arc::new(LookupContext { resolver, telemetry, endpoints_max, changed }),
+            clusters: BTreeMap::new(),
+        }
     }
 
     /// Notified when endpoints have changed.

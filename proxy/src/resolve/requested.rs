@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use xds::{ClusterConfig, EndpointConfig, Family, Locality, Service, Transport, Workload};
 
-use super::{Resolver, resolver::Answer};
+use super::{Resolver, resolver::DnsResponse};
 use crate::upstream::{Cluster, ClusterBuilder};
 
 /// The port of a host without one.
@@ -50,13 +50,13 @@ pub(crate) struct RequestedHosts {
     resolver: Resolver,
     builder: ClusterBuilder,
     /// By cluster and authority.
-    known: Cache<(Arc<str>, String), Known>,
+    known: Cache<(Arc<str>, String), CachedHost>,
     /// The hosts that telemetry names.
     named: Mutex<HashSet<String>>,
 }
 
 #[derive(Clone)]
-struct Known {
+struct CachedHost {
     cluster: Arc<Cluster>,
     /// That of the xDS cluster.
     config: Arc<ClusterConfig>,
@@ -86,7 +86,7 @@ impl RequestedHosts {
             }
             // Other requests use the old addresses while this one looks them up.
             old = Some(known.cluster.clone());
-            self.known.insert(key.clone(), Known { until: now + LIFETIME.0, ..known });
+            self.known.insert(key.clone(), CachedHost { until: now + LIFETIME.0, ..known });
         }
         let usual_port = if let Transport::Web(_) = config.transport { HTTPS_PORT } else { HTTP_PORT };
         let (host, port) = host_and_port(authority, usual_port);
@@ -106,7 +106,7 @@ impl RequestedHosts {
         };
         let cluster = self.builder.cluster(&Arc::new(named), &Arc::new(endpoints), old.as_ref());
         let until = now + lifetime.clamp(LIFETIME.0, LIFETIME.1);
-        self.known.insert(key, Known { cluster: cluster.clone(), config: config.clone(), until });
+        self.known.insert(key, CachedHost { cluster: cluster.clone(), config: config.clone(), until });
         Ok(cluster)
     }
 
@@ -123,8 +123,8 @@ impl RequestedHosts {
             return Ok((vec![ip], LIFETIME.1));
         }
         match self.resolver.lookup(host, family).await {
-            Ok(Answer::Addresses(addresses, lifetime)) => Ok((addresses, lifetime)),
-            Ok(Answer::Nothing) => Err(HostFailure::Unknown(host.to_owned())),
+            Ok(DnsResponse::Addresses(addresses, lifetime)) => Ok((addresses, lifetime)),
+            Ok(DnsResponse::Nothing) => Err(HostFailure::Unknown(host.to_owned())),
             Err(error) => Err(HostFailure::Lookup(host.to_owned(), error.to_string())),
         }
     }

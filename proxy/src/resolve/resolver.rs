@@ -44,7 +44,7 @@ struct Inner {
 
 /// A DNS response.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(super) enum DnsResponse {
     /// The addresses in the order of the response, and their time to live.
     Addresses(Vec<IpAddr>, Duration),
     /// The name has no address.
@@ -62,7 +62,7 @@ pub(super) enum LookupFailure {
     Timeout,
 }
 
-type Lookup = Result<Answer, LookupFailure>;
+type Lookup = Result<DnsResponse, LookupFailure>;
 
 impl Resolver {
     /// Uses `server`, or the servers of the system's resolv.conf, which is read once.
@@ -100,15 +100,15 @@ impl Resolver {
     async fn search(&self, host: &str, family: Family) -> Lookup {
         for name in candidates(host, &self.0.search, self.0.ndots)? {
             match self.family(&name, family).await? {
-                Answer::Nothing => {}
-                found @ Answer::Addresses(..) => return Ok(found),
+                DnsResponse::Nothing => {}
+                found @ DnsResponse::Addresses(..) => return Ok(found),
             }
         }
-        Ok(Answer::Nothing)
+        Ok(DnsResponse::Nothing)
     }
 
     async fn family(&self, name: &Name, family: Family) -> Lookup {
-        let (v4, v6) = (|| self.ask(name, RecordType::A), || self.ask(name, RecordType::AAAA));
+        let (v4, v6) = (|| self.query(name, RecordType::A), || self.query(name, RecordType::AAAA));
         match family {
             Family::V4 => v4().await,
             Family::V6 => v6().await,
@@ -117,26 +117,26 @@ impl Resolver {
                 both(v4, v6)
             }
             Family::V4Preferred => match v4().await {
-                Ok(found @ Answer::Addresses(..)) => Ok(found),
+                Ok(found @ DnsResponse::Addresses(..)) => Ok(found),
                 other => both(other, v6().await),
             },
             Family::V6Preferred => match v6().await {
-                Ok(found @ Answer::Addresses(..)) => Ok(found),
+                Ok(found @ DnsResponse::Addresses(..)) => Ok(found),
                 other => both(other, v4().await),
             },
         }
     }
 
-    async fn ask(&self, name: &Name, kind: RecordType) -> Lookup {
+    async fn query(&self, name: &Name, kind: RecordType) -> Lookup {
         let lookup = match self.0.dns.lookup(name.clone(), kind).await {
             Ok(lookup) => lookup,
-            Err(NetError::Dns(DnsError::NoRecordsFound(_))) => return Ok(Answer::Nothing),
+            Err(NetError::Dns(DnsError::NoRecordsFound(_))) => return Ok(DnsResponse::Nothing),
             Err(error) => return Err(error.into()),
         };
         let addresses: Vec<_> = lookup.answers().iter().filter_map(|record| record.data.ip_addr()).collect();
         let ttl = lookup.answers().iter().map(|record| record.ttl).min().unwrap_or(0);
         let ttl = Duration::from_secs(ttl.into());
-        Ok(if addresses.is_empty() { Answer::Nothing } else { Answer::Addresses(addresses, ttl) })
+        Ok(if addresses.is_empty() { DnsResponse::Nothing } else { DnsResponse::Addresses(addresses, ttl) })
     }
 }
 
@@ -156,13 +156,13 @@ fn only(server: SocketAddr) -> ResolverConfig {
 /// result is the failure, because the failed lookup may have had the only address.
 fn both(first: Lookup, second: Lookup) -> Lookup {
     match (first, second) {
-        (Ok(Answer::Addresses(mut first, one)), Ok(Answer::Addresses(second, other))) => {
+        (Ok(DnsResponse::Addresses(mut first, one)), Ok(DnsResponse::Addresses(second, other))) => {
             first.extend(second);
-            Ok(Answer::Addresses(first, one.min(other)))
+            Ok(DnsResponse::Addresses(first, one.min(other)))
         }
-        (Ok(found @ Answer::Addresses(..)), _) | (_, Ok(found @ Answer::Addresses(..))) => Ok(found),
+        (Ok(found @ DnsResponse::Addresses(..)), _) | (_, Ok(found @ DnsResponse::Addresses(..))) => Ok(found),
         (Err(error), _) | (_, Err(error)) => Err(error),
-        (Ok(Answer::Nothing), Ok(Answer::Nothing)) => Ok(Answer::Nothing),
+        (Ok(DnsResponse::Nothing), Ok(DnsResponse::Nothing)) => Ok(DnsResponse::Nothing),
     }
 }
 
@@ -212,15 +212,15 @@ mod tests {
     fn a_name_without_address_needs_two_responses() {
         let ip = |text: &str| text.parse::<IpAddr>().expect("an address");
         let second = Duration::from_secs(1);
-        let v4 = || Ok(Answer::Addresses(vec![ip("10.0.0.1")], 2 * second));
-        let v6 = || Ok(Answer::Addresses(vec![ip("::1")], second));
-        let nothing = || Ok(Answer::Nothing);
+        let v4 = || Ok(DnsResponse::Addresses(vec![ip("10.0.0.1")], 2 * second));
+        let v6 = || Ok(DnsResponse::Addresses(vec![ip("::1")], second));
+        let nothing = || Ok(DnsResponse::Nothing);
         let failed = || Err(LookupFailure::Timeout);
         let answer = |asked: Lookup| asked.ok();
-        assert_eq!(answer(both(v4(), v6())), Some(Answer::Addresses(vec![ip("10.0.0.1"), ip("::1")], second)));
+        assert_eq!(answer(both(v4(), v6())), Some(DnsResponse::Addresses(vec![ip("10.0.0.1"), ip("::1")], second)));
         assert_eq!(answer(both(v4(), failed())), answer(v4()));
         assert_eq!(answer(both(nothing(), v6())), answer(v6()));
-        assert_eq!(answer(both(nothing(), nothing())), Some(Answer::Nothing));
+        assert_eq!(answer(both(nothing(), nothing())), Some(DnsResponse::Nothing));
         assert_eq!(answer(both(nothing(), failed())), None);
         assert_eq!(answer(both(failed(), nothing())), None);
     }

@@ -53,14 +53,14 @@ pub(crate) struct Servers(Arc<Inner>);
 
 struct Inner {
     configured: Vec<ServerAddress>,
-    known: Mutex<Known>,
+    known: Mutex<KnownServers>,
     credentials: Credentials,
     connector: Connector,
     dir: StateDir,
 }
 
 #[derive(Default)]
-struct Known {
+struct KnownServers {
     /// What a member said.
     learned: Vec<ServerAddress>,
     /// The server whose connection failed last.
@@ -85,7 +85,7 @@ impl Servers {
         let expect = Expect::OneOf(vec![SpiffeId::server(credentials.trust_domain())]);
         Ok(Self(Arc::new(Inner {
             configured: configured.to_vec(),
-            known: Mutex::new(Known { learned, failed: None }),
+            known: Mutex::new(KnownServers { learned, failed: None }),
             credentials: credentials.clone(),
             connector: Connector::mesh(credentials, expect),
             dir,
@@ -141,12 +141,13 @@ impl Servers {
     pub(crate) async fn await_proxies(&self, revision: i64) {
         let ask = |server| async move {
             let connection = self.try_server(server).await?;
-            let answer = WorkloadsClient::new(connection.channel).await_proxies(AwaitProxiesRequest { revision }).await;
-            answer.map(drop).map_err(|status| net::call_error(&status))
+            let response =
+                WorkloadsClient::new(connection.channel).await_proxies(AwaitProxiesRequest { revision }).await;
+            response.map(drop).map_err(|status| net::call_error(&status))
         };
-        let mut answers: FuturesUnordered<_> = self.in_order().into_iter().map(ask).collect();
-        while let Some(answer) = answers.next().await {
-            if let Err(error) = answer {
+        let mut responses: FuturesUnordered<_> = self.in_order().into_iter().map(ask).collect();
+        while let Some(response) = responses.next().await {
+            if let Err(error) = response {
                 tracing::debug!(error, "a member did not confirm that its proxies acknowledged the change");
             }
         }

@@ -87,7 +87,7 @@ pub(crate) struct SnapshotBuilder {
 }
 
 /// A snapshot and the listeners that belong to it.
-pub(crate) struct Built {
+pub(crate) struct BuiltSnapshot {
     pub(crate) snapshot: Arc<Snapshot>,
     pub(crate) listeners: Vec<Arc<ListenerConfig>>,
     /// When a resource that waits for another stops waiting. Build again then.
@@ -188,7 +188,7 @@ impl SnapshotBuilder {
     }
 
     /// Ends the subscriptions to hosts whose routes have not arrived.
-    pub(crate) fn forget_unanswered_hosts(&mut self) {
+    pub(crate) fn forget_unresolved_hosts(&mut self) {
         self.hosts.retain(|table| self.routes.contains_key(table));
     }
 
@@ -205,7 +205,7 @@ impl SnapshotBuilder {
     }
 
     /// Builds the snapshot that serves from now on.
-    pub(crate) fn build(&mut self, now: Instant) -> Built {
+    pub(crate) fn build(&mut self, now: Instant) -> BuiltSnapshot {
         let mut build_again: Option<Instant> = None;
         let mut may_wait = |since: Instant| {
             let until = since + self.warming;
@@ -254,7 +254,7 @@ impl SnapshotBuilder {
         self.current = Arc::new(Snapshot { clusters, routes, loaded, secrets: self.secrets.clone() });
         self.current_listeners = listeners;
         let listeners = self.current_listeners.values().cloned().collect();
-        Built { snapshot: self.current.clone(), listeners, build_again }
+        BuiltSnapshot { snapshot: self.current.clone(), listeners, build_again }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Loads the hosts of a large mesh when the workload calls them.
 //!
 //! Owns: the hosts that requests wait for, the subscribed ones, and when each was used.
-//! In:   `Shared::load_host` from requests, captured connections and DNS questions.
+//! In:   `ProxyShared::load_host` from requests, captured connections and DNS questions.
 //! Out:  subscriptions to route tables `http_proxy/HOST`. The server adds the clusters that they name.
 //!
 //! - The server decides: if its table `http_proxy` lists no domains of the mesh, it is complete.
@@ -39,7 +39,7 @@ pub(crate) fn host_of_authority(authority: &str) -> &str {
 }
 
 impl Snapshot {
-    /// The table that routes requests for `authority`. `None` if it is missing: see `Shared::load_host`.
+    /// The table that routes requests for `authority`. `None` if it is missing: see `ProxyShared::load_host`.
     pub(crate) fn route_table<'a>(&'a self, routes: &'a Routes, authority: &str) -> Option<&'a Arc<RouteTable>> {
         let table = match routes {
             Routes::Named(name) => self.routes.get(name)?,

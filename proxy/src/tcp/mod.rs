@@ -18,8 +18,8 @@ use crate::{
     io::{ByteStream, Io},
     resolve::HostFailure,
     telemetry::PeerLabelsId,
-    upstream::{Busy, Cluster, ConnectFailure, Permit, Resource},
-    worker::Shared,
+    upstream::{Cluster, ConnectFailure, InFlightGuard, Permit, Resource},
+    worker::ProxyShared,
 };
 
 pub(crate) use self::meter::Meter;
@@ -54,7 +54,7 @@ impl Failure {
 }
 
 /// The cluster of this name.
-pub(crate) fn cluster(shared: &Shared, name: &Arc<str>) -> Result<Arc<Cluster>, Failure> {
+pub(crate) fn cluster(shared: &ProxyShared, name: &Arc<str>) -> Result<Arc<Cluster>, Failure> {
     shared.snapshot.load().clusters.get(name).cloned().ok_or_else(|| Failure::NoCluster(name.clone()))
 }
 
@@ -70,7 +70,7 @@ struct Upstream {
     wire: Wire,
     labels: PeerLabelsId,
     timeouts: TcpTimeouts,
-    _counted: (Permit, Busy),
+    _counted: (Permit, InFlightGuard),
 }
 
 impl Attempt {
@@ -107,7 +107,7 @@ impl Attempt {
 
 /// Joins a client and the endpoint of an attempt, until both sides have closed.
 pub(crate) async fn serve(
-    shared: &Shared,
+    shared: &ProxyShared,
     worker: usize,
     config: &TcpConfig,
     downstream: &Downstream,
@@ -136,7 +136,7 @@ pub(crate) async fn serve(
 
 /// Copies bytes both ways until both sides have closed, or one of the timeouts is over.
 pub(crate) async fn join(
-    shared: &Shared,
+    shared: &ProxyShared,
     client: impl ByteStream,
     endpoint: impl ByteStream,
     timeouts: TcpTimeouts,

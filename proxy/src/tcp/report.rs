@@ -11,12 +11,12 @@ use super::meter::Meter;
 use crate::{
     downstream::Downstream,
     telemetry::{PeerLabelsId, TagsId, TcpKey},
-    worker::Shared,
+    worker::ProxyShared,
 };
 
 /// Collects the data of a connection and records it when dropped, so that a connection that is cut is recorded too.
 pub(super) struct Report<'a> {
-    shared: &'a Shared,
+    shared: &'a ProxyShared,
     worker: usize,
     config: &'a TcpConfig,
     downstream: &'a Downstream,
@@ -30,7 +30,7 @@ pub(super) struct Report<'a> {
 
 impl<'a> Report<'a> {
     pub(super) fn begin(
-        shared: &'a Shared,
+        shared: &'a ProxyShared,
         worker: usize,
         config: &'a TcpConfig,
         downstream: &'a Downstream,

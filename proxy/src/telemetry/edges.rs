@@ -4,19 +4,19 @@
 
 use std::collections::HashMap;
 
-use proto::mesh::{Party, ReportedEdge, Responses, Traffic};
+use proto::mesh::{ReportedEdge, Responses, Traffic, TrafficPeer};
 use xds::{Direction, Flags, PeerLabels};
 
 use super::{PeerLabelsId, Telemetry, metrics::RequestProtocol};
 
 /// The two ends of an edge, by the numbers of their labels.
-type Ends = (Direction, PeerLabelsId, PeerLabelsId);
+type EdgeEnds = (Direction, PeerLabelsId, PeerLabelsId);
 /// The properties by which the responses of an edge are told apart.
 type ResponseKey = (RequestProtocol, u16, Option<u32>, Flags);
 
 /// The counts of each edge when it was last reported.
 #[derive(Default)]
-pub(super) struct LastReported(HashMap<Ends, Totals>);
+pub(super) struct LastReported(HashMap<EdgeEnds, Totals>);
 
 /// The counts of one edge since the proxy has started.
 #[derive(Clone, Default, PartialEq)]
@@ -41,13 +41,17 @@ impl Telemetry {
     }
 
     /// The names of the proxy's own workload.
-    pub(crate) fn own_party(&self) -> Party {
+    pub(crate) fn own_peer(&self) -> TrafficPeer {
         let own = &self.own;
-        party(&PeerLabels { workload: own.workload.clone(), principal: own.principal.clone(), ..PeerLabels::default() })
+        traffic_peer(&PeerLabels {
+            workload: own.workload.clone(),
+            principal: own.principal.clone(),
+            ..PeerLabels::default()
+        })
     }
 
-    fn edge_totals(&self) -> HashMap<Ends, Totals> {
-        let mut totals = HashMap::<Ends, Totals>::new();
+    fn edge_totals(&self) -> HashMap<EdgeEnds, Totals> {
+        let mut totals = HashMap::<EdgeEnds, Totals>::new();
         for shard in &self.shards {
             let shard = shard.lock();
             for (key, counts) in shard.requests() {
@@ -74,7 +78,7 @@ impl Telemetry {
         totals
     }
 
-    fn edge(&self, (direction, source, destination): Ends, totals: Totals) -> ReportedEdge {
+    fn edge(&self, (direction, source, destination): EdgeEnds, totals: Totals) -> ReportedEdge {
         let (source, destination) = (self.peer(source), self.peer(destination));
         let inbound = direction == Direction::Inbound;
         let peer = if inbound { source } else { destination.clone() };
@@ -82,7 +86,7 @@ impl Telemetry {
             inbound,
             service: destination.service.host.clone(),
             mutual_tls: peer.mutual_tls,
-            peer: Some(party(&peer)),
+            peer: Some(traffic_peer(&peer)),
             traffic: Some(totals.traffic),
             responses: totals.responses.into_iter().map(responses).collect(),
         }
@@ -131,11 +135,11 @@ fn difference(now: &[u64], before: &[u64]) -> Vec<u64> {
 }
 
 /// The names of a workload. The account is that of its certificate.
-pub(super) fn party(labels: &PeerLabels) -> Party {
+pub(super) fn traffic_peer(labels: &PeerLabels) -> TrafficPeer {
     let workload = &labels.workload;
     let account = types::SpiffeId::parse(&labels.principal).ok();
     let account = account.as_ref().and_then(|id| id.account());
-    Party {
+    TrafficPeer {
         namespace: account.map_or_else(|| workload.namespace.clone(), |(namespace, _)| namespace.to_string()),
         service_account: account.map(|(_, account)| account.to_string()).unwrap_or_default(),
         app: if workload.app.is_empty() { workload.name.clone() } else { workload.app.clone() },

@@ -6,11 +6,11 @@ use std::{
 };
 
 use futures_util::{Stream, stream};
-use proto::mesh::{LoggedRequest, LoggedRequests, Party, TapOrder, observe_client::ObserveClient};
+use proto::mesh::{LoggedRequest, LoggedRequests, TapConfig, TrafficPeer, observe_client::ObserveClient};
 use tonic::{Request, Status, metadata::MetadataValue};
 use xds::{Direction, HttpRecord, PeerLabels, Record};
 
-use super::{Telemetry, edges::party};
+use super::{Telemetry, edges::traffic_peer};
 use crate::{
     node::node,
     servers::{Link, Links},
@@ -29,7 +29,7 @@ impl Telemetry {
             let lost = link.lost.clone();
             lost.run_until_cancelled(self.send_to(&link, &node)).await;
             // Nobody watches while nobody listens.
-            self.taps.set(TapOrder::default());
+            self.taps.set(TapConfig::default());
         }
     }
 
@@ -82,7 +82,7 @@ fn logged(record: &Record) -> LoggedRequest {
     let time = record.started.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let connection = LoggedRequest {
         time: i64::try_from(time.as_micros()).unwrap_or(i64::MAX),
-        source: Some(party(&record.source)),
+        source: Some(traffic_peer(&record.source)),
         destination: Some(called(&record.destination)),
         mutual_tls: record.mutual_tls(),
         inbound: record.direction == Direction::Inbound,
@@ -117,6 +117,6 @@ fn with_http(connection: LoggedRequest, http: &HttpRecord) -> LoggedRequest {
     }
 }
 
-fn called(labels: &PeerLabels) -> Party {
-    Party { service: labels.service.host.clone(), ..party(labels) }
+fn called(labels: &PeerLabels) -> TrafficPeer {
+    TrafficPeer { service: labels.service.host.clone(), ..traffic_peer(labels) }
 }

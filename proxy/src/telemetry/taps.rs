@@ -6,17 +6,17 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use proto::mesh::{LoggedRequest, TapFilter, TapOrder};
+use proto::mesh::{LoggedRequest, TapConfig, TapFilter};
 
 /// The last order of the member. Without one, a request costs one look at a flag.
 #[derive(Default)]
 pub(super) struct Taps {
     is_active: AtomicBool,
-    order: Mutex<Order>,
+    order: Mutex<ActiveTaps>,
 }
 
 #[derive(Default)]
-struct Order {
+struct ActiveTaps {
     filters: Vec<TapFilter>,
     rate_max: u32,
     /// The second that is counted now, and the requests that were sent in it.
@@ -29,10 +29,10 @@ impl Taps {
         self.is_active.load(Relaxed)
     }
 
-    pub(super) fn set(&self, order: TapOrder) {
-        let TapOrder { filters, rate_max } = order;
+    pub(super) fn set(&self, order: TapConfig) {
+        let TapConfig { filters, rate_max } = order;
         let is_active = !filters.is_empty() && rate_max > 0;
-        *self.order.lock() = Order { filters, rate_max, ..Order::default() };
+        *self.order.lock() = ActiveTaps { filters, rate_max, ..ActiveTaps::default() };
         self.is_active.store(is_active, Relaxed);
     }
 
@@ -53,15 +53,15 @@ impl Taps {
 
 #[cfg(test)]
 mod tests {
-    use proto::mesh::Party;
+    use proto::mesh::TrafficPeer;
 
     use super::*;
 
     fn request(path: &str, response_code: u32) -> LoggedRequest {
-        let destination = Party {
+        let destination = TrafficPeer {
             service: "reviews.default.svc.cluster.local".to_owned(),
             workload: "reviews-v1".to_owned(),
-            ..Party::default()
+            ..TrafficPeer::default()
         };
         LoggedRequest {
             method: "GET".to_owned(),
@@ -78,7 +78,7 @@ mod tests {
         assert!(!taps.is_active());
         let failed = TapFilter { path_prefix: "/a".to_owned(), failed: true, ..TapFilter::default() };
         let workload = TapFilter { workload: "ratings".to_owned(), ..TapFilter::default() };
-        taps.set(TapOrder { filters: vec![failed, workload], rate_max: 2 });
+        taps.set(TapConfig { filters: vec![failed, workload], rate_max: 2 });
         assert!(taps.is_active());
         for (path, status, expected) in [
             ("/ab", 503, Some(true)),
@@ -89,7 +89,7 @@ mod tests {
         ] {
             assert_eq!(taps.takes(&request(path, status)), expected, "{path} {status}");
         }
-        taps.set(TapOrder::default());
+        taps.set(TapConfig::default());
         assert!(!taps.is_active());
     }
 }

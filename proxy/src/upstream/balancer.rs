@@ -26,7 +26,7 @@ use xds::{Balancing, Locality};
 use self::plan::Plan;
 use super::{
     Endpoint,
-    health_check::{Checker, Verdict},
+    health_check::{EndpointHealthChecker, Verdict},
 };
 
 /// The endpoints of one cluster, and how one is chosen.
@@ -49,7 +49,7 @@ pub(super) struct Slot {
     pub(super) healthy: bool,
     /// When its address became part of the cluster.
     pub(super) joined: Instant,
-    pub(super) checker: Option<Arc<Checker>>,
+    pub(super) checker: Option<Arc<EndpointHealthChecker>>,
 }
 
 /// Announces that the health of an endpoint has changed. All versions of a cluster share it, as they share endpoints.

@@ -18,7 +18,7 @@ use super::{
     balancer::{HealthChanges, Preference, Slot},
     connect::Connected,
     endpoint::{ConnectionSettings, Connector},
-    health_check::Checker,
+    health_check::EndpointHealthChecker,
     outlier::{RequestResult, may_eject},
     tunnel,
     web_tls::{self, ClientCertificates},
@@ -120,7 +120,7 @@ impl Cluster {
     }
 
     /// The endpoints that get no requests now, or only for want of others, with the reason.
-    pub(crate) fn avoided(&self, now: Instant) -> impl Iterator<Item = (SocketAddr, String)> {
+    pub(crate) fn unhealthy(&self, now: Instant) -> impl Iterator<Item = (SocketAddr, String)> {
         self.balancer.slots.iter().filter_map(move |slot| Some((slot.endpoint.address, slot.reason(now)?)))
     }
 
@@ -282,9 +282,13 @@ fn checker(
     endpoint: &Arc<Endpoint>,
     before: Option<&Slot>,
     changes: &Arc<HealthChanges>,
-) -> Option<Arc<Checker>> {
+) -> Option<Arc<EndpointHealthChecker>> {
     let settings = config.health_check.as_ref()?;
     let running = before.filter(|slot| Arc::ptr_eq(&slot.endpoint, endpoint)).and_then(|slot| slot.checker.clone());
     let running = running.filter(|checker| checker.settings == *settings);
-    Some(running.unwrap_or_else(|| Arc::new(Checker::start(settings.clone(), endpoint.clone(), changes.clone()))))
+    Some(
+        running.unwrap_or_else(|| {
+            Arc::new(EndpointHealthChecker::start(settings.clone(), endpoint.clone(), changes.clone()))
+        }),
+    )
 }

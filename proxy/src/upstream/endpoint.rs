@@ -55,7 +55,7 @@ pub(crate) struct ConnectionSettings {
 
 impl ConnectionSettings {
     /// Whether a connection gets no more requests, after so many and at its age.
-    pub(super) fn is_worn(&self, served: u32, opened: Instant) -> bool {
+    pub(super) fn is_retired(&self, served: u32, opened: Instant) -> bool {
         // With the PROXY protocol, a connection belongs to the client of its first request.
         self.proxy_protocol.is_some()
             || self.requests_per_connection.is_some_and(|max| served >= max)
@@ -129,16 +129,16 @@ impl Endpoint {
     }
 
     /// Counts one more request or connection, until the guard is dropped.
-    pub(crate) fn busy(self: &Arc<Self>) -> Busy {
+    pub(crate) fn busy(self: &Arc<Self>) -> InFlightGuard {
         self.active.fetch_add(1, Relaxed);
-        Busy(self.clone())
+        InFlightGuard(self.clone())
     }
 }
 
 /// Guard of one request or connection that an endpoint serves.
-pub(crate) struct Busy(pub(crate) Arc<Endpoint>);
+pub(crate) struct InFlightGuard(pub(crate) Arc<Endpoint>);
 
-impl Drop for Busy {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
         self.0.active.fetch_sub(1, Relaxed);
     }

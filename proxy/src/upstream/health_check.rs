@@ -12,19 +12,19 @@ use tokio_util::sync::DropGuard;
 use xds::{CheckMethod, HealthCheckConfig, Transport};
 
 use super::{Endpoint, balancer::HealthChanges, pool::HttpVersion};
-use crate::probe::{self, Failure, Streak};
+use crate::probe::{self, Failure, ResultStreak};
 
 /// Checks an endpoint until it is dropped.
 #[derive(Debug)]
-pub(super) struct Checker {
+pub(super) struct EndpointHealthChecker {
     pub(super) settings: Arc<HealthCheckConfig>,
-    verdict: Arc<Mutex<Verdict>>,
+    verdict: Arc<Mutex<HealthVerdict>>,
     _task: DropGuard,
 }
 
 /// What the checks so far say.
 #[derive(Clone, Debug)]
-pub(super) enum Verdict {
+pub(super) enum HealthVerdict {
     /// The first check is under way.
     Pending,
     /// `recovered`: when it stopped being unhealthy, if it ever was.
@@ -34,13 +34,13 @@ pub(super) enum Verdict {
     Unhealthy(Arc<Failure>),
 }
 
-impl Checker {
+impl EndpointHealthChecker {
     pub(super) fn start(
         settings: Arc<HealthCheckConfig>,
         endpoint: Arc<Endpoint>,
         changes: Arc<HealthChanges>,
     ) -> Self {
-        let verdict = Arc::new(Mutex::new(Verdict::Pending));
+        let verdict = Arc::new(Mutex::new(HealthVerdict::Pending));
         let supervisor = endpoint.telemetry.supervisor.clone();
         let task = supervisor.spawn_guarded("endpoint-health-check", {
             let settings = settings.clone();
@@ -50,7 +50,7 @@ impl Checker {
         Self { settings, verdict, _task: task }
     }
 
-    pub(super) fn verdict(&self) -> Verdict {
+    pub(super) fn verdict(&self) -> HealthVerdict {
         self.verdict.lock().clone()
     }
 }
@@ -58,10 +58,10 @@ impl Checker {
 async fn repeat(
     settings: Arc<HealthCheckConfig>,
     endpoint: Arc<Endpoint>,
-    verdict: Arc<Mutex<Verdict>>,
+    verdict: Arc<Mutex<HealthVerdict>>,
     changes: Arc<HealthChanges>,
 ) {
-    let (mut is_healthy, mut streak) = (None, Streak::default());
+    let (mut is_healthy, mut streak) = (None, ResultStreak::default());
     loop {
         // Boxed, so that the task is small while it sleeps.
         let outcome = timeout(settings.timeout, Box::pin(check(&settings.method, &endpoint))).await;
@@ -74,8 +74,8 @@ async fn repeat(
             }
             let mut verdict = verdict.lock();
             *verdict = match outcome {
-                Ok(()) => Verdict::Healthy { recovered: is_healthy.map(|_| Instant::now()) },
-                Err(failure) => Verdict::Unhealthy(Arc::new(failure)),
+                Ok(()) => HealthVerdict::Healthy { recovered: is_healthy.map(|_| Instant::now()) },
+                Err(failure) => HealthVerdict::Unhealthy(Arc::new(failure)),
             };
             // Under the lock, so that a request which sees the verdict also gets a new plan.
             changes.announce();

@@ -23,7 +23,7 @@ use xds::{TcpTimeouts, Thresholds, Transport};
 
 use super::{
     Breakers, ClientAddresses, Cluster, ConnectFailure, Endpoint, Permit, Resource,
-    endpoint::{Busy, ConnectionSettings},
+    endpoint::{ConnectionSettings, InFlightGuard},
     http1_client::Client,
 };
 use crate::{body::RequestBody, http1::Wire, telemetry::PeerLabelsId};
@@ -66,7 +66,7 @@ pub(crate) struct H1 {
     served: u32,
     opened: Instant,
     since: Instant,
-    open: Open,
+    open: OpenConnectionGuard,
 }
 
 /// An HTTP/2 connection, shared by its streams.
@@ -85,13 +85,13 @@ pub(crate) struct H2 {
 
 impl H1 {
     fn is_usable(&mut self, settings: &ConnectionSettings) -> bool {
-        !settings.is_worn(self.served, self.opened) && self.client.is_reusable()
+        !settings.is_retired(self.served, self.opened) && self.client.is_reusable()
     }
 }
 
 impl H2 {
     fn is_usable(&self, settings: &ConnectionSettings) -> bool {
-        !settings.is_worn(self.served.load(Relaxed), self.opened) && !self.sender.is_closed()
+        !settings.is_retired(self.served.load(Relaxed), self.opened) && !self.sender.is_closed()
     }
 
     fn is_idle(&self, now: Instant, limit: Duration) -> bool {
@@ -230,21 +230,21 @@ impl Endpoint {
         cluster: &Cluster,
         request: Permit,
         client: Option<ClientAddresses>,
-    ) -> Result<(Wire, Lease, PeerLabelsId), CheckoutFailure> {
+    ) -> Result<(Wire, PooledConnection, PeerLabelsId), CheckoutFailure> {
         let permit = cluster.breakers.acquire(Resource::Connections, cluster.config.thresholds.connections);
-        let open = Open::new(self, worker, permit.ok_or(CheckoutFailure::Overflow)?);
+        let open = OpenConnectionGuard::new(self, worker, permit.ok_or(CheckoutFailure::Overflow)?);
         let busy = self.busy();
         let connected =
             cluster.open_stream(self, client).await.map_err(|failure| CheckoutFailure::Connect(failure.into()))?;
         let labels = self.labels(connected.peer.map(|peer| peer.to_string()));
-        let lease = Lease {
+        let pooled = PooledConnection {
             held: None,
             worker,
             busy,
             _request: request,
             tunnel: Some(Box::new((open, cluster.config.tcp.timeouts))),
         };
-        Ok((Wire::new(connected.io), lease, labels))
+        Ok((Wire::new(connected.io), pooled, labels))
     }
 
     async fn open(
@@ -254,7 +254,7 @@ impl Endpoint {
         permit: Permit,
         client: Option<ClientAddresses>,
     ) -> Result<Checkout, ConnectFailure> {
-        let open = Open::new(&self, worker, permit);
+        let open = OpenConnectionGuard::new(&self, worker, permit);
         let settings = &self.connector.settings;
         let connected = self.connect(Some(version), client).await?;
         let address = self.address;
@@ -326,7 +326,7 @@ fn h2_builder(settings: &ConnectionSettings) -> http2::Builder<TokioExecutor> {
 
 /// Runs a connection on the worker's runtime until it closes.
 fn drive(
-    open: Open,
+    open: OpenConnectionGuard,
     endpoint: SocketAddr,
     connection: impl Future<Output = Result<(), hyper::Error>> + Send + 'static,
 ) {
@@ -339,21 +339,21 @@ fn drive(
 }
 
 /// Guard of an open connection, which the pool and the circuit breaker count.
-struct Open {
+struct OpenConnectionGuard {
     /// Idle connections are in these pools, so they must not keep them.
     pools: Weak<[Pool]>,
     worker: usize,
     _permit: Permit,
 }
 
-impl Open {
+impl OpenConnectionGuard {
     fn new(endpoint: &Endpoint, worker: usize, permit: Permit) -> Self {
         endpoint.pools[worker].open.fetch_add(1, Relaxed);
         Self { pools: Arc::downgrade(&endpoint.pools), worker, _permit: permit }
     }
 }
 
-impl Drop for Open {
+impl Drop for OpenConnectionGuard {
     fn drop(&mut self) {
         if let Some(pools) = self.pools.upgrade() {
             let pool = &pools[self.worker];
@@ -364,17 +364,17 @@ impl Drop for Open {
 }
 
 /// A connection in use by one request, until its response has been read.
-pub(crate) struct Lease {
+pub(crate) struct PooledConnection {
     held: Option<Checkout>,
     worker: usize,
-    busy: Busy,
+    busy: InFlightGuard,
     _request: Permit,
     /// Counts a connection that has become a tunnel.
-    tunnel: Option<Box<(Open, TcpTimeouts)>>,
+    tunnel: Option<Box<(OpenConnectionGuard, TcpTimeouts)>>,
 }
 
-impl Lease {
-    pub(crate) fn new(held: Checkout, worker: usize, busy: Busy, request: Permit) -> Self {
+impl PooledConnection {
+    pub(crate) fn new(held: Checkout, worker: usize, busy: InFlightGuard, request: Permit) -> Self {
         Self { held: Some(held), worker, busy, _request: request, tunnel: None }
     }
 
@@ -418,9 +418,9 @@ impl Lease {
         let settings = &endpoint.connector.settings;
         connection.served += 1;
         connection.since = Instant::now();
-        let worn = settings.is_worn(connection.served, connection.opened);
+        let retired = settings.is_retired(connection.served, connection.opened);
         let pool = &endpoint.pools[self.worker];
-        if !worn && connection.client.is_complete() {
+        if !retired && connection.client.is_complete() {
             connection.client.rest();
             let mut state = pool.state.lock();
             if state.idle.len() < settings.idle_max {

@@ -8,7 +8,7 @@ use hyper_util::rt::TokioIo;
 use xds::Protocol;
 
 use super::{
-    ClientAddresses, Cluster, ConnectFailure, Endpoint, Lease, Permit,
+    ClientAddresses, Cluster, ConnectFailure, Endpoint, Permit, PooledConnection,
     http1_client::ExchangeFailure,
     outlier::RequestResult,
     pool::{Checkout, CheckoutFailure, HttpVersion},
@@ -25,7 +25,7 @@ use crate::{
 pub(crate) struct Sent {
     pub(crate) response: Response<UpstreamBody>,
     /// The connection that delivers the body.
-    pub(crate) lease: Lease,
+    pub(crate) pooled: PooledConnection,
     pub(crate) labels: PeerLabelsId,
     pub(crate) address: SocketAddr,
 }
@@ -78,10 +78,10 @@ pub(crate) async fn send(
         match held.exchange(request).await {
             Ok((parts, body)) => {
                 cluster.note_response(endpoint, &parts);
-                let mut lease = Lease::new(held, worker, busy, permit);
-                let switched = (parts.status == StatusCode::SWITCHING_PROTOCOLS).then(|| lease.take_wire()).flatten();
+                let mut pooled = PooledConnection::new(held, worker, busy, permit);
+                let switched = (parts.status == StatusCode::SWITCHING_PROTOCOLS).then(|| pooled.take_wire()).flatten();
                 let body = switched.map_or(body, |wire| UpstreamBody::Tunnel(Box::new(wire)));
-                return Ok(Sent { response: Response::from_parts(parts, body), lease, labels, address });
+                return Ok(Sent { response: Response::from_parts(parts, body), pooled, labels, address });
             }
             Err(SendFailure::Unsent(unsent)) if reused => request = unsent,
             Err(failure) => return Err(failure),
@@ -99,9 +99,9 @@ async fn connect(
     client: Option<ClientAddresses>,
 ) -> Result<Sent, SendFailure> {
     match endpoint.tunnel(worker, cluster, permit, client).await {
-        Ok((wire, lease, labels)) => {
+        Ok((wire, pooled, labels)) => {
             let response = Response::new(UpstreamBody::Tunnel(Box::new(wire)));
-            Ok(Sent { response, lease, labels, address: endpoint.address })
+            Ok(Sent { response, pooled, labels, address: endpoint.address })
         }
         Err(CheckoutFailure::Overflow) => Err(SendFailure::Overflow(request)),
         Err(CheckoutFailure::Connect(failure)) => Err(SendFailure::Connect(request, failure)),

@@ -3,7 +3,7 @@
 use std::{collections::HashMap, fs, path::Path, sync::Arc};
 
 use parking_lot::Mutex;
-use tls::web::Trust;
+use tls::web::ServerVerification;
 use tokio_rustls::{
     TlsConnector,
     rustls::{SignatureScheme, client::ResolvesClientCert, pki_types::ServerName, sign::CertifiedKey},
@@ -60,10 +60,12 @@ pub(super) fn connector(
     Ok((TlsConnector::from(config), name))
 }
 
-fn trust(context: &WebTls) -> Result<Trust, String> {
+fn trust(context: &WebTls) -> Result<ServerVerification, String> {
     let read = |path: &Path| fs::read(path).map_err(|error| format!("{}: {error}", path.display()));
     Ok(match (&context.trust, &context.revocations) {
-        (Trust::File(roots), Some(lists)) => Trust::Pem { authorities: read(roots)?, revocations: read(lists)? },
+        (ServerVerification::File(roots), Some(lists)) => {
+            ServerVerification::Pem { authorities: read(roots)?, revocations: read(lists)? }
+        }
         (trust, _) => trust.clone(),
     })
 }

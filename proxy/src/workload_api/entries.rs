@@ -31,11 +31,11 @@ pub(super) struct Entry {
 }
 
 /// The entries, oldest first. `None` before the first list.
-pub(super) type Known = Option<Arc<[Entry]>>;
+pub(super) type KnownEntries = Option<Arc<[Entry]>>;
 
 /// Follows the server's list.
 pub(super) struct Entries {
-    known: watch::Sender<Known>,
+    known: watch::Sender<KnownEntries>,
     dir: StateDir,
 }
 
@@ -46,7 +46,7 @@ impl Entries {
         Ok(Self { known: watch::Sender::new(saved.map(read)), dir })
     }
 
-    pub(super) fn known(&self) -> watch::Receiver<Known> {
+    pub(super) fn known(&self) -> watch::Receiver<KnownEntries> {
         self.known.subscribe()
     }
 

@@ -18,8 +18,8 @@ use types::RateLimiter;
 
 use super::{
     caller::Caller,
-    entries::Known,
-    issued::{Held, Issued, State},
+    entries::KnownEntries,
+    issued::{HeldSvid, Issued, State},
 };
 use crate::identity::account;
 
@@ -36,7 +36,7 @@ pub(super) struct Identities {
     own: Credentials,
     /// The user of this process.
     uid: u32,
-    entries: watch::Receiver<Known>,
+    entries: watch::Receiver<KnownEntries>,
     issued: Arc<Issued>,
     log: Mutex<RateLimiter<u32>>,
     stop: CancellationToken,
@@ -44,14 +44,14 @@ pub(super) struct Identities {
 
 /// What a caller gets now.
 #[derive(Clone)]
-pub(super) struct Current {
+pub(super) struct CurrentIdentities {
     /// At least one; the first is the default.
     pub(super) svids: Vec<Svid>,
     /// The roots of the trust domain.
     pub(super) roots: TrustBundle,
 }
 
-impl Current {
+impl CurrentIdentities {
     fn is_same(&self, other: &Self) -> bool {
         let leaves =
             |current: &Self| current.svids.iter().map(|svid| svid.chain().first().cloned()).collect::<Vec<_>>();
@@ -62,7 +62,7 @@ impl Current {
 impl Identities {
     pub(super) fn new(
         own: Credentials,
-        entries: watch::Receiver<Known>,
+        entries: watch::Receiver<KnownEntries>,
         issued: Arc<Issued>,
         stop: CancellationToken,
     ) -> Self {
@@ -72,12 +72,12 @@ impl Identities {
     }
 
     /// Follows the identities of a caller.
-    pub(super) fn follow(self: &Arc<Self>, caller: Caller) -> Following {
+    pub(super) fn follow(self: &Arc<Self>, caller: Caller) -> IdentityWatch {
         let replaced = self.own.replacements();
         let mut issued = self.issued.changes();
         issued.mark_changed();
         let entries = self.entries.clone();
-        Following { identities: self.clone(), caller, replaced, entries, issued, held: Vec::new(), last: None }
+        IdentityWatch { identities: self.clone(), caller, replaced, entries, issued, held: Vec::new(), last: None }
     }
 
     /// Waits for `work`. `None` when the proxy is stopping.
@@ -108,24 +108,24 @@ impl Identities {
 }
 
 /// The identities of one caller, as they change.
-pub(super) struct Following {
+pub(super) struct IdentityWatch {
     identities: Arc<Identities>,
     caller: Caller,
     replaced: tls::Replacements,
-    entries: watch::Receiver<Known>,
+    entries: watch::Receiver<KnownEntries>,
     issued: watch::Receiver<()>,
     /// The certificates in use, which are renewed as long as they are here.
-    held: Vec<Arc<Held>>,
+    held: Vec<Arc<HeldSvid>>,
     /// What [`Self::next`] returned last.
-    last: Option<Current>,
+    last: Option<CurrentIdentities>,
 }
 
-impl Following {
+impl IdentityWatch {
     /// The caller's identities: at once, and then after each change. It may be cancelled.
     ///
     /// # Errors
     /// The status that ends the caller's stream.
-    pub(super) async fn next(&mut self) -> Result<Current, Status> {
+    pub(super) async fn next(&mut self) -> Result<CurrentIdentities, Status> {
         loop {
             let changed = tokio::select! {
                 () = self.identities.stop.cancelled() => return Err(Status::unavailable(STOPPING)),
@@ -143,7 +143,7 @@ impl Following {
     }
 
     /// `None` while certificates are requested.
-    fn current(&mut self) -> Result<Option<Current>, Status> {
+    fn current(&mut self) -> Result<Option<CurrentIdentities>, Status> {
         let Identities { own, uid, issued, .. } = &*self.identities;
         let entries = self.entries.borrow_and_update().clone();
         let entries = entries.ok_or_else(|| Status::unavailable("the proxy waits for a mesh server"))?;
@@ -166,7 +166,7 @@ impl Following {
         }
         match failure {
             Some(status) if svids.is_empty() => Err(status),
-            _ => Ok(Some(Current { svids, roots: own.bundle() })),
+            _ => Ok(Some(CurrentIdentities { svids, roots: own.bundle() })),
         }
     }
 }

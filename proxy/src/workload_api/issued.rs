@@ -33,13 +33,13 @@ pub(super) struct Issued {
     servers: Servers,
     supervisor: Supervisor,
     /// By the name of the entry.
-    held: Mutex<BTreeMap<String, Arc<Held>>>,
+    held: Mutex<BTreeMap<String, Arc<HeldSvid>>>,
     /// Told after each change of a certificate.
     changed: watch::Sender<()>,
 }
 
 /// The certificate of one entry. It is renewed while a program's stream has a clone.
-pub(super) struct Held {
+pub(super) struct HeldSvid {
     entry: Entry,
     state: Arc<Mutex<State>>,
     _renewing: DropGuard,
@@ -54,7 +54,7 @@ pub(super) enum State {
     Failed(Status),
 }
 
-impl Held {
+impl HeldSvid {
     pub(super) fn state(&self) -> State {
         let state = self.state.lock().clone();
         match state {
@@ -80,7 +80,7 @@ impl Issued {
     }
 
     /// The certificate of the entry. `caller` fits the entry: it is the evidence if there is no certificate yet.
-    pub(super) fn get(self: &Arc<Self>, entry: &Entry, caller: &Caller) -> Arc<Held> {
+    pub(super) fn get(self: &Arc<Self>, entry: &Entry, caller: &Caller) -> Arc<HeldSvid> {
         let mut held = self.held.lock();
         if let Some(found) = held.get(&entry.name).filter(|found| found.entry == *entry) {
             return found.clone();
@@ -94,7 +94,7 @@ impl Issued {
             state: state.clone(),
         };
         let renewing = self.supervisor.spawn_guarded("program-certificate", move || renewal.clone().run());
-        let new = Arc::new(Held { entry: entry.clone(), state, _renewing: renewing });
+        let new = Arc::new(HeldSvid { entry: entry.clone(), state, _renewing: renewing });
         held.insert(entry.name.clone(), new.clone());
         new
     }

@@ -7,15 +7,15 @@
 //! - No caller has to prove anything: what the kernel says of it decides.
 //! - Keys go to programs only by the Unix socket.
 
-mod authority;
+mod authority_rewriter;
 mod caller;
 mod entries;
 mod identities;
 mod issued;
+mod jwt_svids;
 mod sds;
 mod service;
 mod socket;
-mod tokens;
 
 use std::{sync::Arc, time::Duration};
 
@@ -30,8 +30,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status, transport::Server};
 
 use self::{
-    caller::Caller, entries::Entries, identities::Identities, issued::Issued, sds::SecretDiscovery,
-    service::WorkloadApi, socket::Socket, tokens::Tokens,
+    caller::Caller, entries::Entries, identities::Identities, issued::Issued, jwt_svids::JwtSvids,
+    sds::SecretDiscovery, service::WorkloadApi, socket::Socket,
 };
 use crate::{
     error::{ProxyError, cannot},
@@ -53,7 +53,7 @@ const GRACE: Duration = Duration::from_secs(1);
 /// What the open API needs from the server.
 pub(crate) struct Programs {
     entries: Entries,
-    tokens: Arc<Tokens>,
+    jwt_svids: Arc<JwtSvids>,
     own: Credentials,
 }
 
@@ -75,20 +75,20 @@ impl Programs {
         let issued = Arc::new(Issued::new(servers.clone(), config.supervisor.clone()));
         let stop = tasks.stop_token();
         let identities = Arc::new(Identities::new(own.clone(), entries.known(), issued, stop.clone()));
-        let tokens = Arc::new(Tokens::new(tokens_issued));
-        let service = WorkloadApi { identities, tokens: tokens.clone() };
+        let jwt_svids = Arc::new(JwtSvids::new(tokens_issued));
+        let service = WorkloadApi { identities, jwt_svids: jwt_svids.clone() };
         tasks.spawn_graceful(
             "workload-api",
             serve(socket, service, config.limits.workload_api_connections_max, stop.clone()),
         );
-        Ok(Some(Self { entries, tokens, own: own.clone() }))
+        Ok(Some(Self { entries, jwt_svids, own: own.clone() }))
     }
 
     /// Follows the server until `tasks` stop.
     pub(crate) fn follow(self, links: Links, tasks: &TaskGroup) {
-        let Self { entries, tokens, own } = self;
+        let Self { entries, jwt_svids, own } = self;
         tasks.spawn("registration-entries", entries.follow(links.clone()));
-        tasks.spawn("jwt-bundle", async move { tokens.follow(links, &own).await });
+        tasks.spawn("jwt-bundle", async move { jwt_svids.follow(links, &own).await });
     }
 }
 

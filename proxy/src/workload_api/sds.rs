@@ -21,7 +21,7 @@ use self::{
 };
 use super::{
     caller_of,
-    identities::{Current, Following, Identities},
+    identities::{CurrentIdentities, Identities, IdentityWatch},
 };
 
 /// Most secrets that one stream follows.
@@ -88,8 +88,8 @@ impl SecretDiscoveryService for SecretDiscovery {
 /// One stream.
 struct Session<P: Protocol> {
     requests: Streaming<P::Request>,
-    following: Following,
-    current: Option<Current>,
+    following: IdentityWatch,
+    current: Option<CurrentIdentities>,
     /// The number of `current`.
     version: u64,
     /// The secrets that the client wants.
@@ -123,7 +123,7 @@ impl<P: Protocol> Session<P> {
 
     /// Reads a request, and returns the names of the secrets that answer it.
     fn read(&mut self, request: &P::Request) -> Result<BTreeSet<String>, Status> {
-        let (nonce, error) = P::answer(request);
+        let (nonce, error) = P::respond_to(request);
         let is_last = nonce == self.nonce.to_string();
         if let Some(error) = error.filter(|_| is_last) {
             tracing::warn!(error, "a program rejected its certificate or its roots");

@@ -18,8 +18,8 @@ use tonic::{Request, Response, Status};
 
 use super::{
     caller::Caller,
-    identities::{Current, Identities, STOPPING},
-    tokens::Tokens,
+    identities::{CurrentIdentities, Identities, STOPPING},
+    jwt_svids::JwtSvids,
 };
 
 /// Browsers and careless forwarders cannot send this header.
@@ -28,7 +28,7 @@ const SECURITY_HEADER: &str = "workload.spiffe.io";
 /// The service.
 pub(super) struct WorkloadApi {
     pub(super) identities: Arc<Identities>,
-    pub(super) tokens: Arc<Tokens>,
+    pub(super) jwt_svids: Arc<JwtSvids>,
 }
 
 type Responses<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -38,7 +38,7 @@ impl WorkloadApi {
     fn responses<T: 'static, R: 'static>(
         &self,
         request: &Request<T>,
-        write: fn(&Current) -> R,
+        write: fn(&CurrentIdentities) -> R,
     ) -> Result<Response<Responses<R>>, Status> {
         let following = self.identities.follow(caller(request)?);
         let responses = stream::unfold(Some(following), move |following| async move {
@@ -82,7 +82,7 @@ impl SpiffeWorkloadApi for WorkloadApi {
         let asked = current.svids.iter().map(Svid::id).filter(|id| spiffe_id.is_empty() || id.to_string() == spiffe_id);
         let mut svids = Vec::new();
         for id in asked {
-            let svid = self.tokens.issue(id, audience.clone(), &caller).await?;
+            let svid = self.jwt_svids.issue(id, audience.clone(), &caller).await?;
             svids.push(Jwtsvid { spiffe_id: id.to_string(), svid, hint: String::new() });
         }
         if svids.is_empty() {
@@ -96,7 +96,7 @@ impl SpiffeWorkloadApi for WorkloadApi {
         request: Request<JwtBundlesRequest>,
     ) -> Result<Response<Self::FetchJWTBundlesStream>, Status> {
         let current = self.identities.follow(caller(&request)?).next().await?;
-        let mut keys = self.tokens.keys();
+        let mut keys = self.jwt_svids.keys();
         keys.mark_changed();
         let state = (keys, self.identities.clone(), format!("spiffe://{}", current.roots.trust_domain()));
         let responses = stream::unfold(Some(state), |state| async {
@@ -127,7 +127,7 @@ impl SpiffeWorkloadApi for WorkloadApi {
         if audience.is_empty() {
             return Err(Status::invalid_argument("the audience is missing"));
         }
-        let (id, claims) = self.tokens.verify(&svid, &audience, current.roots.trust_domain())?;
+        let (id, claims) = self.jwt_svids.verify(&svid, &audience, current.roots.trust_domain())?;
         let claims = if let Some(Kind::StructValue(claims)) = value(&claims).kind { Some(claims) } else { None };
         Ok(Response::new(ValidateJwtsvidResponse { spiffe_id: id.to_string(), claims }))
     }
@@ -157,7 +157,7 @@ fn caller<T>(request: &Request<T>) -> Result<Caller, Status> {
     super::caller_of(request)
 }
 
-fn svids(current: &Current) -> X509svidResponse {
+fn svids(current: &CurrentIdentities) -> X509svidResponse {
     let roots = concatenated(current.roots.roots());
     let svids = current.svids.iter().map(|svid| X509svid {
         spiffe_id: svid.id().to_string(),
@@ -169,7 +169,7 @@ fn svids(current: &Current) -> X509svidResponse {
     X509svidResponse { svids: svids.collect(), ..X509svidResponse::default() }
 }
 
-fn bundles(current: &Current) -> X509BundlesResponse {
+fn bundles(current: &CurrentIdentities) -> X509BundlesResponse {
     let trust_domain = format!("spiffe://{}", current.roots.trust_domain());
     let bundles = HashMap::from([(trust_domain, concatenated(current.roots.roots()))]);
     X509BundlesResponse { bundles, ..X509BundlesResponse::default() }

@@ -27,7 +27,7 @@ use tokio::{
 };
 use tonic::transport::server::Connected;
 
-use super::{authority::Authorities, caller::Caller};
+use super::{authority_rewriter::AuthorityRewriter, caller::Caller};
 use crate::handover::Handover;
 
 /// Wait after an accept that failed, for example for want of file descriptors.
@@ -53,8 +53,8 @@ impl Socket {
 
     /// Creates the socket, and its folder if necessary. Replaces the file that a killed proxy left.
     fn create(path: &Path) -> io::Result<BlockingListener> {
-        if let Some(folder) = path.parent().filter(|folder| !folder.as_os_str().is_empty()) {
-            DirBuilder::new().recursive(true).mode(0o755).create(folder)?;
+        if let Some(directory) = path.parent().filter(|directory| !directory.as_os_str().is_empty()) {
+            DirBuilder::new().recursive(true).mode(0o755).create(directory)?;
         }
         if let Ok(found) = fs::symlink_metadata(path) {
             if !found.file_type().is_socket() {
@@ -104,7 +104,7 @@ impl Drop for Socket {
 pub(super) struct Connection {
     stream: UnixStream,
     caller: Caller,
-    authorities: Authorities,
+    authorities: AuthorityRewriter,
     open: OpenByUser,
 }
 
@@ -122,7 +122,7 @@ impl Connection {
             }
             *count += 1;
         }
-        Some(Self { stream, caller, authorities: Authorities::default(), open: open.clone() })
+        Some(Self { stream, caller, authorities: AuthorityRewriter::default(), open: open.clone() })
     }
 }
 
@@ -154,7 +154,7 @@ impl AsyncRead for Connection {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
-        self.authorities.mend(&mut buffer.filled_mut()[before..]);
+        self.authorities.rewrite(&mut buffer.filled_mut()[before..]);
         read
     }
 }

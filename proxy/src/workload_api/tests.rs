@@ -63,24 +63,24 @@ struct Proxy {
     credentials: Credentials,
     path: PathBuf,
     _folder: tempfile::TempDir,
-    _entries: watch::Sender<entries::Known>,
+    _entries: watch::Sender<entries::KnownEntries>,
     _serving: AbortOnDropHandle<()>,
 }
 
 impl Proxy {
     fn start() -> Self {
-        let (authority, folder) = (Authority::new(), tempfile::tempdir().expect("a directory"));
+        let (authority, directory) = (Authority::new(), tempfile::tempdir().expect("a directory"));
         let credentials = Credentials::new(authority.roots(), Some(authority.svid())).expect("credentials");
-        let path = folder.path().join("spiffe.sock");
+        let path = directory.path().join("spiffe.sock");
         let socket = Socket::bind(&path, &crate::Handover::default()).expect("bound");
-        let (entries, identities) = identities(&credentials, folder.path());
-        let service = WorkloadApi { identities, tokens: Arc::new(Tokens::new(Arc::default())) };
+        let (entries, identities) = identities(&credentials, directory.path());
+        let service = WorkloadApi { identities, jwt_svids: Arc::new(JwtSvids::new(Arc::default())) };
         let serving = tokio::spawn(serve(socket, service, 10, CancellationToken::new()));
         Self {
             authority,
             credentials,
             path,
-            _folder: folder,
+            _folder: directory,
             _entries: entries,
             _serving: AbortOnDropHandle::new(serving),
         }
@@ -99,8 +99,8 @@ impl Proxy {
 }
 
 /// The identities of a proxy without registration entries, and without a server.
-fn identities(credentials: &Credentials, folder: &Path) -> (watch::Sender<entries::Known>, Arc<Identities>) {
-    let dir = StateDir::open(&folder.join("state"), &crate::Handover::default()).expect("a directory");
+fn identities(credentials: &Credentials, directory: &Path) -> (watch::Sender<entries::KnownEntries>, Arc<Identities>) {
+    let dir = StateDir::open(&directory.join("state"), &crate::Handover::default()).expect("a directory");
     let issued = Issued::new(Servers::load(&[], credentials, dir).expect("loaded"), tasks::Supervisor::default());
     let known = watch::Sender::new(Some(Arc::default()));
     let identities =
@@ -207,9 +207,9 @@ async fn outcome(identities: &Arc<Identities>, uid: u32) -> Result<usize, Code> 
 
 #[tokio::test]
 async fn an_identity_is_for_its_user() {
-    let (authority, folder) = (Authority::new(), tempfile::tempdir().expect("a directory"));
+    let (authority, directory) = (Authority::new(), tempfile::tempdir().expect("a directory"));
     let credentials = Credentials::new(authority.roots(), Some(authority.svid())).expect("credentials");
-    let (known, identities) = identities(&credentials, folder.path());
+    let (known, identities) = identities(&credentials, directory.path());
     let own = rustix::process::geteuid().as_raw();
     for (uid, expected) in [(own, Ok(1)), (0, Ok(1)), (own + 1, Err(Code::PermissionDenied))] {
         assert_eq!(outcome(&identities, uid).await, expected, "{uid}");

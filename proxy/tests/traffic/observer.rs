@@ -6,8 +6,8 @@ use futures_util::{Stream, StreamExt};
 use proto::{
     mesh::{
         LoggedRequest, LoggedRequests, ObjectivesRequest, ObjectivesResponse, ObserveRequest, ProxiesResponse,
-        ProxyReport, ReportEnd, ServicesResponse, SignInRequest, SignInResponse, TapOrder, TapRequest, TrafficResponse,
-        observe_server::Observe,
+        ProxyReport, ReportResponse, ServicesResponse, SignInRequest, SignInResponse, TapConfig, TapRequest,
+        TrafficResponse, observe_server::Observe,
     },
     opentelemetry::{
         collector::trace::v1::{
@@ -31,7 +31,7 @@ pub(crate) struct Observed {
     /// With the name of the service that sent it, and the metadata of the call.
     pub(crate) spans: Mutex<Vec<(String, MetadataMap, Span)>>,
     /// What proxies are asked for.
-    pub(crate) taps: watch::Sender<TapOrder>,
+    pub(crate) taps: watch::Sender<TapConfig>,
 }
 
 /// The text of an attribute, or the number as a text.
@@ -63,15 +63,15 @@ impl TraceService for Face {
 
 #[tonic::async_trait]
 impl Observe for Face {
-    async fn report(&self, request: Request<Streaming<ProxyReport>>) -> Result<Response<ReportEnd>, Status> {
+    async fn report(&self, request: Request<Streaming<ProxyReport>>) -> Result<Response<ReportResponse>, Status> {
         let mut reports = request.into_inner();
         while let Some(report) = reports.message().await? {
             self.0.observed.reports.lock().unwrap().push(report);
         }
-        Ok(Response::new(ReportEnd {}))
+        Ok(Response::new(ReportResponse {}))
     }
 
-    type LogRequestsStream = Pin<Box<dyn Stream<Item = Result<TapOrder, Status>> + Send>>;
+    type LogRequestsStream = Pin<Box<dyn Stream<Item = Result<TapConfig, Status>> + Send>>;
 
     async fn log_requests(
         &self,

@@ -32,7 +32,7 @@ use proto::{
         r#type::v3::Percent,
     },
     google::protobuf::{ListValue, Struct, Value, value::Kind},
-    mesh::{TapFilter, TapOrder},
+    mesh::{TapConfig, TapFilter},
     opentelemetry::trace::v1::{Span, span::SpanKind},
 };
 use tempfile::tempdir;
@@ -219,7 +219,7 @@ async fn only_what_somebody_watches_is_sent() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
     let state = &fixture.mesh.state;
     let filters = vec![TapFilter { path_prefix: "/seen".to_owned(), ..Default::default() }];
-    state.observed.taps.send_replace(TapOrder { filters, rate_max: 1_000 });
+    state.observed.taps.send_replace(TapConfig { filters, rate_max: 1_000 });
     let seen = || state.observed.requests.lock().unwrap().clone();
     eventually("the request is sent", async || {
         get(local(fixture.port), "/unseen", &[]).await.unwrap();
@@ -231,7 +231,7 @@ async fn only_what_somebody_watches_is_sent() {
     assert!(requests.iter().all(|request| request.path == "/seen" && request.providers.is_empty()), "{requests:?}");
     let first = &requests[0];
     assert_eq!((first.response_code, first.user_agent.as_str(), first.method.as_str()), (200, "curl", "GET"));
-    state.observed.taps.send_replace(TapOrder::default());
+    state.observed.taps.send_replace(TapConfig::default());
     let admin = fixture.proxy.admin.to_string();
     eventually("a report has the address of the metrics", async || {
         state.observed.reports.lock().unwrap().iter().any(|report| report.metrics_address == admin)

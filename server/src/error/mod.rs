@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ca::AuthorityError;
+use ca::CaError;
 use raft::{ChangeError, ClusterId, RaftError};
 use tls::CredentialsError;
 use types::TrustDomain;
@@ -50,7 +50,7 @@ pub enum ServerError {
     Identity(#[from] IdentityError),
     /// The keys of an authority cannot be used.
     #[error(transparent)]
-    Authority(#[from] AuthorityError),
+    Authority(#[from] CaError),
     /// Certificates cannot be used.
     #[error(transparent)]
     Credentials(#[from] CredentialsError),

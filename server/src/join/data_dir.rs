@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use ca::{AuthorityError, AuthorityKeys};
+use ca::{CaError, CaKeys};
 use proto::member as pb;
 use raft::{ClusterId, MemberId};
 use tempfile::NamedTempFile;
@@ -50,7 +50,7 @@ pub enum JoinError {
     Identity(#[from] IdentityError),
     /// The received keys could not be saved.
     #[error(transparent)]
-    Authority(#[from] AuthorityError),
+    Authority(#[from] CaError),
     /// The cluster's answer is incomplete.
     #[error("the cluster's answer is incomplete: {0} missing")]
     Malformed(&'static str),
@@ -143,7 +143,7 @@ pub fn create_joined_member(
         return Err(JoinError::Malformed("member id"));
     }
     let given =
-        |authority: &Option<pb::Authority>| authority.as_ref().map(handover).ok_or(JoinError::Malformed("keys"));
+        |authority: &Option<pb::IssuingCa>| authority.as_ref().map(handover).ok_or(JoinError::Malformed("keys"));
     let (workloads, members) = (given(&answer.workloads)?, given(&answer.peers)?);
     for (custody, given) in [(workload_ca_keys(data_dir), workloads), (member_ca_keys(data_dir), members)] {
         if !custody.exists() {
@@ -159,8 +159,8 @@ pub fn create_joined_member(
     Ok(joined)
 }
 
-fn handover(given: &pb::Authority) -> AuthorityKeys {
-    AuthorityKeys {
+fn handover(given: &pb::IssuingCa) -> CaKeys {
+    CaKeys {
         root: given.root.clone(),
         issuing: given.issuing.clone(),
         issuing_key: Zeroizing::new(given.issuing_key.to_vec()),
@@ -169,8 +169,8 @@ fn handover(given: &pb::Authority) -> AuthorityKeys {
 }
 
 /// Converts keys to their protobuf message.
-pub(crate) fn wire_authority(given: &AuthorityKeys) -> pb::Authority {
-    pb::Authority {
+pub(crate) fn wire_authority(given: &CaKeys) -> pb::IssuingCa {
+    pb::IssuingCa {
         root: given.root.clone(),
         issuing: given.issuing.clone(),
         issuing_key: Bytes::copy_from_slice(&given.issuing_key),
@@ -186,7 +186,7 @@ fn make_private(path: &Path) -> Result<(), JoinError> {
 
 #[cfg(test)]
 mod tests {
-    use ca::{MemberAuthority, Time};
+    use ca::{MemberCa, Time};
     use types::TrustDomain;
 
     use super::*;
@@ -194,7 +194,7 @@ mod tests {
     fn answer(dir: &Path) -> pb::JoinResponse {
         let custody = member_ca_keys(dir);
         let cluster = TrustDomain::parse("0000000000000001.members").expect("a trust domain");
-        MemberAuthority::create(&custody, &cluster, Time::now()).expect("founded");
+        MemberCa::create(&custody, &cluster, Time::now()).expect("founded");
         let given = wire_authority(&custody.export().expect("handed over"));
         let (workloads, peers) = (Some(given.clone()), Some(given));
         pb::JoinResponse { cluster_id: 1, member_id: 0xb, workloads, peers, ..Default::default() }
@@ -211,7 +211,7 @@ mod tests {
         assert_eq!(joined, JoinedMember { cluster: ClusterId(1), member: MemberId(0xb) });
         let expected = LastStart { name: "b".to_owned(), peer_urls: urls.to_vec() };
         assert_eq!(last_start(&data).expect("readable"), Some(expected));
-        assert!(MemberAuthority::open(&member_ca_keys(&data)).expect("unsealed").is_some());
+        assert!(MemberCa::open(&member_ca_keys(&data)).expect("unsealed").is_some());
         let key = &answer.peers.as_ref().expect("keys").issuing_key[..];
         let sealed = fs::read(data.join("members/issuing.key.sealed")).expect("sealed");
         assert!(!sealed.windows(32).any(|window| key.windows(32).any(|part| part == window)));
@@ -243,7 +243,7 @@ mod tests {
         let whole = answer(dir.path());
         for (name, lacking) in [
             ("b", pb::JoinResponse { peers: None, ..whole.clone() }),
-            ("c", pb::JoinResponse { workloads: Some(pb::Authority::default()), ..whole.clone() }),
+            ("c", pb::JoinResponse { workloads: Some(pb::IssuingCa::default()), ..whole.clone() }),
             ("d", pb::JoinResponse { member_id: 0, ..whole }),
         ] {
             let data = dir.path().join(name);

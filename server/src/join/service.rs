@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 use ca::{IssueError, Issuer, JoinToken, Refusal};
 use proto::member::{self as pb, membership_server::Membership};
 use raft::{ChangeError, Member, MemberId, Node};
-use tls::{AuthorityHash, PeerInfo};
+use tls::{CaCertHash, PeerInfo};
 use tonic::{Request, Response, Status};
 use tracing::info;
 
@@ -50,14 +50,14 @@ impl JoinService {
     }
 
     /// The keys of the cluster's authorities, which all members have.
-    async fn keys(&self) -> Result<[pb::Authority; 2], Status> {
+    async fn keys(&self) -> Result<[pb::IssuingCa; 2], Status> {
         let data_dir = self.core.config.data_dir.clone();
         let unseal = move || {
             let [workloads, members] =
                 [workload_ca_keys(&data_dir), member_ca_keys(&data_dir)].map(|keys| keys.export());
             Ok([wire_authority(&workloads?), wire_authority(&members?)])
         };
-        let unsealed: Result<_, ca::AuthorityError> =
+        let unsealed: Result<_, ca::CaError> =
             tokio::task::spawn_blocking(unseal).await.map_err(|_| Status::unavailable("interrupted"))?;
         unsealed.map_err(|error| {
             Status::failed_precondition(format!("this member cannot read the cluster's keys: {error}"))
@@ -105,12 +105,12 @@ impl Membership for JoinService {
             self.core.raft.remove(replaced).await.map_err(|error| not_changed(&error))?;
             info!(member = %replaced, "removed a member that is being replaced");
         }
-        let authority = self.issuer.oldest_authority().map_err(|error| invitation_error(&error))?;
-        let authority = AuthorityHash::of(&authority.issuing).to_string();
+        let authority = self.issuer.oldest_ca().map_err(|error| invitation_error(&error))?;
+        let ca_cert_hash = CaCertHash::of(&authority.issuing).to_string();
         let (token, expires) =
             self.issuer.invite(name, learner, ttl).await.map_err(|error| invitation_error(&error))?;
         let (token, expires_at) = (token.reveal().to_owned(), expires.to_wire());
-        Ok(Response::new(pb::InviteResponse { token, expires_at, authority }))
+        Ok(Response::new(pb::InviteResponse { token, expires_at, ca_cert_hash }))
     }
 
     async fn join(&self, request: Request<pb::JoinRequest>) -> Result<Response<pb::JoinResponse>, Status> {

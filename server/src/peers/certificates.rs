@@ -7,12 +7,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ca::{KeyStore, MemberAuthority, Time};
+use ca::{KeyStore, MemberCa, Time};
 use raft::{ClusterId, MemberId};
 use rustls::{ClientConfig, ServerConfig};
 use tls::{
     ClientAuth, Credentials, CredentialsError, Expect, Policy,
-    web::{self, ServerFiles, Trust},
+    web::{self, ServerFiles, ServerVerification},
 };
 use tokio::time::sleep;
 use tracing::{error, info};
@@ -28,7 +28,7 @@ const RETRY: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug)]
 pub(crate) enum PeerSecurity {
     /// With certificates of the cluster's own authority.
-    ClusterAuthority { cluster: ClusterId, credentials: Credentials, authority: Arc<MemberAuthority>, member: MemberId },
+    ClusterAuthority { cluster: ClusterId, credentials: Credentials, authority: Arc<MemberCa>, member: MemberId },
     /// With certificates that an operator provides.
     Files(PeerFiles),
 }
@@ -46,7 +46,7 @@ impl PeerSecurity {
             security.client_config(None)?;
             return Ok(Some(security));
         }
-        let Some(authority) = MemberAuthority::open(custody)? else { return Ok(None) };
+        let Some(authority) = MemberCa::open(custody)? else { return Ok(None) };
         let (found, expected) = (authority.cluster(), spiffe_id::members_trust_domain(cluster));
         if *found != expected {
             return Err(ServerError::ForeignAuthority { found: found.clone(), expected });
@@ -84,7 +84,7 @@ impl PeerSecurity {
             }
             Self::Files(files) => {
                 let identity = Some((files.cert.as_path(), files.key.as_path()));
-                web::client_config(&Trust::File(files.trusted_ca.clone()), identity, tls::H2)
+                web::client_config(&ServerVerification::File(files.trusted_ca.clone()), identity, tls::H2)
             }
         }
     }

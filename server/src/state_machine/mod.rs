@@ -104,7 +104,7 @@ impl StateMachine {
         release: Release,
         (clock, metrics): (Clock, Arc<Metrics>),
     ) -> Result<Self, EngineError> {
-        let (state, has_trust_domain) = (home.engine(), Arc::new(AtomicBool::new(ledger.has_authority())));
+        let (state, has_trust_domain) = (home.engine(), Arc::new(AtomicBool::new(ledger.has_ca())));
         let (token_changes, version) = (Vec::new(), version_of(&state)?);
         Ok(Self {
             home,
@@ -225,7 +225,7 @@ impl raft::StateMachine for StateMachine {
         self.store.publish();
         drop(lessor);
         self.ledger.publish();
-        self.has_trust_domain.store(self.ledger.has_authority(), Ordering::Relaxed);
+        self.has_trust_domain.store(self.ledger.has_ca(), Ordering::Relaxed);
         Ok(answers)
     }
 
@@ -262,7 +262,7 @@ impl raft::StateMachine for StateMachine {
         self.lessor.lock().demote();
         self.store.reopen(self.state.clone()).map_err(MachineError::new)?;
         self.ledger.reopen(self.state.clone()).map_err(MachineError::new)?;
-        self.has_trust_domain.store(self.ledger.has_authority(), Ordering::Relaxed);
+        self.has_trust_domain.store(self.ledger.has_ca(), Ordering::Relaxed);
         self.metrics.installed.record(begun.elapsed());
         info!(elapsed_ms = begun.elapsed().as_millis(), "installed another member's state");
         Ok(())

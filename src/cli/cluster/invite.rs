@@ -82,7 +82,7 @@ impl InvitationFlags {
         let endpoint = self.join_endpoint.unwrap_or_else(|| self.administration.first_endpoint());
         let until = expiry::display(invitation.expires_at);
         writeln!(io::stderr(), "Run this on the new member's host. It works once, until {until}:")?;
-        let (token, authority) = (&invitation.token, &invitation.authority);
+        let (token, authority) = (&invitation.token, &invitation.ca_cert_hash);
         Ok(writeln!(io::stdout(), "{}", JoinLine { endpoint: &endpoint, name: &name, token, authority })?)
     }
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use client::{Client, ClientError, Config, invitation::JoinRequest};
-use tls::AuthorityHash;
+use tls::CaCertHash;
 use types::{Namespace, ServiceAccount};
 
 use super::member_name;
@@ -39,7 +39,7 @@ pub(crate) struct JoinArgs {
     token: Secret,
     /// Hash of the cluster's certificate authority
     #[arg(long, value_name = "HASH", value_parser = authority)]
-    authority: AuthorityHash,
+    authority: CaCertHash,
     /// Data directory; it must not exist yet, or be empty
     #[arg(long, value_name = "DIR", env = "ETCD_DATA_DIR", default_value = "default.meshstore")]
     data_dir: PathBuf,
@@ -50,8 +50,8 @@ pub(crate) struct JoinArgs {
     logging: Logging,
 }
 
-fn authority(text: &str) -> Result<AuthorityHash, String> {
-    AuthorityHash::parse(text).ok_or_else(|| "it must have 64 hexadecimal digits".to_owned())
+fn authority(text: &str) -> Result<CaCertHash, String> {
+    CaCertHash::parse(text).ok_or_else(|| "it must have 64 hexadecimal digits".to_owned())
 }
 
 impl JoinArgs {
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn the_printed_command_can_be_parsed() {
-        let (hash, token) = (AuthorityHash::of(b"x").to_string(), "meshstore-join-secret");
+        let (hash, token) = (CaCertHash::of(b"x").to_string(), "meshstore-join-secret");
         let line =
             super::super::JoinLine { endpoint: "127.0.0.1:15012", name: "b", token, authority: &hash }.to_string();
         let words: Vec<_> = line.strip_prefix("meshstore cluster ").unwrap().split(' ').collect();

@@ -35,7 +35,7 @@ async fn flags_override_the_environment() {
     let connection = flags.resolve(environment).await.unwrap();
     assert_eq!(connection.endpoints, ["flag:1"]);
     assert_eq!(connection.command_timeout, Duration::from_secs(7));
-    assert_eq!(connection.trust, Some(Trust::File("/ca".into())));
+    assert_eq!(connection.trust, Some(ServerVerification::File("/ca".into())));
     assert_eq!(connection.printer, Printer { format: Format::Json, hex: false });
     let connection = Flags::default().resolve(environment).await.unwrap();
     assert_eq!(connection.endpoints, ["a:1", "b:2"]);
@@ -52,13 +52,16 @@ async fn some_flags_enable_tls() {
     let cases = [
         (endpoint("127.0.0.1:1"), None),
         (endpoint("http://127.0.0.1:1"), None),
-        (endpoint("https://127.0.0.1:1"), Some(Trust::System)),
-        (identity, Some(Trust::System)),
-        (Flags { insecure_transport: Some(false), ..Flags::default() }, Some(Trust::System)),
+        (endpoint("https://127.0.0.1:1"), Some(ServerVerification::System)),
+        (identity, Some(ServerVerification::System)),
+        (Flags { insecure_transport: Some(false), ..Flags::default() }, Some(ServerVerification::System)),
         (Flags { insecure_transport: Some(true), ..Flags::default() }, None),
         (Flags { insecure_skip_tls_verify: Some(true), ..Flags::default() }, None),
-        (Flags { insecure_skip_tls_verify: Some(true), ..endpoint("https://127.0.0.1:1") }, Some(Trust::Unchecked)),
-        (Flags { cacert: Some("/ca".into()), ..Flags::default() }, Some(Trust::File("/ca".into()))),
+        (
+            Flags { insecure_skip_tls_verify: Some(true), ..endpoint("https://127.0.0.1:1") },
+            Some(ServerVerification::Unchecked),
+        ),
+        (Flags { cacert: Some("/ca".into()), ..Flags::default() }, Some(ServerVerification::File("/ca".into()))),
     ];
     for (flags, expected) in cases {
         let shown = format!("{flags:?}");

@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 use tasks::Backoff;
-use tls::web::Trust;
+use tls::web::ServerVerification;
 use tokio::time::interval;
 use types::Revision;
 
@@ -89,11 +89,11 @@ impl DestinationFlags {
         let identity = self.dest_cert.clone().zip(self.dest_key.clone());
         let secure =
             endpoint.starts_with("https://") || identity.is_some() || self.dest_insecure_transport == Some(false);
-        let system = secure.then_some(Trust::System);
+        let system = secure.then_some(ServerVerification::System);
         let user = connection::user(self.dest_user.clone(), self.dest_password.clone(), "Destination Password: ");
         Ok(Connection {
             endpoints: vec![endpoint.to_owned()],
-            trust: self.dest_cacert.clone().map(Trust::File).or(system),
+            trust: self.dest_cacert.clone().map(ServerVerification::File).or(system),
             identity,
             user: user.await?,
             file_flags: ["--dest-cacert", "--dest-cert", "--dest-key"],

@@ -8,7 +8,7 @@ use std::{
 
 use client::{
     Client,
-    ca::{AuthorityPhase, RotationStep, TrustedAuthority},
+    ca::{CaPhase, RotationStep, TrustedCa},
 };
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -64,7 +64,7 @@ impl RotateArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let client = self.administration.client().await?;
         if self.status {
-            return print(&client.authorities().await.map_err(failed)?, self.output, &mut io::stdout().lock());
+            return print(&client.trusted_cas().await.map_err(failed)?, self.output, &mut io::stdout().lock());
         }
         let step = match (self.activate_now, self.remove_now) {
             (true, _) => RotationStep::Activate,
@@ -82,7 +82,7 @@ async fn follow(mut client: Client, administration: &Administration, longest: Du
     let (mut known, mut waited) = (BTreeMap::new(), BTreeMap::new());
     let mut out = io::stdout();
     loop {
-        let all = client.authorities().await.map_err(failed)?;
+        let all = client.trusted_cas().await.map_err(failed)?;
         let gone: Vec<String> = known.keys().filter(|key| all.iter().all(|one| one.key != **key)).cloned().collect();
         for key in gone {
             known.remove(&key);
@@ -92,7 +92,7 @@ async fn follow(mut client: Client, administration: &Administration, longest: Du
             let before = known.insert(one.key.clone(), one.phase());
             if before != Some(one.phase()) {
                 writeln!(out, "{} {}", short(&one.key), meaning(one.phase()))?;
-                if before == Some(AuthorityPhase::Active) {
+                if before == Some(CaPhase::Active) {
                     client = administration.renewed_client(&client).await?;
                     writeln!(out, "your own certificate and ca.crt are renewed")?;
                 }
@@ -114,7 +114,7 @@ async fn follow(mut client: Client, administration: &Administration, longest: Du
     }
 }
 
-fn print(all: &[TrustedAuthority], output: Output, out: &mut dyn Write) -> Result<(), Failure> {
+fn print(all: &[TrustedCa], output: Output, out: &mut dyn Write) -> Result<(), Failure> {
     output.print(&all.iter().map(document).collect(), out, |out| {
         let shown = if output == Output::Wide { usize::MAX } else { NAMES_SHOWN };
         let rows = all.iter().map(|one| {
@@ -132,7 +132,7 @@ fn print(all: &[TrustedAuthority], output: Output, out: &mut dyn Write) -> Resul
     })
 }
 
-fn document(one: &TrustedAuthority) -> Value {
+fn document(one: &TrustedCa) -> Value {
     json!({
         "key": one.key,
         "phase": phase(one.phase()),
@@ -143,23 +143,23 @@ fn document(one: &TrustedAuthority) -> Value {
     })
 }
 
-fn phase(phase: AuthorityPhase) -> &'static str {
+fn phase(phase: CaPhase) -> &'static str {
     match phase {
-        AuthorityPhase::Published => "published",
-        AuthorityPhase::Active => "active",
-        AuthorityPhase::Draining => "draining",
+        CaPhase::Published => "published",
+        CaPhase::Active => "active",
+        CaPhase::Draining => "draining",
     }
 }
 
-fn meaning(phase: AuthorityPhase) -> &'static str {
+fn meaning(phase: CaPhase) -> &'static str {
     match phase {
-        AuthorityPhase::Published => "is published: all proxies learn its root",
-        AuthorityPhase::Active => "is active: it issues the certificates",
-        AuthorityPhase::Draining => "is draining: its certificates are valid until they are replaced",
+        CaPhase::Published => "is published: all proxies learn its root",
+        CaPhase::Active => "is active: it issues the certificates",
+        CaPhase::Draining => "is draining: its certificates are valid until they are replaced",
     }
 }
 
-fn names(one: &TrustedAuthority, shown: usize) -> String {
+fn names(one: &TrustedCa, shown: usize) -> String {
     let named = one.waits_for.iter().take(shown).cloned().collect::<Vec<_>>();
     let more = usize::try_from(one.waits_for_total).unwrap_or_default().saturating_sub(named.len());
     if more > 0 { format!("{} and {more} more", named.join(", ")) } else { named.join(", ") }

@@ -23,7 +23,7 @@ impl Users {
     pub(super) async fn fetch(client: &Client) -> Result<Self, Failure> {
         let mut users = Self::default();
         for proxy in client.mesh_proxies().await.map_err(failed)?.proxies {
-            if let Some(state) = proxy.state.filter(|_| proxy.gone_seconds == 0) {
+            if let Some(state) = proxy.state.filter(|_| proxy.disconnected_seconds == 0) {
                 users.add(state.spiffe_id, proxy.certificate_not_after, proxy_name(&state.id));
             }
         }

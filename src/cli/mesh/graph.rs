@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use client::mesh::{Party, Traffic, TrafficResponse};
+use client::mesh::{Traffic, TrafficPeer, TrafficResponse};
 use serde_json::{Value, json};
 use types::{
     names::{PASSTHROUGH_CLUSTER, service_of_host},
@@ -86,7 +86,7 @@ fn rows(response: &TrafficResponse) -> BTreeMap<Ends, Row> {
     let mut rows = BTreeMap::<Ends, Row>::new();
     for edge in &response.edges {
         let Some(traffic) = &edge.traffic else { continue };
-        let party = |party: &Option<Party>| party.clone().unwrap_or_default();
+        let party = |party: &Option<TrafficPeer>| party.clone().unwrap_or_default();
         let (source, destination) = (party(&edge.source), party(&edge.destination));
         let tls = match edge.mutual_tls {
             true => "mutual",
@@ -101,7 +101,7 @@ fn rows(response: &TrafficResponse) -> BTreeMap<Ends, Row> {
 }
 
 /// The app, or the account of a caller without a report.
-fn caller(party: &Party) -> String {
+fn caller(party: &TrafficPeer) -> String {
     match [&party.app, &party.service_account].into_iter().find(|name| !name.is_empty()) {
         Some(name) => in_namespace(name, &party.namespace),
         None => "(no proxy)".to_owned(),
@@ -109,7 +109,7 @@ fn caller(party: &Party) -> String {
 }
 
 /// The service, and the version of the workload.
-fn callee(party: &Party) -> String {
+fn callee(party: &TrafficPeer) -> String {
     let name = match service_of_host(&party.service) {
         Some((name, namespace)) => in_namespace(name, namespace),
         None if party.service == PASSTHROUGH_CLUSTER => "(outside the mesh)".to_owned(),
@@ -235,9 +235,9 @@ mod tests {
     use super::*;
 
     fn edge(from: &str, to: &str, version: &str, traffic: Traffic) -> Edge {
-        let source = Party { namespace: "default".into(), app: from.into(), ..Party::default() };
+        let source = TrafficPeer { namespace: "default".into(), app: from.into(), ..TrafficPeer::default() };
         let service = format!("{to}.default.svc.cluster.local");
-        let destination = Party { service, version: version.into(), ..Party::default() };
+        let destination = TrafficPeer { service, version: version.into(), ..TrafficPeer::default() };
         let (source, destination, traffic) = (Some(source), Some(destination), Some(traffic));
         Edge { source, destination, mutual_tls: true, traffic, ..Edge::default() }
     }
@@ -270,16 +270,16 @@ mod tests {
 
     #[test]
     fn parties_are_named_by_what_is_known() {
-        let party = |namespace: &str, account: &str, app: &str, service: &str| Party {
+        let party = |namespace: &str, account: &str, app: &str, service: &str| TrafficPeer {
             namespace: namespace.into(),
             service_account: account.into(),
             app: app.into(),
             service: service.into(),
-            ..Party::default()
+            ..TrafficPeer::default()
         };
         assert_eq!(caller(&party("default", "shop", "", "")), "shop");
         assert_eq!(caller(&party("prod", "shop", "web", "")), "web.prod");
-        assert_eq!(caller(&Party::default()), "(no proxy)");
+        assert_eq!(caller(&TrafficPeer::default()), "(no proxy)");
         assert_eq!(callee(&party("", "", "", "orders.prod.svc.cluster.local")), "orders.prod");
         assert_eq!(callee(&party("", "", "", "api.example.com")), "api.example.com");
     }

@@ -156,7 +156,7 @@ fn proxy_document(proxy: &ObservedProxy, revisions: &[i64]) -> Value {
         "revisionsBehind": behind,
         "certificateNotAfter": end.map(Time::rfc3339),
         "problems": problems(proxy),
-        "goneSeconds": proxy.gone_seconds,
+        "goneSeconds": proxy.disconnected_seconds,
         "spiffeId": state.spiffe_id,
         "clientVersion": state.client_version,
         "protocol": state.protocol,
@@ -197,7 +197,7 @@ mod tests {
         };
         let behind = proxy("sidecar~10.0.0.1~v1.web.prod~x", vec![one("Cluster", 42, 0), one("Listener", 40, 0)]);
         let refused = proxy("sidecar~1~b.default~x", vec![one("Cluster", 42, 0), one("RouteConfiguration", 40, 42)]);
-        let gone = ObservedProxy { gone_seconds: 12, ..proxy("sidecar~1~c.default~x", vec![]) };
+        let gone = ObservedProxy { disconnected_seconds: 12, ..proxy("sidecar~1~c.default~x", vec![]) };
         let lost =
             ObservedMember { name: "b".into(), problem: "does not answer within 1s".into(), ..Default::default() };
         let members = vec![ObservedMember { name: "a".into(), ..Default::default() }, lost];

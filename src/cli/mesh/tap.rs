@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use chrono::DateTime;
-use client::mesh::{LoggedRequest, Party, TapFilter, TapRequest};
+use client::mesh::{LoggedRequest, TapFilter, TapRequest, TrafficPeer};
 use serde_json::{Value, json};
 
 use super::{Administration, failed};
@@ -126,8 +126,8 @@ fn millis(micros: u64) -> f64 {
     micros as f64 / 1000.0
 }
 
-fn party(party: Option<&Party>) -> String {
-    let Party { app, version, service, workload, service_account, .. } = party.cloned().unwrap_or_default();
+fn party(party: Option<&TrafficPeer>) -> String {
+    let TrafficPeer { app, version, service, workload, service_account, .. } = party.cloned().unwrap_or_default();
     let service = service.split('.').next().unwrap_or_default().to_owned();
     let name = [app, service, workload, service_account].into_iter().find(|name| !name.is_empty());
     let name = name.unwrap_or_else(|| "(outside)".to_owned());
@@ -135,8 +135,9 @@ fn party(party: Option<&Party>) -> String {
 }
 
 fn document(request: &LoggedRequest) -> Value {
-    let side = |party: Option<&Party>| {
-        let Party { namespace, service_account, app, version, service, workload } = party.cloned().unwrap_or_default();
+    let side = |party: Option<&TrafficPeer>| {
+        let TrafficPeer { namespace, service_account, app, version, service, workload } =
+            party.cloned().unwrap_or_default();
         json!({
             "namespace": namespace,
             "serviceAccount": service_account,
@@ -176,8 +177,9 @@ mod tests {
 
     #[test]
     fn a_refused_request_is_a_line_with_its_reason() {
-        let party =
-            |app: &str, version: &str| Some(Party { app: app.into(), version: version.into(), ..Party::default() });
+        let party = |app: &str, version: &str| {
+            Some(TrafficPeer { app: app.into(), version: version.into(), ..TrafficPeer::default() })
+        };
         let request = LoggedRequest {
             time: 1_800_000_062_120_000,
             source: party("reviews", "v3"),

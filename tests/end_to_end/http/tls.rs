@@ -8,7 +8,7 @@ use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Empty};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
-use tls::web::{Trust, client_config};
+use tls::web::{ServerVerification, client_config};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream, rustls::pki_types::ServerName};
 
@@ -31,7 +31,7 @@ fn certify(authority: &Authority, folder: &Path) -> Vec<u8> {
 }
 
 async fn connect(address: SocketAddr, ca: &Path, alpn: &[u8]) -> Option<TlsStream<TcpStream>> {
-    let config = client_config(&Trust::File(ca.to_owned()), None, &[alpn]).unwrap();
+    let config = client_config(&ServerVerification::File(ca.to_owned()), None, &[alpn]).unwrap();
     let socket = TcpStream::connect(address).await.ok()?;
     TlsConnector::from(config).connect(ServerName::try_from("localhost").unwrap(), socket).await.ok()
 }

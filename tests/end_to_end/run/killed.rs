@@ -12,18 +12,18 @@ async fn a_killed_process_leaves_nothing() {
         let Some(mut host) = Host::new(user) else { return };
         host.start("server", "meshstore server");
         let call = "meshstore run --service shop -- curl --fail --silent http://reviews:9080/";
-        for victim in ["meshstore run", "keeper", "program"] {
+        for victim in ["meshstore run", "holder", "program"] {
             host.start("reviews", &format!("meshstore run --service reviews --port 9080 -- {PROGRAM}"));
             eventually("reviews answers", || async { host.run(call).await.ok() }).await;
             let children = host.children("reviews");
-            assert_eq!(children.len(), 2, "keeper and program");
-            let keeper = |process: &u32| {
+            assert_eq!(children.len(), 2, "holder and program");
+            let holder = |process: &u32| {
                 let command = std::fs::read_to_string(format!("/proc/{process}/cmdline")).unwrap_or_default();
-                command.contains("keeper")
+                command.contains("namespace-holder")
             };
             let killed = match victim {
-                "keeper" => children.into_iter().find(keeper).unwrap(),
-                "program" => children.into_iter().find(|child| !keeper(child)).unwrap(),
+                "holder" => children.into_iter().find(holder).unwrap(),
+                "program" => children.into_iter().find(|child| !holder(child)).unwrap(),
                 _ => host.process("reviews").id(),
             };
             kill(killed);

@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     ledger::{
         Caller, LedgerCommand, Outcome,
-        tests::{HASH, create_token, issued, ledger_with_authority, order, wait_until},
+        tests::{HASH, create_token, issued, ledger_with_ca, order, wait_until},
     },
     testing::{START, TestLog, id, latest, spki, time},
 };
@@ -32,12 +32,12 @@ fn revoke(log: &TestLog, view: &LedgerView, target: RevocationTarget) -> Outcome
 
 #[expect(clippy::unnecessary_wraps, reason = "compared with outcomes, which may be refusals")]
 fn revoked(certificates: u32, tokens: u32) -> Outcome {
-    Ok(LedgerAnswer::Revoked { certificates, tokens })
+    Ok(LedgerResponse::Revoked { certificates, tokens })
 }
 
 /// A ledger with a token's certificate 1, which 2 has renewed.
 fn with_two() -> (TestLog, LedgerView) {
-    let (log, view) = ledger_with_authority();
+    let (log, view) = ledger_with_ca();
     log.apply_one(create_token()).unwrap();
     assert_eq!(log.apply(vec![by_token(1), renew(1, 2)]), [issued(2), issued(3)]);
     (log, view)
@@ -105,8 +105,8 @@ fn the_servers_stay_reachable() {
     let (log, view) = with_two();
     let servers = RevocationTarget::Identity(id("meshstore-system", "server"));
     assert_eq!(revoke(&log, &view, servers), Err(Refusal::ServersRevoked));
-    let nobody = RevocationTarget::Identity(id("default", "nobody"));
-    assert_eq!(revoke(&log, &view, nobody), Err(Refusal::NothingToRevoke));
+    let anonymous = RevocationTarget::Identity(id("default", "nobody"));
+    assert_eq!(revoke(&log, &view, anonymous), Err(Refusal::NothingToRevoke));
 }
 
 #[test]

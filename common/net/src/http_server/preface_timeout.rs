@@ -153,9 +153,9 @@ mod tests {
             })
         };
         tokio::spawn(async move {
-            let answer = service_fn(async |_| Ok::<_, Infallible>(Response::new(Full::new(ANSWER))));
+            let response = service_fn(async |_| Ok::<_, Infallible>(Response::new(Full::new(ANSWER))));
             let io = TokioIo::new(PrefaceTimeout::new(server, TIMEOUT));
-            auto::Builder::new(TokioExecutor::new()).serve_connection(io, answer).await
+            auto::Builder::new(TokioExecutor::new()).serve_connection(io, response).await
         });
         let (mut requests, connection) = h2::client::handshake(client).await.unwrap();
         tokio::spawn(connection);

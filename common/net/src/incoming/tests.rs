@@ -7,7 +7,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use tower::Service;
 
 use super::*;
-use crate::{Connector, ConnectorError, testing::Authority};
+use crate::{Connector, ConnectorError, testing::TestCa};
 
 async fn listen(security: Security, limits: Limits) -> (Incoming, SocketAddr) {
     let incoming = Incoming::bind("127.0.0.1:0".parse().unwrap(), security, limits).await.unwrap();
@@ -15,8 +15,8 @@ async fn listen(security: Security, limits: Limits) -> (Incoming, SocketAddr) {
     (incoming, addr)
 }
 
-fn mesh(authority: &Authority, client_auth: ClientAuth) -> Security {
-    Security::Mesh(server_config(&authority.credentials("server"), client_auth, Expect::OwnTrustDomain, H2))
+fn mesh(test_ca: &TestCa, client_auth: ClientAuth) -> Security {
+    Security::Mesh(server_config(&test_ca.credentials("server"), client_auth, Expect::OwnTrustDomain, H2))
 }
 
 fn client(credentials: &Credentials) -> Arc<ClientConfig> {
@@ -39,9 +39,9 @@ async fn end_of(mut socket: TcpStream) -> Result<usize, io::ErrorKind> {
 
 #[tokio::test]
 async fn a_connection_knows_its_peer() {
-    let authority = Authority::new("cluster.local");
-    let (mut incoming, addr) = listen(mesh(&authority, ClientAuth::Optional), Limits::default()).await;
-    for credentials in [authority.credentials("client"), Credentials::new(authority.bundle(), None).unwrap()] {
+    let test_ca = TestCa::new("cluster.local");
+    let (mut incoming, addr) = listen(mesh(&test_ca, ClientAuth::Optional), Limits::default()).await;
+    for credentials in [test_ca.credentials("client"), Credentials::new(test_ca.bundle(), None).unwrap()] {
         let (ours, theirs) = tokio::join!(incoming.next(), connect(addr, client(&credentials)));
         let (mut ours, mut theirs) = (ours.unwrap().unwrap(), theirs.unwrap());
         assert_eq!(ours.peer().spiffe_id, credentials.id());
@@ -56,14 +56,14 @@ async fn a_connection_knows_its_peer() {
 
 #[tokio::test]
 async fn garbage_and_silence_are_cut_and_delay_nobody() {
-    let authority = Authority::new("cluster.local");
+    let test_ca = TestCa::new("cluster.local");
     let limits = Limits { handshake_timeout: Duration::from_millis(200), ..Limits::default() };
-    let (mut incoming, addr) = listen(mesh(&authority, ClientAuth::Required), limits).await;
+    let (mut incoming, addr) = listen(mesh(&test_ca, ClientAuth::Required), limits).await;
     let silent = TcpStream::connect(addr).await.unwrap();
     let mut garbage = TcpStream::connect(addr).await.unwrap();
     garbage.write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
 
-    let good = authority.credentials("client");
+    let good = test_ca.credentials("client");
     let (ours, theirs) = tokio::join!(incoming.next(), connect(addr, client(&good)));
     assert_eq!(ours.unwrap().unwrap().peer().spiffe_id, good.id());
     theirs.unwrap();
@@ -95,24 +95,24 @@ async fn a_full_listener_closes_an_idle_connection_for_a_new_one() {
 
 #[tokio::test]
 async fn strangers_do_not_keep_a_certificate_out() {
-    let authority = Authority::new("cluster.local");
+    let test_ca = TestCa::new("cluster.local");
     let limits = Limits { unauthenticated_connections_max: 2, connections_max: 1, ..Limits::default() };
-    let (mut incoming, addr) = listen(mesh(&authority, ClientAuth::Optional), limits).await;
-    let stranger = client(&Credentials::new(authority.bundle(), None).unwrap());
-    let mut strangers = Vec::new();
+    let (mut incoming, addr) = listen(mesh(&test_ca, ClientAuth::Optional), limits).await;
+    let unauthenticated = client(&Credentials::new(test_ca.bundle(), None).unwrap());
+    let mut unauthenticated_clients = Vec::new();
     for _ in 0..3 {
-        let (ours, theirs) = tokio::join!(incoming.next(), connect(addr, stranger.clone()));
-        strangers.push((ours.unwrap().unwrap(), theirs.unwrap()));
+        let (ours, theirs) = tokio::join!(incoming.next(), connect(addr, unauthenticated.clone()));
+        unauthenticated_clients.push((ours.unwrap().unwrap(), theirs.unwrap()));
     }
-    let _requests: Vec<_> = strangers.iter().map(|(ours, _)| ours.activity().begin()).collect();
+    let _requests: Vec<_> = unauthenticated_clients.iter().map(|(ours, _)| ours.activity().begin()).collect();
     // These never begin their handshakes.
     let _silent = [TcpStream::connect(addr).await.unwrap(), TcpStream::connect(addr).await.unwrap()];
-    let good = authority.credentials("client");
+    let good = test_ca.credentials("client");
     let (ours, theirs) = tokio::join!(incoming.next(), connect(addr, client(&good)));
     let mut ours = ours.unwrap().unwrap();
     assert!(ours.is_client() && ours.peer().not_after.is_some() && !is_evicted(&mut ours));
     theirs.unwrap();
-    assert!(strangers.iter_mut().all(|(ours, _)| !ours.is_client() && is_evicted(ours)));
+    assert!(unauthenticated_clients.iter_mut().all(|(ours, _)| !ours.is_client() && is_evicted(ours)));
 }
 
 #[tokio::test]
@@ -131,10 +131,10 @@ async fn a_dropped_listener_is_closed_and_its_connections_live() {
 
 #[tokio::test]
 async fn the_connector_reaches_both_kinds_of_listener() {
-    let authority = Authority::new("cluster.local");
+    let test_ca = TestCa::new("cluster.local");
     let cases = [
         (Security::Plain, Connector::plain()),
-        (mesh(&authority, ClientAuth::Required), Connector::tls(client(&authority.credentials("client")))),
+        (mesh(&test_ca, ClientAuth::Required), Connector::tls(client(&test_ca.credentials("client")))),
     ];
     for (security, mut connector) in cases {
         let (mut incoming, addr) = listen(security, Limits::default()).await;
@@ -149,17 +149,16 @@ async fn the_connector_reaches_both_kinds_of_listener() {
 
 #[tokio::test]
 async fn the_connector_says_what_failed() {
-    let authority = Authority::new("cluster.local");
+    let test_ca = TestCa::new("cluster.local");
     let (incoming, addr) = listen(Security::Plain, Limits::default()).await;
     drop(incoming);
     let uri: Uri = format!("http://{addr}").parse().unwrap();
     let error = Connector::plain().call(uri).await.unwrap_err();
     assert!(matches!(error, ConnectorError::Connect { .. }), "{error}");
 
-    let (mut incoming, addr) =
-        listen(mesh(&Authority::new("cluster.local"), ClientAuth::None), Limits::default()).await;
+    let (mut incoming, addr) = listen(mesh(&TestCa::new("cluster.local"), ClientAuth::None), Limits::default()).await;
     let uri: Uri = format!("https://{addr}").parse().unwrap();
-    let mut connector = Connector::tls(client(&authority.credentials("client")));
+    let mut connector = Connector::tls(client(&test_ca.credentials("client")));
     let error = tokio::select! {
         _ = incoming.next() => panic!("another root's server is not accepted"),
         result = connector.call(uri) => result.unwrap_err(),
@@ -197,7 +196,7 @@ async fn a_certificate_of_the_web_tells_its_common_name() {
     let (mut incoming, addr) = listen(security, Limits::default()).await;
     for common_name in [Some("alice"), Some(""), None] {
         let (cert, key) = issue("client", common_name);
-        let config = web::client_config(&web::Trust::File(root.clone()), Some((&cert, &key)), H2).unwrap();
+        let config = web::client_config(&web::ServerVerification::File(root.clone()), Some((&cert, &key)), H2).unwrap();
         let (ours, _theirs) = tokio::join!(incoming.next(), connect(addr, config));
         let peer = ours.unwrap().unwrap().peer().clone();
         assert_eq!((peer.common_name.as_deref(), peer.spiffe_id), (common_name.filter(|name| !name.is_empty()), None));

@@ -1,7 +1,7 @@
 use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf};
 
 use super::*;
-use crate::testing::Authority;
+use crate::testing::TestCa;
 
 struct Files {
     dir: tempfile::TempDir,
@@ -22,12 +22,12 @@ impl Files {
 
 #[test]
 fn files_are_read() {
-    let (authority, files) = (Authority::new("cluster.local"), Files::new());
-    let issued = authority.issue("server", |_| ());
-    let (cert, ca) = (files.write("cert", &issued.chain, 0o644), files.write("ca", &authority.pem(), 0o644));
+    let (test_ca, files) = (TestCa::new("cluster.local"), Files::new());
+    let issued = test_ca.issue("server", |_| ());
+    let (cert, ca) = (files.write("cert", &issued.chain, 0o644), files.write("ca", &test_ca.pem(), 0o644));
     let key = files.write("key", &issued.key, 0o600);
     let credentials = Credentials::from_files(&cert, &key, &ca).unwrap();
-    assert_eq!(credentials.id(), Some(authority.id("server")));
+    assert_eq!(credentials.id(), Some(test_ca.id("server")));
     assert_eq!(credentials.trust_domain().as_str(), "cluster.local");
     let validity = credentials.svid().unwrap().validity();
     assert_eq!(validity.half_life().duration_since(validity.not_before).unwrap().as_secs(), 1830);
@@ -35,10 +35,10 @@ fn files_are_read() {
 
 #[test]
 fn what_is_wrong_is_said_and_secrets_are_not() {
-    let (authority, files) = (Authority::new("cluster.local"), Files::new());
-    let (issued, other) = (authority.issue("server", |_| ()), authority.issue("other", |_| ()));
+    let (test_ca, files) = (TestCa::new("cluster.local"), Files::new());
+    let (issued, other) = (test_ca.issue("server", |_| ()), test_ca.issue("other", |_| ()));
     let cert = files.write("cert", &issued.chain, 0o644);
-    let ca = files.write("ca", &authority.pem(), 0o644);
+    let ca = files.write("ca", &test_ca.pem(), 0o644);
     let key = files.write("key", &issued.key, 0o600);
     let cases = [
         (files.dir.path().join("absent"), key.clone(), ca.clone(), "cannot read"),
@@ -49,7 +49,7 @@ fn what_is_wrong_is_said_and_secrets_are_not() {
         (files.write("cut", &issued.chain[..100], 0o644), key.clone(), ca.clone(), "not well-formed PEM"),
         (ca.clone(), key.clone(), ca.clone(), "the certificate is a CA certificate"),
         (cert.clone(), key.clone(), cert.clone(), "unusable root certificate"),
-        (cert, key, files.write("foreign", &Authority::new("foreign").pem(), 0o644), "but foreign is expected"),
+        (cert, key, files.write("foreign", &TestCa::new("foreign").pem(), 0o644), "but foreign is expected"),
     ];
     for (cert, key, ca, expected) in cases {
         let error = Credentials::from_files(&cert, &key, &ca).unwrap_err().to_string();
@@ -60,14 +60,14 @@ fn what_is_wrong_is_said_and_secrets_are_not() {
 
 #[test]
 fn roots_of_two_trust_domains_make_no_bundle() {
-    let both = Authority::new("one").pem() + &Authority::new("two").pem();
+    let both = TestCa::new("one").pem() + &TestCa::new("two").pem();
     let error = TrustBundle::from_pem(both.as_bytes()).unwrap_err();
     assert!(matches!(error, CredentialsError::TrustDomain { .. }), "{error}");
 }
 
 #[test]
 fn a_refused_replacement_changes_nothing() {
-    let (ours, foreign) = (Authority::new("ours"), Authority::new("foreign"));
+    let (ours, foreign) = (TestCa::new("ours"), TestCa::new("foreign"));
     let credentials = ours.credentials("a");
     assert!(credentials.replace(ours.bundle(), Some(&foreign.svid("b"))).is_err());
     assert_eq!(credentials.id(), Some(ours.id("a")));
@@ -75,9 +75,9 @@ fn a_refused_replacement_changes_nothing() {
 
 #[test]
 fn debug_shows_no_key() {
-    let authority = Authority::new("cluster.local");
-    let issued = authority.issue("a", |_| ());
-    let credentials = Credentials::new(authority.bundle(), Some(issued.svid())).unwrap();
+    let test_ca = TestCa::new("cluster.local");
+    let issued = test_ca.issue("a", |_| ());
+    let credentials = Credentials::new(test_ca.bundle(), Some(issued.svid())).unwrap();
     let shown = format!("{credentials:?} {:?}", crate::client_config(&credentials, crate::Expect::OwnTrustDomain, &[]));
     assert!(shown.contains("cluster.local"), "{shown}");
     let (_, key) = issued.der();

@@ -4,7 +4,7 @@ use rustls::{ClientConfig, ServerConfig, version::TLS13};
 use super::*;
 use crate::{
     H2, TrustBundle, client_config, config, peer_id, server_config,
-    testing::{Authority, Issued, handshake, say_hello, uri},
+    testing::{Issued, TestCa, handshake, say_hello, uri},
 };
 
 fn any_client(credentials: &Credentials) -> Arc<ClientConfig> {
@@ -32,11 +32,11 @@ fn careless_client(issued: &Issued, credentials: &Credentials) -> Arc<ClientConf
 
 #[test]
 fn both_sides_learn_who_the_other_is() {
-    let authority = Authority::new("cluster.local");
-    let server = server_config(&authority.credentials("server"), ClientAuth::Required, Expect::OwnTrustDomain, H2);
-    let (mut server, mut client) = handshake(server, any_client(&authority.credentials("client"))).unwrap();
-    assert_eq!(peer_id(server.peer_certificates().unwrap()), Ok(authority.id("client")));
-    assert_eq!(peer_id(client.peer_certificates().unwrap()), Ok(authority.id("server")));
+    let test_ca = TestCa::new("cluster.local");
+    let server = server_config(&test_ca.credentials("server"), ClientAuth::Required, Expect::OwnTrustDomain, H2);
+    let (mut server, mut client) = handshake(server, any_client(&test_ca.credentials("client"))).unwrap();
+    assert_eq!(peer_id(server.peer_certificates().unwrap()), Ok(test_ca.id("client")));
+    assert_eq!(peer_id(client.peer_certificates().unwrap()), Ok(test_ca.id("server")));
     assert_eq!(client.alpn_protocol(), Some(&b"h2"[..]));
     assert_eq!(client.protocol_version(), Some(rustls::ProtocolVersion::TLSv1_3));
     say_hello(&mut server, &mut client);
@@ -53,31 +53,31 @@ fn a_certificate_of_the_wrong_form_is_refused_in_both_directions() {
         ("another scheme", |p| p.subject_alt_names = vec![uri("https://cluster.local/ns/a/sa/b")], "Identity"),
         ("no path", |p| p.subject_alt_names = vec![uri("spiffe://cluster.local")], "Identity"),
         ("dots in the path", |p| p.subject_alt_names = vec![uri("spiffe://cluster.local/ns/../sa/b")], "Identity"),
-        ("an authority", |p| p.is_ca = IsCa::Ca(BasicConstraints::Unconstrained), "Authority"),
+        ("an authority", |p| p.is_ca = IsCa::Ca(BasicConstraints::Unconstrained), "CaCertificate"),
         ("signs certificates", |p| p.key_usages.push(KeyUsagePurpose::KeyCertSign), "KeyUsage"),
         ("signs revocations", |p| p.key_usages.push(KeyUsagePurpose::CrlSign), "KeyUsage"),
         ("no key usage", |p| p.key_usages.clear(), "KeyUsage"),
         ("expired", |p| p.not_after = p.not_before + std::time::Duration::from_secs(1), "Expired"),
         ("for other uses", |p| p.extended_key_usages = vec![ExtendedKeyUsagePurpose::CodeSigning], "InvalidPurpose"),
     ];
-    let authority = Authority::new("cluster.local");
-    let ours = authority.credentials("ours");
+    let test_ca = TestCa::new("cluster.local");
+    let ours = test_ca.credentials("ours");
     let strict = server_config(&ours, ClientAuth::Optional, Expect::OwnTrustDomain, H2);
     for (case, change, expected) in cases {
-        let issued = authority.issue("theirs", change);
+        let issued = test_ca.issue("theirs", change);
         let as_server = handshake(careless_server(&issued), any_client(&ours)).unwrap_err();
         let as_client = handshake(strict.clone(), careless_client(&issued, &ours)).unwrap_err();
         assert!(format!("{as_server:?}").contains(expected), "{case}: {as_server:?}");
         assert!(format!("{as_client:?}").contains(expected), "{case}: {as_client:?}");
     }
-    let fine = authority.issue("theirs", |_| ());
+    let fine = test_ca.issue("theirs", |_| ());
     handshake(careless_server(&fine), any_client(&ours)).unwrap();
     handshake(strict, careless_client(&fine, &ours)).unwrap();
 }
 
 #[test]
 fn a_certificate_of_another_root_is_refused() {
-    let (ours, theirs) = (Authority::new("cluster.local"), Authority::new("cluster.local"));
+    let (ours, theirs) = (TestCa::new("cluster.local"), TestCa::new("cluster.local"));
     let server = server_config(&theirs.credentials("server"), ClientAuth::None, Expect::OwnTrustDomain, H2);
     let error = handshake(server, any_client(&ours.credentials("client"))).unwrap_err();
     assert!(
@@ -88,11 +88,11 @@ fn a_certificate_of_another_root_is_refused() {
 
 #[test]
 fn only_the_expected_server_is_accepted() {
-    let authority = Authority::new("cluster.local");
-    let server = server_config(&authority.credentials("reviews"), ClientAuth::None, Expect::OwnTrustDomain, H2);
-    let ours = authority.credentials("client");
+    let test_ca = TestCa::new("cluster.local");
+    let server = server_config(&test_ca.credentials("reviews"), ClientAuth::None, Expect::OwnTrustDomain, H2);
+    let ours = test_ca.credentials("client");
     let expecting = |ids: &[&str]| {
-        let expect = Expect::OneOf(ids.iter().map(|id| authority.id(id)).collect());
+        let expect = Expect::OneOf(ids.iter().map(|id| test_ca.id(id)).collect());
         handshake(server.clone(), client_config(&ours, expect, H2)).is_ok()
     };
     assert!(expecting(&["reviews"]));
@@ -103,31 +103,31 @@ fn only_the_expected_server_is_accepted() {
 
 #[test]
 fn a_client_without_a_certificate_is_treated_as_the_server_says() {
-    let authority = Authority::new("cluster.local");
-    let ours = authority.credentials("server");
-    let nobody = any_client(&Credentials::new(authority.bundle(), None).unwrap());
+    let test_ca = TestCa::new("cluster.local");
+    let ours = test_ca.credentials("server");
+    let anonymous = any_client(&Credentials::new(test_ca.bundle(), None).unwrap());
     for (client_auth, accepted) in
         [(ClientAuth::None, true), (ClientAuth::Optional, true), (ClientAuth::Required, false)]
     {
-        let result = handshake(server_config(&ours, client_auth, Expect::OwnTrustDomain, H2), nobody.clone());
+        let result = handshake(server_config(&ours, client_auth, Expect::OwnTrustDomain, H2), anonymous.clone());
         assert_eq!(result.is_ok(), accepted, "{client_auth:?}: {:?}", result.err());
     }
 }
 
 #[test]
 fn a_server_without_a_certificate_yet_refuses() {
-    let authority = Authority::new("cluster.local");
-    let bare = Credentials::new(authority.bundle(), None).unwrap();
+    let test_ca = TestCa::new("cluster.local");
+    let bare = Credentials::new(test_ca.bundle(), None).unwrap();
     let server = server_config(&bare, ClientAuth::None, Expect::OwnTrustDomain, H2);
-    let client = any_client(&authority.credentials("client"));
+    let client = any_client(&test_ca.credentials("client"));
     assert!(handshake(server.clone(), client.clone()).is_err());
-    bare.replace(authority.bundle(), Some(&authority.svid("server"))).unwrap();
+    bare.replace(test_ca.bundle(), Some(&test_ca.svid("server"))).unwrap();
     assert!(handshake(server, client).is_ok());
 }
 
 #[test]
 fn what_is_replaced_counts_from_the_next_handshake() {
-    let (old, new) = (Authority::new("cluster.local"), Authority::new("cluster.local"));
+    let (old, new) = (TestCa::new("cluster.local"), TestCa::new("cluster.local"));
     let (server, client) = (old.credentials("server"), old.credentials("client"));
     let (server_config, client_config) =
         (server_config(&server, ClientAuth::Required, Expect::OwnTrustDomain, H2), any_client(&client));
@@ -144,12 +144,12 @@ fn what_is_replaced_counts_from_the_next_handshake() {
 
 #[test]
 fn two_roots_are_trusted_at_once_while_one_replaces_the_other() {
-    let (old, new) = (Authority::new("cluster.local"), Authority::new("cluster.local"));
+    let (old, new) = (TestCa::new("cluster.local"), TestCa::new("cluster.local"));
     let both = TrustBundle::from_pem((old.pem() + &new.pem()).as_bytes()).unwrap();
     let client = any_client(&Credentials::new(both, None).unwrap());
-    for authority in [&old, &new] {
+    for test_ca in [&old, &new] {
         handshake(
-            server_config(&authority.credentials("server"), ClientAuth::None, Expect::OwnTrustDomain, H2),
+            server_config(&test_ca.credentials("server"), ClientAuth::None, Expect::OwnTrustDomain, H2),
             client.clone(),
         )
         .unwrap();
@@ -158,7 +158,7 @@ fn two_roots_are_trusted_at_once_while_one_replaces_the_other() {
 
 #[test]
 fn a_certificate_is_checked_by_the_roots_of_the_trust_domain_that_it_names() {
-    let (a, b) = (Authority::new("a"), Authority::new("b"));
+    let (a, b) = (TestCa::new("a"), TestCa::new("b"));
     let mut bundles = TrustBundles::from(a.bundle());
     bundles.insert(b.bundle());
     let ours = Credentials::new(bundles, Some(a.svid("ours"))).unwrap();
@@ -196,13 +196,13 @@ fn a_certificate_is_checked_by_the_roots_of_the_trust_domain_that_it_names() {
 
 #[test]
 fn a_federated_trust_domain_may_replace_its_root() {
-    let (ours, old, new) = (Authority::new("a"), Authority::new("b"), Authority::new("b"));
+    let (ours, old, new) = (TestCa::new("a"), TestCa::new("b"), TestCa::new("b"));
     let mut bundles = TrustBundles::from(ours.bundle());
     bundles.insert(old.bundle());
     let credentials = Credentials::new(bundles.clone(), None).unwrap();
     let client = client_config(&credentials, Expect::AnyTrustDomain, H2);
-    let accepts = |authority: &Authority| {
-        let server = server_config(&authority.credentials("s"), ClientAuth::None, Expect::OwnTrustDomain, H2);
+    let accepts = |test_ca: &TestCa| {
+        let server = server_config(&test_ca.credentials("s"), ClientAuth::None, Expect::OwnTrustDomain, H2);
         handshake(server, client.clone()).is_ok()
     };
     assert!(accepts(&ours) && accepts(&old) && !accepts(&new));

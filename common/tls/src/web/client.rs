@@ -22,7 +22,7 @@ use crate::{CredentialsError, config, pem, provider};
 
 /// How a client outside the mesh checks a server's certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Trust {
+pub enum ServerVerification {
     /// By this PEM file: the certificate is in it, or was issued by an authority in it. The host name must match.
     File(PathBuf),
     /// As [`Self::File`], by PEM text.
@@ -35,13 +35,13 @@ pub enum Trust {
     /// By the authorities that this machine trusts. The host name must match.
     System,
     /// Not at all. Anybody on the network path can read and change the traffic.
-    Unchecked,
+    SkipVerification,
 }
 
 /// For clients of servers outside the mesh. `identity`: PEM files of our chain and key, shown if the server asks for a
 /// certificate. The files are read once.
 pub fn client_config(
-    trust: &Trust,
+    trust: &ServerVerification,
     identity: Option<(&Path, &Path)>,
     alpn: &[&[u8]],
 ) -> Result<Arc<ClientConfig>, CredentialsError> {
@@ -52,7 +52,7 @@ pub fn client_config(
 /// that the client asks for. A name is a host name, an address or a URI.
 pub fn client_config_for(
     names: &[String],
-    trust: &Trust,
+    trust: &ServerVerification,
     identity: Option<(&Path, &Path)>,
     alpn: &[&[u8]],
 ) -> Result<Arc<ClientConfig>, CredentialsError> {
@@ -66,15 +66,15 @@ pub fn client_config_for(
         .with_protocol_versions(&[&TLS13, &TLS12])
         .expect("the provider has suites of both");
     let verifier: Arc<dyn ServerCertVerifier> = match trust {
-        Trust::File(ca) => Arc::new(trusted(pem::certificate_file(ca)?, &[], &ca.display().to_string())?),
-        Trust::Pem { authorities, revocations } => {
+        ServerVerification::File(ca) => Arc::new(trusted(pem::certificate_file(ca)?, &[], &ca.display().to_string())?),
+        ServerVerification::Pem { authorities, revocations } => {
             let origin = "the CA certificates";
             Arc::new(trusted(pem::certificates(authorities, origin)?, revocations, origin)?)
         }
-        Trust::System => system()?,
-        Trust::Unchecked => Arc::new(Unchecked),
+        ServerVerification::System => system()?,
+        ServerVerification::SkipVerification => Arc::new(SkipVerification),
     };
-    let verifier = if names.is_empty() { verifier } else { Arc::new(Named { hosts, uris, verifier }) };
+    let verifier = if names.is_empty() { verifier } else { Arc::new(NameVerifier { hosts, uris, verifier }) };
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
     let config = match identity {
         None => builder.with_no_client_auth(),
@@ -113,13 +113,13 @@ fn system() -> Result<Arc<WebPkiServerVerifier>, CredentialsError> {
 
 /// Checks that a certificate is valid for one of some names.
 #[derive(Debug)]
-struct Named {
+struct NameVerifier {
     hosts: Vec<ServerName<'static>>,
     uris: Vec<String>,
     verifier: Arc<dyn ServerCertVerifier>,
 }
 
-impl ServerCertVerifier for Named {
+impl ServerCertVerifier for NameVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -148,9 +148,9 @@ impl ServerCertVerifier for Named {
 
 /// Accepts every certificate; only that the server holds its key is checked.
 #[derive(Debug)]
-struct Unchecked;
+struct SkipVerification;
 
-impl ServerCertVerifier for Unchecked {
+impl ServerCertVerifier for SkipVerification {
     fn verify_server_cert(
         &self,
         _leaf: &CertificateDer<'_>,

@@ -28,15 +28,15 @@ use crate::{CredentialsError, pem};
 /// The certificate is replaced this long before it expires.
 const RENEWED_BEFORE: Duration = Duration::from_hours(30 * 24);
 
-/// The files of a self-signed certificate, `cert.pem` and `key.pem` in `folder`. Makes them if they are missing or no
+/// The files of a self-signed certificate, `cert.pem` and `key.pem` in `directory`. Makes them if they are missing or no
 /// longer usable.
 ///
 /// `hosts`: names and addresses at which the server is reached. `validity`: how long a new certificate is valid.
 ///
 /// # Errors
 /// If a host is neither a name nor an address, or the files cannot be written.
-pub fn self_signed(folder: &Path, hosts: &[String], validity: Duration) -> Result<ServerFiles, CredentialsError> {
-    let files = CertificateFiles { cert: folder.join("cert.pem"), key: folder.join("key.pem") };
+pub fn self_signed(directory: &Path, hosts: &[String], validity: Duration) -> Result<ServerFiles, CredentialsError> {
+    let files = CertificateFiles { cert: directory.join("cert.pem"), key: directory.join("key.pem") };
     if is_usable(&files, hosts).unwrap_or(false) {
         return Ok(ServerFiles::new(files.cert, files.key));
     }
@@ -49,8 +49,8 @@ pub fn self_signed(folder: &Path, hosts: &[String], validity: Duration) -> Resul
     let key = KeyPair::generate().map_err(failed)?;
     let certificate = params.self_signed(&key).map_err(failed)?;
 
-    let written = write(folder, &files, &certificate.pem(), &Zeroizing::new(key.serialize_pem()));
-    written.map_err(|source| CredentialsError::Write { path: folder.to_owned(), source })?;
+    let written = write(directory, &files, &certificate.pem(), &Zeroizing::new(key.serialize_pem()));
+    written.map_err(|source| CredentialsError::Write { path: directory.to_owned(), source })?;
     info!(cert = %files.cert.display(), ?hosts, "generated a self-signed TLS certificate");
     Ok(ServerFiles::new(files.cert, files.key))
 }
@@ -67,8 +67,8 @@ fn is_usable(files: &CertificateFiles, hosts: &[String]) -> Result<bool, Credent
     Ok(hosts.iter().all(covers) && check_time(certificate, then).is_ok())
 }
 
-fn write(folder: &Path, files: &CertificateFiles, certificate: &str, key: &str) -> io::Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+fn write(directory: &Path, files: &CertificateFiles, certificate: &str, key: &str) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     match fs::remove_file(&files.cert) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}

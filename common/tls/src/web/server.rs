@@ -71,16 +71,16 @@ pub fn server_config(
     alpn: &[&[u8]],
 ) -> Result<Arc<ServerConfig>, CredentialsError> {
     let demands_certificates = files.client_ca.is_some();
-    let loaded = Arc::new(Reloading::load(files)?);
+    let loaded = Arc::new(ReloadingFiles::load(files)?);
     let builder = ServerConfig::builder_with_provider(policy.provider()?)
         .with_protocol_versions(&policy.versions()?)
         .map_err(|error| CredentialsError::Policy(error.to_string()))?;
     let builder = if demands_certificates {
-        builder.with_client_cert_verifier(Arc::new(Clients::new(loaded.clone())?))
+        builder.with_client_cert_verifier(Arc::new(ClientCaVerifier::new(loaded.clone())?))
     } else {
         builder.with_no_client_auth()
     };
-    Ok(config::finish_server(builder.with_cert_resolver(Arc::new(Shown(loaded))), alpn))
+    Ok(config::finish_server(builder.with_cert_resolver(Arc::new(ServerCertResolver(loaded))), alpn))
 }
 
 /// The content of the files.
@@ -117,21 +117,21 @@ fn clients_of(ca: &Path, crl: Option<&Path>) -> Result<Arc<dyn ClientCertVerifie
 type Stamp = (SystemTime, u64);
 
 /// The files, what they held last, and when they were looked at.
-pub(super) struct Reloading {
+pub(super) struct ReloadingFiles {
     files: ServerFiles,
     current: ArcSwap<Loaded>,
-    pub(super) seen: Mutex<Seen>,
+    pub(super) seen: Mutex<WatchedFiles>,
 }
 
-pub(super) struct Seen {
+pub(super) struct WatchedFiles {
     pub(super) at: Instant,
     stamps: Vec<Option<Stamp>>,
 }
 
-impl Reloading {
+impl ReloadingFiles {
     pub(super) fn load(files: ServerFiles) -> Result<Self, CredentialsError> {
         // Stamped before they are read: a change in between is seen as one.
-        let seen = Seen { at: Instant::now(), stamps: stamps(&files) };
+        let seen = WatchedFiles { at: Instant::now(), stamps: stamps(&files) };
         let loaded = Loaded::load(&files)?;
         Ok(Self { files, current: ArcSwap::from_pointee(loaded), seen: Mutex::new(seen) })
     }
@@ -170,7 +170,7 @@ fn stamps(files: &ServerFiles) -> Vec<Option<Stamp>> {
     certificates.chain(&files.client_ca).chain(&files.client_crl).map(|path| stamp(path).ok()).collect()
 }
 
-impl fmt::Debug for Reloading {
+impl fmt::Debug for ReloadingFiles {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Reloading").field("files", &self.files).finish_non_exhaustive()
     }
@@ -178,9 +178,9 @@ impl fmt::Debug for Reloading {
 
 /// Chooses the certificate to show.
 #[derive(Debug)]
-struct Shown(Arc<Reloading>);
+struct ServerCertResolver(Arc<ReloadingFiles>);
 
-impl ResolvesServerCert for Shown {
+impl ResolvesServerCert for ServerCertResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         self.0.current().certificates.choose(hello.server_name())
     }
@@ -188,13 +188,13 @@ impl ResolvesServerCert for Shown {
 
 /// Checks the certificates of clients.
 #[derive(Debug)]
-struct Clients {
-    loaded: Arc<Reloading>,
+struct ClientCaVerifier {
+    loaded: Arc<ReloadingFiles>,
     hosts: Vec<ServerName<'static>>,
 }
 
-impl Clients {
-    fn new(loaded: Arc<Reloading>) -> Result<Self, CredentialsError> {
+impl ClientCaVerifier {
+    fn new(loaded: Arc<ReloadingFiles>) -> Result<Self, CredentialsError> {
         let host = |name: &String| {
             let host = ServerName::try_from(name.clone());
             host.map_err(|_| CredentialsError::Policy(format!("{name:?} is neither a host name nor an address")))
@@ -224,7 +224,7 @@ impl Clients {
     }
 }
 
-impl ClientCertVerifier for Clients {
+impl ClientCertVerifier for ClientCaVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

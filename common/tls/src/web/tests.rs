@@ -72,14 +72,19 @@ type Handshake = Result<(ServerConnection, ClientConnection), Error>;
 
 #[test]
 fn a_server_is_checked_by_a_uri_and_its_authority() {
-    let (ca, stranger, dir) = (Ca::new(), Ca::new(), tempfile::tempdir().unwrap());
-    let client = client_config_for(&["spiffe://a/b".to_owned()], &Trust::File(ca.write_root(dir.path())), None, &[]);
+    let (ca, outsider, dir) = (Ca::new(), Ca::new(), tempfile::tempdir().unwrap());
+    let client = client_config_for(
+        &["spiffe://a/b".to_owned()],
+        &ServerVerification::File(ca.write_root(dir.path())),
+        None,
+        &[],
+    );
     let client = client.unwrap();
     for (issuer, name, accepted) in [
         (&ca, "spiffe://a/b", true),
         (&ca, "spiffe://a/c", false),
         (&ca, "not-checked.example", false),
-        (&stranger, "spiffe://a/b", false),
+        (&outsider, "spiffe://a/b", false),
     ] {
         let server = server_config(issuer.write(dir.path(), "server", name), &Policy::default(), &[]).unwrap();
         assert_eq!(handshake(server, client.clone()).is_ok(), accepted, "{name}");
@@ -89,7 +94,7 @@ fn a_server_is_checked_by_a_uri_and_its_authority() {
 #[test]
 fn a_server_is_checked_by_its_host_name() {
     let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
-    let root = Trust::File(ca.write_root(dir.path()));
+    let root = ServerVerification::File(ca.write_root(dir.path()));
     for (host, accepted) in [("not-checked.example", true), ("other.example", false)] {
         let server = server_config(ca.write(dir.path(), "server", host), &Policy::default(), &[]).unwrap();
         let result: Handshake = handshake(server, client_config(&root, None, &[]).unwrap());
@@ -119,7 +124,7 @@ fn a_self_signed_certificate_that_is_trusted_proves_its_host_name() {
         [(&good, &good, true), (&foreign, &good, false), (&other, &other, false), (&old, &old, false)]
     {
         let config = server_config(server.clone(), &Policy::default(), &[]).unwrap();
-        let client = client_config(&Trust::File(trusted.certificates[0].cert.clone()), None, &[]).unwrap();
+        let client = client_config(&ServerVerification::File(trusted.certificates[0].cert.clone()), None, &[]).unwrap();
         let outcome: Handshake = handshake(config, client);
         assert_eq!(outcome.is_ok(), accepted, "{server:?}");
     }
@@ -130,8 +135,8 @@ fn whom_to_trust_is_a_choice() {
     let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
     let server = server_config(ca.write(dir.path(), "server", "other.example"), &Policy::default(), &[]).unwrap();
     let shake = |trust| -> Handshake { handshake(server.clone(), client_config(&trust, None, &[]).unwrap()) };
-    assert!(shake(Trust::Unchecked).is_ok());
-    assert!(shake(Trust::File(ca.write_root(dir.path()))).is_err());
+    assert!(shake(ServerVerification::SkipVerification).is_ok());
+    assert!(shake(ServerVerification::File(ca.write_root(dir.path()))).is_err());
 }
 
 #[test]
@@ -141,7 +146,9 @@ fn a_client_authority_demands_certificates_of_its_own() {
     let files = ServerFiles { client_ca: Some(root.clone()), ..ca.write(dir.path(), "server", "not-checked.example") };
     let server = server_config(files, &Policy::default(), &[]).unwrap();
     let (ours, theirs) = (ca.write(dir.path(), "ours", "a"), Ca::new().write(dir.path(), "theirs", "b"));
-    let shake = |identity| handshake(server.clone(), client_config(&Trust::File(root.clone()), identity, &[]).unwrap());
+    let shake = |identity| {
+        handshake(server.clone(), client_config(&ServerVerification::File(root.clone()), identity, &[]).unwrap())
+    };
     assert!(shake(Some((&ours.certificates[0].cert, &ours.certificates[0].key))).is_ok());
     assert!(shake(Some((&theirs.certificates[0].cert, &theirs.certificates[0].key))).is_err());
     assert!(shake(None).is_err());
@@ -161,7 +168,7 @@ fn a_client_whose_certificate_was_taken_back_is_refused() {
         let outcome = handshake(
             server.clone(),
             client_config(
-                &Trust::File(root.clone()),
+                &ServerVerification::File(root.clone()),
                 Some((&client.certificates[0].cert, &client.certificates[0].key)),
                 &[],
             )
@@ -184,7 +191,7 @@ fn a_client_must_bear_one_of_the_names_listed() {
         let outcome = handshake(
             server.clone(),
             client_config(
-                &Trust::File(root.clone()),
+                &ServerVerification::File(root.clone()),
                 Some((&client.certificates[0].cert, &client.certificates[0].key)),
                 &[],
             )
@@ -205,7 +212,8 @@ fn a_client_must_have_one_of_the_common_names_listed() {
     for (name, accepted) in [("a.example", true), ("b.example", true), ("c.example", false), ("a.example.c", false)] {
         let client = ca.write(dir.path(), "client", name);
         let identity = Some((client.certificates[0].cert.as_path(), client.certificates[0].key.as_path()));
-        let outcome = handshake(server.clone(), client_config(&Trust::File(root.clone()), identity, &[]).unwrap());
+        let outcome =
+            handshake(server.clone(), client_config(&ServerVerification::File(root.clone()), identity, &[]).unwrap());
         assert_eq!(outcome.is_ok(), accepted, "{name}");
     }
 }
@@ -215,7 +223,7 @@ fn the_versions_spoken_are_those_allowed() {
     let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
     let root = ca.write_root(dir.path());
     let files = ca.write(dir.path(), "server", "not-checked.example");
-    let client = client_config(&Trust::File(root), None, &[]).unwrap();
+    let client = client_config(&ServerVerification::File(root), None, &[]).unwrap();
     for (min, max, spoken) in [
         (Version::Tls12, Version::Tls12, ProtocolVersion::TLSv1_2),
         (Version::Tls12, Version::Tls13, ProtocolVersion::TLSv1_3),
@@ -279,7 +287,7 @@ fn the_host_name_that_a_client_asks_for_chooses_the_certificate() {
         certificates: vec![files[0].certificates[0].clone(), files[2].certificates[0].clone()],
         ..files[0].clone()
     };
-    let client = client_config(&Trust::File(ca.write_root(dir.path())), None, &[]).unwrap();
+    let client = client_config(&ServerVerification::File(ca.write_root(dir.path())), None, &[]).unwrap();
     let shaken: Handshake = handshake(server_config(server, &Policy::default(), &[]).unwrap(), client);
     shaken.unwrap();
 }
@@ -298,15 +306,15 @@ fn what_cannot_be_used_at_start_is_refused() {
 #[test]
 fn a_certificate_that_is_made_here_is_kept_as_long_as_it_is_of_use() {
     let dir = tempfile::tempdir().unwrap();
-    let folder = dir.path().join("fixtures/client");
+    let directory = dir.path().join("fixtures/client");
     let year = Duration::from_hours(365 * 24);
     let made = |hosts: &[&str], validity| {
         let hosts: Vec<_> = hosts.iter().map(|host| (*host).to_owned()).collect();
-        let files = self_signed(&folder, &hosts, validity).unwrap();
+        let files = self_signed(&directory, &hosts, validity).unwrap();
         (fs::read(&files.certificates[0].cert).unwrap(), files)
     };
     let (first, files) = made(&["not-checked.example", "127.0.0.1"], year);
-    let trust = Trust::File(files.certificates[0].cert.clone());
+    let trust = ServerVerification::File(files.certificates[0].cert.clone());
     let server = server_config(files.clone(), &Policy::default(), &[]).unwrap();
     let (_, client): (ServerConnection, ClientConnection) =
         handshake(server, client_config(&trust, None, &[]).unwrap()).unwrap();
@@ -320,6 +328,6 @@ fn a_certificate_that_is_made_here_is_kept_as_long_as_it_is_of_use() {
     assert_ne!(third, second, "it ends within a month");
     fs::remove_file(&files.certificates[0].key).unwrap();
     assert_ne!(made(&["127.0.0.1", "::1"], year).0, third, "its key is gone");
-    let refused = self_signed(&folder, &["no host\u{e9}".to_owned()], year).unwrap_err();
+    let refused = self_signed(&directory, &["no host\u{e9}".to_owned()], year).unwrap_err();
     assert!(refused.to_string().starts_with("cannot make a certificate: "), "{refused}");
 }

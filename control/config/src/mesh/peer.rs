@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use proto::federation::{Addresses, Gateway, Trust};
+use proto::federation::{Addresses, Gateway, PeerTrust};
 use resources::{
     Id, Kind, Resource, Spec, Stored,
     kinds::{
@@ -28,7 +28,7 @@ pub struct Peer {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Learned {
     /// Before the first contact: the roots of the `ClusterPeer`, without a digest.
-    pub trust: Trust,
+    pub trust: PeerTrust,
     /// Its mesh ports.
     pub servers: Vec<String>,
     /// Its gateways, by IP address.
@@ -101,7 +101,7 @@ impl Peer {
 
     /// The `PeerState` that holds `learned`.
     pub fn state_with(&self, learned: Learned) -> Resource {
-        let Learned { trust: Trust { digest, roots, revocations }, servers, gateways } = learned;
+        let Learned { trust: PeerTrust { digest, roots, revocations }, servers, gateways } = learned;
         let gateway = |Gateway { address, locality, unreachable }| PeerGateway { address, locality, unreachable };
         let gateways = gateways.into_iter().map(gateway).collect();
         let state = PeerState { first_roots: self.spec().roots.clone(), digest, roots, revocations, servers, gateways };
@@ -115,7 +115,7 @@ impl Peer {
             self.state().cloned().unwrap_or_else(first);
         let gateway = |PeerGateway { address, locality, unreachable }| Gateway { address, locality, unreachable };
         Learned {
-            trust: Trust { digest, roots, revocations },
+            trust: PeerTrust { digest, roots, revocations },
             servers,
             gateways: gateways.into_iter().map(gateway).collect(),
         }

@@ -13,7 +13,7 @@ use control::{
     federation::{Import, put_import, read_imports},
 };
 use prost::Message;
-use proto::federation::{ExportedService, FollowRequest, Topology, Trust, Update, peering_client::PeeringClient};
+use proto::federation::{ExportedService, FollowRequest, PeerTrust, Topology, Update, peering_client::PeeringClient};
 use resources::kinds::cluster_peer::{ADDRESSES_MAX, is_host_port};
 use tasks::Backoff;
 use tls::TrustBundle;
@@ -90,7 +90,7 @@ impl Receiver<'_> {
         let mut client = PeeringClient::new(self.link.connect().await?).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let trust = self.link.learned.borrow().trust.digest.clone();
         let services = self.imports.iter().map(|(name, import)| (name.clone(), import.digest.clone())).collect();
-        dial::answer(client.follow(FollowRequest { trust, services })).await
+        dial::response_of(client.follow(FollowRequest { trust, services })).await
     }
 
     async fn apply(
@@ -125,7 +125,7 @@ impl Receiver<'_> {
         Ok(())
     }
 
-    fn take_trust(&self, trust: Trust) -> Result<(), String> {
+    fn take_trust(&self, trust: PeerTrust) -> Result<(), String> {
         let Link { config, peer, learned, .. } = self.link;
         if trust.encoded_len() > config.limits.peer_trust_bytes_max {
             return Err("they exceed the limit peer-trust-bytes-max".to_owned());
@@ -133,7 +133,7 @@ impl Receiver<'_> {
         let bundle = TrustBundle::federated(peer.trust_domain(), trust.roots.as_bytes(), trust.revocations.as_bytes());
         // Proxies get only the certificates that were checked, without any text around them.
         let roots = bundle.map_err(|error| error.to_string())?.to_pem();
-        change(learned, |learned| learned.trust = Trust { roots, ..trust });
+        change(learned, |learned| learned.trust = PeerTrust { roots, ..trust });
         Ok(())
     }
 

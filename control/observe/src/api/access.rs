@@ -17,7 +17,7 @@ use serde::Deserialize;
 use tls::PeerInfo;
 
 use super::error::ApiError;
-use crate::{Shared, sessions::SESSION_TTL};
+use crate::{ObserveState, sessions::SESSION_TTL};
 
 /// The request came by TLS.
 #[derive(Clone, Copy, Debug)]
@@ -25,7 +25,7 @@ pub(super) struct Secure(pub(super) bool);
 
 /// Refuses requests without a session.
 pub(super) async fn require_session(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<ObserveState>>,
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
@@ -47,7 +47,7 @@ fn is_intended(headers: &HeaderMap) -> bool {
     headers.contains_key("x-requested-with") || headers.get(header::CONTENT_TYPE).is_some_and(is_json)
 }
 
-impl Shared {
+impl ObserveState {
     fn is_signed_in(&self, request: &Request) -> bool {
         let is_here = |peer: &PeerInfo| peer.addr.ip().to_canonical().is_loopback();
         if self.dashboard.open_on_loopback && request.extensions().get().is_some_and(is_here) {
@@ -80,7 +80,7 @@ pub(super) struct SignIn {
 
 /// Exchanges the token of a link for a session.
 pub(super) async fn sign_in(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<ObserveState>>,
     axum::Extension(Secure(secure)): axum::Extension<Secure>,
     uri: Uri,
     headers: HeaderMap,
@@ -97,7 +97,7 @@ pub(super) async fn sign_in(
 }
 
 pub(super) async fn sign_out(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<ObserveState>>,
     axum::Extension(Secure(secure)): axum::Extension<Secure>,
     uri: Uri,
     headers: HeaderMap,

@@ -8,10 +8,10 @@ use std::{
 };
 
 use config::ServiceDescription;
-use proto::mesh::{Edge, ObservedProxy, Party, Traffic};
+use proto::mesh::{Edge, ObservedProxy, Traffic, TrafficPeer};
 
 use super::{
-    health::Verdict,
+    health::HealthVerdict,
     types::{Health, NodeKind},
 };
 use crate::{counts::requests, proxies::ProxyNode};
@@ -24,7 +24,7 @@ pub(crate) type Name = (String, String);
 
 /// A place in the map of the mesh.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Place {
+pub(crate) enum GraphLocation {
     /// Callers without a proxy.
     Client,
     Gateway(Name),
@@ -39,7 +39,7 @@ pub(crate) enum Place {
     More,
 }
 
-impl Place {
+impl GraphLocation {
     pub(crate) fn kind(&self) -> NodeKind {
         match self {
             Self::Client => NodeKind::Client,
@@ -149,7 +149,7 @@ impl Catalog {
         for destination in edges.iter().filter_map(|edge| edge.destination.as_ref()) {
             if let Some(service) = catalog.service_at(&destination.service).filter(|_| !destination.workload.is_empty())
             {
-                let Party { namespace, workload, version, .. } = destination;
+                let TrafficPeer { namespace, workload, version, .. } = destination;
                 catalog.add_workload(&service, namespace, workload, version, &reporting);
             }
         }
@@ -168,7 +168,7 @@ impl Catalog {
         let proxy = proxies.get(&workload);
         let known = KnownWorkload {
             version: version.to_owned(),
-            gone: proxy.map(|proxy| proxy.gone_seconds).filter(|seconds| *seconds > 0),
+            gone: proxy.map(|proxy| proxy.disconnected_seconds).filter(|seconds| *seconds > 0),
             problem: proxy.and_then(|proxy| proxy.problems.first().cloned()),
         };
         self.behind.entry(service.clone()).or_default().insert(name.to_owned(), known);
@@ -176,14 +176,14 @@ impl Catalog {
     }
 
     /// The places of the configuration's services, and of their versions.
-    pub(crate) fn declared(&self) -> impl Iterator<Item = Place> {
+    pub(crate) fn declared(&self) -> impl Iterator<Item = GraphLocation> {
         self.described.iter().flat_map(|(name, index)| {
             if !self.is_inside(name) {
-                return vec![Place::Outside(self.services[*index].host.clone())];
+                return vec![GraphLocation::Outside(self.services[*index].host.clone())];
             }
             let versions =
-                self.versions(name).into_iter().map(|version| Place::Version(name.clone(), version.to_owned()));
-            versions.chain([Place::Service(name.clone())]).collect()
+                self.versions(name).into_iter().map(|version| GraphLocation::Version(name.clone(), version.to_owned()));
+            versions.chain([GraphLocation::Service(name.clone())]).collect()
         })
     }
 
@@ -224,40 +224,48 @@ impl Catalog {
         self.description(name).is_some_and(|service| service.host.contains(".svc.") || has_workloads(service))
     }
 
-    pub(crate) fn caller(&self, party: &Party) -> Place {
-        let Party { namespace, service_account, app, version, workload, .. } = party;
+    pub(crate) fn caller(&self, traffic_peer: &TrafficPeer) -> GraphLocation {
+        let TrafficPeer { namespace, service_account, app, version, workload, .. } = traffic_peer;
         let name = |name: &str| (namespace.clone(), name.to_owned());
         let names = [workload, app, service_account].into_iter().find(|name| !name.is_empty());
-        let Some(known) = names else { return Place::Client };
+        let Some(known) = names else { return GraphLocation::Client };
         if self.gateways.contains(&name(known)) {
-            return Place::Gateway(name(known));
+            return GraphLocation::Gateway(name(known));
         }
         let app = if app.is_empty() { known } else { app };
         let service = self.workloads.get(&name(workload)).cloned().unwrap_or_else(|| name(app));
-        if version.is_empty() { Place::Service(service) } else { Place::Version(service, version.clone()) }
+        if version.is_empty() {
+            GraphLocation::Service(service)
+        } else {
+            GraphLocation::Version(service, version.clone())
+        }
     }
 
-    pub(crate) fn callee(&self, party: &Party) -> Place {
-        if self.gateways.contains(&(party.namespace.clone(), party.workload.clone())) || party.service.is_empty() {
-            return self.caller(party);
+    pub(crate) fn callee(&self, traffic_peer: &TrafficPeer) -> GraphLocation {
+        if self.gateways.contains(&(traffic_peer.namespace.clone(), traffic_peer.workload.clone()))
+            || traffic_peer.service.is_empty()
+        {
+            return self.caller(traffic_peer);
         }
-        match self.service_at(&party.service) {
-            Some(service) if party.version.is_empty() => Place::Service(service),
-            Some(service) => Place::Version(service, party.version.clone()),
-            None if UNNAMED.contains(&party.service.as_str()) => Place::Outside("hosts outside the mesh".to_owned()),
-            None => Place::Outside(party.service.clone()),
+        match self.service_at(&traffic_peer.service) {
+            Some(service) if traffic_peer.version.is_empty() => GraphLocation::Service(service),
+            Some(service) => GraphLocation::Version(service, traffic_peer.version.clone()),
+            None if UNNAMED.contains(&traffic_peer.service.as_str()) => {
+                GraphLocation::Outside("hosts outside the mesh".to_owned())
+            }
+            None => GraphLocation::Outside(traffic_peer.service.clone()),
         }
     }
 
     /// Judges a service, or one version of it. `received`: the requests that it received.
-    pub(crate) fn verdict(&self, service: &Name, version: Option<&str>, received: &Traffic) -> Verdict {
-        let judged = Verdict::of(received);
+    pub(crate) fn verdict(&self, service: &Name, version: Option<&str>, received: &Traffic) -> HealthVerdict {
+        let judged = HealthVerdict::of(received);
         let is_empty = self.is_inside(service) && self.description(service).is_some_and(|one| one.endpoints.is_empty());
         if is_empty && version.is_none() && requests(received) + received.connections > 0 {
             let mut known = self.workloads(service);
             let problem = known.find_map(|(name, workload)| Some(format!("{name}: {}", workload.problem.as_ref()?)));
             let reason = problem.unwrap_or_else(|| "it still receives requests, but has no endpoints".to_owned());
-            return Verdict::new(Health::Down, reason);
+            return HealthVerdict::new(Health::Down, reason);
         }
         let of_version = |workload: &KnownWorkload| version.is_none_or(|version| workload.version == version);
         let all: Vec<_> = self.workloads(service).filter(|(_, workload)| of_version(workload)).collect();
@@ -265,6 +273,6 @@ impl Catalog {
         let Some((name, seconds)) = gone.first() else { return judged };
         let reason = format!("the proxy of {name} has been disconnected for {seconds} s");
         let health = if gone.len() == all.len() { Health::Down } else { Health::Degraded };
-        judged.or_worse(Verdict::new(health, reason))
+        judged.or_worse(HealthVerdict::new(health, reason))
     }
 }

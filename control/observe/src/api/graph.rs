@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::mesh::{Edge, Party, Traffic};
+use proto::mesh::{Edge, Traffic, TrafficPeer};
 
 use super::{
-    catalog::{Catalog, Name, Place},
-    health::Verdict,
+    catalog::{Catalog, GraphLocation, Name},
+    health::HealthVerdict,
     types::{GraphEdge, GraphNode, Health, NodeKind, Numbers},
 };
 use crate::counts::{merge, requests, was_connected};
@@ -55,11 +55,11 @@ impl Link {
 }
 
 /// Traffic by its two places.
-pub(crate) type Links = BTreeMap<(Place, Place), Link>;
+pub(crate) type Links = BTreeMap<(GraphLocation, GraphLocation), Link>;
 
 /// Adds up the edges between the same places.
 pub(crate) fn links(catalog: &Catalog, edges: &[Edge]) -> Links {
-    let (mut links, unknown) = (Links::new(), Party::default());
+    let (mut links, unknown) = (Links::new(), TrafficPeer::default());
     for edge in edges {
         let source = catalog.caller(edge.source.as_ref().unwrap_or(&unknown));
         let destination = catalog.callee(edge.destination.as_ref().unwrap_or(&unknown));
@@ -71,10 +71,10 @@ pub(crate) fn links(catalog: &Catalog, edges: &[Edge]) -> Links {
 
 /// A gateway reports only what it forwards. That is what its clients send.
 fn add_clients_of_gateways(links: &mut Links) {
-    let forwarded = links.iter().filter(|((from, _), _)| matches!(from, Place::Gateway(_)));
+    let forwarded = links.iter().filter(|((from, _), _)| matches!(from, GraphLocation::Gateway(_)));
     let mut sent = Links::new();
     for ((gateway, _), link) in forwarded {
-        merge(&mut sent.entry((Place::Client, gateway.clone())).or_default().traffic, &link.traffic);
+        merge(&mut sent.entry((GraphLocation::Client, gateway.clone())).or_default().traffic, &link.traffic);
     }
     for (ends, link) in sent {
         links.entry(ends).or_insert(link);
@@ -100,27 +100,27 @@ pub(crate) fn draw(
     if let Some(service) = &selection.service {
         links.retain(|(from, to), _| from.service() == Some(service) || to.service() == Some(service));
     }
-    let mut places: BTreeSet<_> = links.keys().flat_map(|(from, to)| [from.clone(), to.clone()]).collect();
+    let mut locations: BTreeSet<_> = links.keys().flat_map(|(from, to)| [from.clone(), to.clone()]).collect();
     match &selection.service {
         Some(service) => {
-            places.insert(Place::Service(service.clone()));
+            locations.insert(GraphLocation::Service(service.clone()));
         }
         // Services without traffic are part of the mesh, too.
-        None => places.extend(catalog.declared()),
+        None => locations.extend(catalog.declared()),
     }
-    let drawing = Drawing::choose(catalog, &places, &links, selection);
-    drawing.nodes_and_edges(&places, &links, seconds)
+    let drawing = Drawing::choose(catalog, &locations, &links, selection);
+    drawing.nodes_and_edges(&locations, &links, seconds)
 }
 
 /// Where each place is drawn.
 struct Drawing<'a> {
     catalog: &'a Catalog,
-    drawn: BTreeMap<Place, Place>,
+    drawn: BTreeMap<GraphLocation, GraphLocation>,
 }
 
 impl<'a> Drawing<'a> {
     /// As much detail as there is room for.
-    fn choose(catalog: &'a Catalog, places: &BTreeSet<Place>, links: &Links, selection: &Selection) -> Self {
+    fn choose(catalog: &'a Catalog, locations: &BTreeSet<GraphLocation>, links: &Links, selection: &Selection) -> Self {
         let levels = [
             (Detail::Versions, Detail::Versions),
             (Detail::Services, Detail::Versions),
@@ -128,8 +128,11 @@ impl<'a> Drawing<'a> {
             (Detail::Namespace, Detail::Services),
         ];
         let with = |(others, expanded): (Detail, Detail)| {
-            let detail = |place: &Place| if selection.expand.contains(place.namespace()) { expanded } else { others };
-            let drawn = places.iter().map(|place| (place.clone(), reduced(catalog, place, detail(place))));
+            let detail = |location: &GraphLocation| {
+                if selection.expand.contains(location.namespace()) { expanded } else { others }
+            };
+            let drawn =
+                locations.iter().map(|location| (location.clone(), reduced(catalog, location, detail(location))));
             Self { catalog, drawn: drawn.collect() }
         };
         let mut drawings = levels.into_iter().map(with);
@@ -138,29 +141,32 @@ impl<'a> Drawing<'a> {
     }
 
     /// All nodes, with the services that versions belong to.
-    fn shown(&self) -> BTreeSet<Place> {
-        self.drawn.values().flat_map(|place| [place.clone(), place.clone().whole()]).collect()
+    fn shown(&self) -> BTreeSet<GraphLocation> {
+        self.drawn.values().flat_map(|location| [location.clone(), location.clone().whole()]).collect()
     }
 
     /// Joins what is least used into one node.
     fn without_least_used(mut self, links: &Links) -> Self {
-        let mut used = BTreeMap::<Place, u64>::new();
+        let mut used = BTreeMap::<GraphLocation, u64>::new();
         for ((from, to), link) in links {
             let count = requests(&link.traffic) + link.traffic.connections;
-            for place in [&self.drawn[from], &self.drawn[to]] {
-                *used.entry(place.clone()).or_default() += count;
+            for location in [&self.drawn[from], &self.drawn[to]] {
+                *used.entry(location.clone()).or_default() += count;
             }
         }
         let mut most_used: Vec<_> = self.shown().into_iter().collect();
-        most_used.sort_by_key(|place| std::cmp::Reverse(used.get(place).copied().unwrap_or_default()));
+        most_used.sort_by_key(|location| std::cmp::Reverse(used.get(location).copied().unwrap_or_default()));
         let kept: BTreeSet<_> = most_used.into_iter().take(NODES_MAX - 1).collect();
-        self.drawn.values_mut().filter(|place| !kept.contains(place)).for_each(|place| *place = Place::More);
+        self.drawn
+            .values_mut()
+            .filter(|location| !kept.contains(location))
+            .for_each(|location| *location = GraphLocation::More);
         self
     }
 
     fn nodes_and_edges(
         &self,
-        places: &BTreeSet<Place>,
+        locations: &BTreeSet<GraphLocation>,
         links: &Links,
         seconds: f64,
     ) -> (Vec<GraphNode>, Vec<GraphEdge>) {
@@ -177,74 +183,85 @@ impl<'a> Drawing<'a> {
                 drawn.entry((from.clone(), at.clone())).or_default().join(link);
             }
         }
-        let services = self.services_in(places);
-        let nodes = self.shown().into_iter().map(|place| {
-            let mut verdict = self.verdict(&place, &received, services.get(&place));
-            if verdict.health == Health::Idle && senders.contains(&place) {
+        let services = self.services_in(locations);
+        let nodes = self.shown().into_iter().map(|location| {
+            let mut verdict = self.verdict(&location, &received, services.get(&location));
+            if verdict.health == Health::Idle && senders.contains(&location) {
                 verdict.health = Health::Healthy;
             }
-            let count = services.get(&place).map(BTreeSet::len).filter(|_| place.kind() == NodeKind::Namespace);
-            node(&place, verdict, received.get(&place).unwrap_or(&Traffic::default()), count, seconds)
+            let count = services.get(&location).map(BTreeSet::len).filter(|_| location.kind() == NodeKind::Namespace);
+            node(&location, verdict, received.get(&location).unwrap_or(&Traffic::default()), count, seconds)
         });
         let edges = drawn.into_iter().map(|((from, to), link)| GraphEdge {
             from: from.id(),
             to: to.id(),
             mutual_tls: link.mutual_tls(),
-            health: Verdict::of(&link.traffic).health,
+            health: HealthVerdict::of(&link.traffic).health,
             numbers: Numbers::new(&link.traffic, seconds),
         });
         (nodes.collect(), edges.collect())
     }
 
     /// The places that each joined node stands for.
-    fn services_in(&self, places: &BTreeSet<Place>) -> BTreeMap<Place, BTreeSet<Place>> {
+    fn services_in(&self, locations: &BTreeSet<GraphLocation>) -> BTreeMap<GraphLocation, BTreeSet<GraphLocation>> {
         let mut services = BTreeMap::<_, BTreeSet<_>>::new();
-        for place in places {
-            services.entry(self.drawn[place].clone()).or_default().insert(place.clone().whole());
+        for location in locations {
+            services.entry(self.drawn[location].clone()).or_default().insert(location.clone().whole());
         }
         services
     }
 
     /// The verdict on a node: for a joined node, the worst of its services.
-    fn verdict(&self, place: &Place, received: &BTreeMap<Place, Traffic>, parts: Option<&BTreeSet<Place>>) -> Verdict {
+    fn verdict(
+        &self,
+        location: &GraphLocation,
+        received: &BTreeMap<GraphLocation, Traffic>,
+        parts: Option<&BTreeSet<GraphLocation>>,
+    ) -> HealthVerdict {
         let idle = Traffic::default();
-        let traffic = received.get(place).unwrap_or(&idle);
-        match place {
-            Place::Service(service) => self.catalog.verdict(service, None, traffic),
-            Place::Version(service, version) => self.catalog.verdict(service, Some(version), traffic),
-            Place::Namespace(_) | Place::More => {
+        let traffic = received.get(location).unwrap_or(&idle);
+        match location {
+            GraphLocation::Service(service) => self.catalog.verdict(service, None, traffic),
+            GraphLocation::Version(service, version) => self.catalog.verdict(service, Some(version), traffic),
+            GraphLocation::Namespace(_) | GraphLocation::More => {
                 let verdicts = parts.into_iter().flatten().map(|part| {
-                    let Verdict { health, reason } = self.verdict(part, received, None);
-                    Verdict { health, reason: reason.map(|reason| format!("{}: {reason}", part.name())) }
+                    let HealthVerdict { health, reason } = self.verdict(part, received, None);
+                    HealthVerdict { health, reason: reason.map(|reason| format!("{}: {reason}", part.name())) }
                 });
-                verdicts.fold(Verdict::default(), Verdict::or_worse)
+                verdicts.fold(HealthVerdict::default(), HealthVerdict::or_worse)
             }
-            Place::Client | Place::Gateway(_) | Place::Outside(_) => Verdict::of(traffic),
+            GraphLocation::Client | GraphLocation::Gateway(_) | GraphLocation::Outside(_) => HealthVerdict::of(traffic),
         }
     }
 }
 
 /// Where a place is drawn with this much detail. One version alone is the service.
-fn reduced(catalog: &Catalog, place: &Place, detail: Detail) -> Place {
-    let place = match place {
-        Place::Version(service, _) if detail < Detail::Versions || catalog.versions(service).len() < 2 => {
-            Place::Service(service.clone())
+fn reduced(catalog: &Catalog, location: &GraphLocation, detail: Detail) -> GraphLocation {
+    let location = match location {
+        GraphLocation::Version(service, _) if detail < Detail::Versions || catalog.versions(service).len() < 2 => {
+            GraphLocation::Service(service.clone())
         }
-        place => place.clone(),
+        location => location.clone(),
     };
-    match place {
-        Place::Service((namespace, _)) if detail == Detail::Namespace => Place::Namespace(namespace),
-        place => place,
+    match location {
+        GraphLocation::Service((namespace, _)) if detail == Detail::Namespace => GraphLocation::Namespace(namespace),
+        location => location,
     }
 }
 
-fn node(place: &Place, verdict: Verdict, received: &Traffic, services: Option<usize>, seconds: f64) -> GraphNode {
-    let parent = matches!(place, Place::Version(..)).then(|| place.clone().whole().id());
+fn node(
+    location: &GraphLocation,
+    verdict: HealthVerdict,
+    received: &Traffic,
+    services: Option<usize>,
+    seconds: f64,
+) -> GraphNode {
+    let parent = matches!(location, GraphLocation::Version(..)).then(|| location.clone().whole().id());
     GraphNode {
-        id: place.id(),
-        kind: place.kind(),
-        name: place.name().to_owned(),
-        namespace: place.namespace().to_owned(),
+        id: location.id(),
+        kind: location.kind(),
+        name: location.name().to_owned(),
+        namespace: location.namespace().to_owned(),
         parent,
         services,
         health: verdict.health,

@@ -14,14 +14,14 @@ use serde::Deserialize;
 use super::{
     error::ApiError,
     graph::{Selection, draw},
-    json::{Document, Question},
+    json::{ApiQuery, Document},
     search::{RESULTS_MAX, search as find},
     service_page,
     status::{status as describe, with_problems},
     types::{Graph, Numbers, Session},
 };
 use crate::{
-    Shared,
+    ObserveState,
     counts::merge,
     metrics::{page, scrape, targets},
     objectives,
@@ -29,7 +29,7 @@ use crate::{
 };
 
 type Parameters<T> = Result<Query<T>, QueryRejection>;
-type Answer = Result<Response, ApiError>;
+type HandlerResult = Result<Response, ApiError>;
 
 /// The longest time that can be asked for: what members keep.
 const SECONDS_MAX: u32 = 6 * 3600;
@@ -50,10 +50,10 @@ impl Default for GraphParameters {
 }
 
 pub(super) async fn graph(
-    State(shared): State<Arc<Shared>>,
-    question: Question,
+    State(shared): State<Arc<ObserveState>>,
+    api_query: ApiQuery,
     parameters: Parameters<GraphParameters>,
-) -> Answer {
+) -> HandlerResult {
     let Query(GraphParameters { until, seconds, expand, service }) = parameters?;
     let seconds = seconds.clamp(5, SECONDS_MAX);
     let selection = Selection {
@@ -76,7 +76,7 @@ pub(super) async fn graph(
             problems: view.problems(),
         })
     };
-    shared.answers.documents.respond(question, draw).await
+    shared.response_cache.documents.respond(api_query, draw).await
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -93,21 +93,21 @@ impl TimeParameters {
 }
 
 pub(super) async fn services(
-    State(shared): State<Arc<Shared>>,
-    question: Question,
+    State(shared): State<Arc<ObserveState>>,
+    api_query: ApiQuery,
     parameters: Parameters<TimeParameters>,
-) -> Answer {
+) -> HandlerResult {
     let time = parameters?.time(60);
     let list = async { Ok(service_page::list(&*shared.view(time).await?)) };
-    shared.answers.documents.respond(question, list).await
+    shared.response_cache.documents.respond(api_query, list).await
 }
 
 pub(super) async fn service(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<ObserveState>>,
     Path(name): Path<(String, String)>,
-    question: Question,
+    api_query: ApiQuery,
     parameters: Parameters<TimeParameters>,
-) -> Answer {
+) -> HandlerResult {
     let time = parameters?.time(900);
     let describe = async {
         let service = shared.service(&name, time).await?;
@@ -116,12 +116,12 @@ pub(super) async fn service(
             ApiError::new(StatusCode::NOT_FOUND, text)
         })
     };
-    shared.answers.documents.respond(question, describe).await
+    shared.response_cache.documents.respond(api_query, describe).await
 }
 
-pub(super) async fn status(State(shared): State<Arc<Shared>>, question: Question) -> Answer {
+pub(super) async fn status(State(shared): State<Arc<ObserveState>>, api_query: ApiQuery) -> HandlerResult {
     let describe = async { Ok(describe(&shared, &*shared.recent_proxies().await?).await) };
-    shared.answers.documents.respond(question, describe).await
+    shared.response_cache.documents.respond(api_query, describe).await
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -131,42 +131,45 @@ pub(super) struct SearchParameters {
 }
 
 pub(super) async fn search(
-    State(shared): State<Arc<Shared>>,
-    question: Question,
+    State(shared): State<Arc<ObserveState>>,
+    api_query: ApiQuery,
     parameters: Parameters<SearchParameters>,
-) -> Answer {
+) -> HandlerResult {
     let text = parameters?.q.trim().to_lowercase();
     let find = async {
         let view = shared.view((0, 60)).await?;
         Ok(find(&view, &text, shared.description.find(&text, RESULTS_MAX)))
     };
-    shared.answers.documents.respond(question, find).await
+    shared.response_cache.documents.respond(api_query, find).await
 }
 
 /// Answers only with a session.
-pub(super) async fn session(State(shared): State<Arc<Shared>>) -> Json<Session> {
+pub(super) async fn session(State(shared): State<Arc<ObserveState>>) -> Json<Session> {
     let (member, release) = (shared.own_server.server.name.clone(), env!("CARGO_PKG_VERSION").to_owned());
     Json(Session { member, release })
 }
 
 /// Where Prometheus finds the metrics of all proxies and members.
-pub(super) async fn prometheus_targets(State(shared): State<Arc<Shared>>, question: Question) -> Answer {
+pub(super) async fn prometheus_targets(State(shared): State<Arc<ObserveState>>, api_query: ApiQuery) -> HandlerResult {
     let list = async { Ok(targets(&*shared.recent_proxies().await?)) };
-    shared.answers.documents.respond(question, list).await
+    shared.response_cache.documents.respond(api_query, list).await
 }
 
 /// The metrics of the whole mesh.
-pub(super) async fn prometheus_metrics(State(shared): State<Arc<Shared>>, question: Question) -> Answer {
+pub(super) async fn prometheus_metrics(State(shared): State<Arc<ObserveState>>, api_query: ApiQuery) -> HandlerResult {
     let write = async {
         let totals = shared.all_traffic(ObserveRequest { totals: true, ..ObserveRequest::default() }).await?;
         let objectives = objectives::series(&shared.objectives().await);
         Ok(Document::metrics(scrape(&totals, objectives, &shared.trust_domain))?)
     };
-    shared.answers.documents.respond_with(question, write).await
+    shared.response_cache.documents.respond_with(api_query, write).await
 }
 
 /// The metrics of the objectives.
-pub(super) async fn prometheus_objectives(State(shared): State<Arc<Shared>>, question: Question) -> Answer {
+pub(super) async fn prometheus_objectives(
+    State(shared): State<Arc<ObserveState>>,
+    api_query: ApiQuery,
+) -> HandlerResult {
     let write = async { Ok(Document::metrics(page(&objectives::series(&shared.objectives().await)))?) };
-    shared.answers.documents.respond_with(question, write).await
+    shared.response_cache.documents.respond_with(api_query, write).await
 }

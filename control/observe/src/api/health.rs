@@ -47,12 +47,12 @@ pub(crate) fn milliseconds(span: Duration) -> f64 {
 
 /// Health, and why it is not better.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Verdict {
+pub(crate) struct HealthVerdict {
     pub(crate) health: Health,
     pub(crate) reason: Option<String>,
 }
 
-impl Verdict {
+impl HealthVerdict {
     pub(crate) fn new(health: Health, reason: impl Into<String>) -> Self {
         Self { health, reason: Some(reason.into()) }
     }
@@ -101,8 +101,13 @@ mod tests {
     #[test]
     fn the_worst_share_decides() {
         let verdict = |succeeded, client_errors, server_errors, unanswered| {
-            let Verdict { health, reason } =
-                Verdict::of(&Traffic { succeeded, client_errors, server_errors, unanswered, ..Traffic::default() });
+            let HealthVerdict { health, reason } = HealthVerdict::of(&Traffic {
+                succeeded,
+                client_errors,
+                server_errors,
+                unanswered,
+                ..Traffic::default()
+            });
             (health, reason.unwrap_or_default())
         };
         let refused = "15 % of the requests fail with a 4xx status";

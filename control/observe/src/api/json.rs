@@ -14,7 +14,7 @@ use flate2::{Compression, write::GzEncoder};
 use http::{HeaderValue, header, request::Parts};
 use serde::Serialize;
 
-use super::{answers::Answers, error::ApiError, view::too_many};
+use super::{error::ApiError, response_cache::ResponseCache, view::too_many};
 
 /// The prefix of the documents that need no session. They take no parameters.
 const PUBLIC_PATHS: &str = "/v1/prometheus/";
@@ -45,7 +45,7 @@ impl Document {
 }
 
 /// What a client asks for, and how it takes the answer.
-pub(super) struct Question {
+pub(super) struct ApiQuery {
     /// The path, and the query unless the path is public.
     key: String,
     /// The path needs no session.
@@ -53,7 +53,7 @@ pub(super) struct Question {
     pub(super) takes_gzip: bool,
 }
 
-impl<S: Sync> FromRequestParts<S> for Question {
+impl<S: Sync> FromRequestParts<S> for ApiQuery {
     type Rejection = Infallible;
 
     async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, Infallible> {
@@ -69,37 +69,37 @@ impl<S: Sync> FromRequestParts<S> for Question {
 /// it, and their query does not count.
 #[derive(Debug)]
 pub(super) struct DocumentCache {
-    signed_in: Answers<String, Result<Document, ApiError>>,
-    public: Answers<String, Result<Document, ApiError>>,
+    signed_in: ResponseCache<String, Result<Document, ApiError>>,
+    public: ResponseCache<String, Result<Document, ApiError>>,
 }
 
 impl DocumentCache {
     /// `max`: different requests of signed-in callers in a second.
     pub(super) fn new(max: usize) -> Self {
-        Self { signed_in: Answers::new(max), public: Answers::new(usize::MAX) }
+        Self { signed_in: ResponseCache::new(max), public: ResponseCache::new(usize::MAX) }
     }
 
     /// The answer to a question as JSON. Within a second, it is the same for everybody.
     pub(super) async fn respond<T: Serialize>(
         &self,
-        question: Question,
+        api_query: ApiQuery,
         compute: impl Future<Output = Result<T, ApiError>>,
     ) -> Result<Response, ApiError> {
-        self.respond_with(question, async { Ok(Document::json(&compute.await?)?) }).await
+        self.respond_with(api_query, async { Ok(Document::json(&compute.await?)?) }).await
     }
 
     /// The same for any document.
     pub(super) async fn respond_with(
         &self,
-        question: Question,
+        api_query: ApiQuery,
         compute: impl Future<Output = Result<Document, ApiError>>,
     ) -> Result<Response, ApiError> {
-        let cache = if question.is_public { &self.public } else { &self.signed_in };
-        let document = cache.get(question.key, compute).await;
+        let cache = if api_query.is_public { &self.public } else { &self.signed_in };
+        let document = cache.get(api_query.key, compute).await;
         let Document { content_type, plain, gzip } = document.unwrap_or_else(|| too_many().map_err(ApiError::from))?;
         let headers =
             [(header::CONTENT_TYPE, content_type), (header::CACHE_CONTROL, HeaderValue::from_static("no-store"))];
-        if question.takes_gzip {
+        if api_query.takes_gzip {
             return Ok((headers, [(header::CONTENT_ENCODING, "gzip")], gzip).into_response());
         }
         Ok((headers, plain).into_response())
@@ -118,8 +118,8 @@ mod tests {
         let computed = AtomicUsize::new(0);
         let get = async |uri: String| {
             let (mut parts, ()) = http::Request::get(uri).body(()).unwrap().into_parts();
-            let Ok(question) = Question::from_request_parts(&mut parts, &()).await;
-            cache.respond(question, async { Ok(computed.fetch_add(1, Relaxed)) }).await.map(drop)
+            let Ok(api_query) = ApiQuery::from_request_parts(&mut parts, &()).await;
+            cache.respond(api_query, async { Ok(computed.fetch_add(1, Relaxed)) }).await.map(drop)
         };
         for number in 0..260 {
             assert_eq!(get(format!("/v1/prometheus/targets?{number}")).await, Ok(()));

@@ -8,7 +8,6 @@
 //! - Everything but the files and the metrics needs a session: see [`access`].
 
 mod access;
-mod answers;
 mod catalog;
 mod error;
 mod graph;
@@ -17,6 +16,7 @@ mod health;
 mod json;
 mod pages;
 mod peer;
+mod response_cache;
 mod search;
 mod series;
 mod service_page;
@@ -39,11 +39,11 @@ use tonic::{Status, body::Body};
 use tower::ServiceExt;
 
 use self::{
-    answers::Answers,
     json::DocumentCache,
-    view::{Time, View},
+    response_cache::ResponseCache,
+    view::{MeshView, Time},
 };
-use crate::{Shared, metrics::OBJECTIVES};
+use crate::{ObserveState, metrics::OBJECTIVES};
 
 pub use peer::PeerDescription;
 pub(crate) use service_page::ServiceHealth;
@@ -55,16 +55,16 @@ pub(crate) use {
 
 /// The answers of the last second.
 #[derive(Debug)]
-pub(crate) struct RecentAnswers {
-    views: Answers<Time, Result<Arc<View>, Status>>,
-    proxies: Answers<(), Arc<ProxiesResponse>>,
+pub(crate) struct ResponseCaches {
+    views: ResponseCache<Time, Result<Arc<MeshView>, Status>>,
+    proxies: ResponseCache<(), Arc<ProxiesResponse>>,
     documents: DocumentCache,
 }
 
-impl RecentAnswers {
+impl ResponseCaches {
     /// `max`: different questions in a second.
     pub(crate) fn new(max: usize) -> Self {
-        Self { views: Answers::new(max), proxies: Answers::new(1), documents: DocumentCache::new(max) }
+        Self { views: ResponseCache::new(max), proxies: ResponseCache::new(1), documents: DocumentCache::new(max) }
     }
 }
 
@@ -78,7 +78,7 @@ pub fn is_dashboard_path(path: &str) -> bool {
 pub struct Dashboard(Router);
 
 impl Dashboard {
-    pub(crate) fn new(shared: Arc<Shared>) -> Self {
+    pub(crate) fn new(shared: Arc<ObserveState>) -> Self {
         let signed_in = Router::new()
             .route("/v1/mesh/graph", get(handlers::graph))
             .route("/v1/mesh/services", get(handlers::services))

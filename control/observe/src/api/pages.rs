@@ -9,7 +9,7 @@ use axum::{
 use flate2::read::GzDecoder;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 
-use super::{error::ApiError, json::Question};
+use super::{error::ApiError, json::ApiQuery};
 
 /// Pages use nothing of other hosts, and no other page embeds them.
 const PROTECTION: [(HeaderName, HeaderValue); 6] = [
@@ -28,13 +28,13 @@ pub(super) async fn redirect() -> Redirect {
     Redirect::temporary("/dashboard/")
 }
 
-pub(super) async fn index(question: Question, headers: HeaderMap) -> Result<Response, ApiError> {
-    file(Path(String::new()), question, headers).await
+pub(super) async fn index(api_query: ApiQuery, headers: HeaderMap) -> Result<Response, ApiError> {
+    file(Path(String::new()), api_query, headers).await
 }
 
 pub(super) async fn file(
     Path(path): Path<String>,
-    question: Question,
+    api_query: ApiQuery,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let file =
@@ -46,7 +46,7 @@ pub(super) async fn file(
         return Ok((StatusCode::NOT_MODIFIED, PROTECTION, caching).into_response());
     }
     let content = [(header::CONTENT_TYPE, file.content_type)];
-    if question.takes_gzip {
+    if api_query.takes_gzip {
         return Ok((PROTECTION, caching, content, [(header::CONTENT_ENCODING, "gzip")], file.gzip).into_response());
     }
     let mut plain = Vec::new();

@@ -3,9 +3,9 @@
 use config::FoundResource;
 
 use super::{
-    catalog::{Name, Place},
+    catalog::{GraphLocation, Name},
     types::{Found, FoundKind, SearchResults},
-    view::View,
+    view::MeshView,
 };
 use crate::proxies::ProxyNode;
 
@@ -13,14 +13,14 @@ use crate::proxies::ProxyNode;
 pub(super) const RESULTS_MAX: usize = 20;
 
 /// `text`: in lower case. `resources`: those that match it.
-pub(super) fn search(view: &View, text: &str, resources: Vec<FoundResource>) -> SearchResults {
+pub(super) fn search(view: &MeshView, text: &str, resources: Vec<FoundResource>) -> SearchResults {
     let results = services(view, text).chain(workloads(view, text)).chain(resources.into_iter().map(resource));
     SearchResults { results: results.collect() }
 }
 
-fn services<'a>(view: &'a View, text: &'a str) -> impl Iterator<Item = Found> + 'a {
-    let services = view.catalog.declared().filter(|place| matches!(place, Place::Service(_)));
-    let services = services.filter_map(|place| place.service().cloned());
+fn services<'a>(view: &'a MeshView, text: &'a str) -> impl Iterator<Item = Found> + 'a {
+    let services = view.catalog.declared().filter(|location| matches!(location, GraphLocation::Service(_)));
+    let services = services.filter_map(|location| location.service().cloned());
     let host = |name: &Name| view.catalog.description(name).map(|service| service.host.clone()).unwrap_or_default();
     let services = services
         .map(move |name| (host(&name), name))
@@ -34,7 +34,7 @@ fn services<'a>(view: &'a View, text: &'a str) -> impl Iterator<Item = Found> + 
     })
 }
 
-fn workloads<'a>(view: &'a View, text: &'a str) -> impl Iterator<Item = Found> + 'a {
+fn workloads<'a>(view: &'a MeshView, text: &'a str) -> impl Iterator<Item = Found> + 'a {
     let found = view.proxies.proxies.iter().filter_map(|proxy| proxy.state.as_ref());
     let found = found.filter(move |state| {
         ProxyNode::parse(&state.id).name.to_lowercase().contains(text) || state.spiffe_id.to_lowercase().contains(text)

@@ -39,7 +39,7 @@ pub(super) fn steps(request: ObserveRequest) -> (ObserveRequest, Steps) {
 pub(super) fn series(traffic: &TrafficResponse, host: &str, steps: Steps) -> Series {
     let Steps { start, length, count } = steps;
     let mut sums = vec![Traffic::default(); count];
-    let is_callee = |party: &proto::mesh::Party| party.service == host;
+    let is_callee = |traffic_peer: &proto::mesh::TrafficPeer| traffic_peer.service == host;
     let received = traffic.edges.iter().filter(|edge| edge.destination.as_ref().is_some_and(is_callee));
     for step in received.flat_map(|edge| &edge.steps) {
         let index = u64::try_from(step.start).ok().and_then(|at| at.checked_sub(start)).map(|after| after / length);
@@ -64,7 +64,7 @@ pub(super) fn series(traffic: &TrafficResponse, host: &str, steps: Steps) -> Ser
 
 #[cfg(test)]
 mod tests {
-    use proto::mesh::{Edge, Party, Step};
+    use proto::mesh::{Edge, Step, TrafficPeer};
 
     use super::*;
 
@@ -75,7 +75,7 @@ mod tests {
             Step { start, traffic }
         };
         let edge = |service: &str, steps| Edge {
-            destination: Some(Party { service: service.to_owned(), ..Party::default() }),
+            destination: Some(TrafficPeer { service: service.to_owned(), ..TrafficPeer::default() }),
             steps,
             ..Edge::default()
         };

@@ -7,21 +7,21 @@ use proto::mesh::{Edge, ObserveRequest, ProxiesResponse, ServiceState, Traffic, 
 use tonic::Status;
 
 use super::{
-    catalog::{Catalog, Name, Place},
+    catalog::{Catalog, GraphLocation, Name},
     graph::{Link, Links, links},
-    health::Verdict,
+    health::HealthVerdict,
     series::series,
     split::splits,
     telemetry,
     types::{AppliedResource, Instance, InstanceState, Neighbour, Numbers, Port, Service, ServiceSummary, Services},
-    view::{Time, View},
+    view::{MeshView, Time},
 };
-use crate::{Shared, counts::merge};
+use crate::{ObserveState, counts::merge};
 
 /// The state of one service.
 pub(crate) struct ServiceHealth {
     pub(crate) name: Name,
-    pub(crate) verdict: Verdict,
+    pub(crate) verdict: HealthVerdict,
     pub(crate) endpoints: usize,
     pub(crate) received: Traffic,
 }
@@ -39,7 +39,7 @@ impl ServiceHealth {
     }
 
     pub(crate) fn state(self) -> ServiceState {
-        let Self { name: (namespace, name), verdict: Verdict { health, reason }, endpoints, received } = self;
+        let Self { name: (namespace, name), verdict: HealthVerdict { health, reason }, endpoints, received } = self;
         ServiceState {
             namespace,
             name,
@@ -51,18 +51,19 @@ impl ServiceHealth {
     }
 
     fn summary(self, seconds: f64) -> ServiceSummary {
-        let Self { name: (namespace, name), verdict: Verdict { health, reason }, endpoints, received } = self;
+        let Self { name: (namespace, name), verdict: HealthVerdict { health, reason }, endpoints, received } = self;
         ServiceSummary { namespace, name, health, reason, endpoints, numbers: Numbers::new(&received, seconds) }
     }
 }
 
-impl View {
+impl MeshView {
     /// All services, those of the configuration and those that were called.
     pub(crate) fn services(&self) -> Vec<ServiceHealth> {
-        let declared = self.catalog.declared().filter_map(|place| Some((place.service()?.clone(), Traffic::default())));
+        let declared =
+            self.catalog.declared().filter_map(|location| Some((location.service()?.clone(), Traffic::default())));
         let mut received: BTreeMap<_, _> = declared.collect();
         for ((_, to), link) in links(&self.catalog, &self.traffic.edges) {
-            if let Place::Service(name) | Place::Version(name, _) = to {
+            if let GraphLocation::Service(name) | GraphLocation::Version(name, _) = to {
                 merge(received.entry(name).or_default(), &link.traffic);
             }
         }
@@ -70,12 +71,12 @@ impl View {
     }
 }
 
-pub(super) fn list(view: &View) -> Services {
+pub(super) fn list(view: &MeshView) -> Services {
     let services = view.services().into_iter().map(|service| service.summary(view.traffic.seconds));
     Services { services: services.collect() }
 }
 
-impl Shared {
+impl ObserveState {
     /// One service. Charts show the whole time, everything else its last minute. `None` if nothing is known about it.
     pub(super) async fn service(&self, name: &Name, (until, seconds): Time) -> Result<Option<Service>, Status> {
         let view = self.view((until, 0)).await?;
@@ -144,8 +145,8 @@ impl Shared {
     }
 }
 
-fn is(place: &Place, service: &Name) -> bool {
-    place.service() == Some(service)
+fn is(location: &GraphLocation, service: &Name) -> bool {
+    location.service() == Some(service)
 }
 
 fn received(links: &Links, service: &Name) -> Traffic {
@@ -164,22 +165,22 @@ fn ports(service: &ServiceDescription) -> Vec<Port> {
 }
 
 /// The other ends of these links, with all versions of a service in one.
-fn neighbours<'a>(view: &View, ends: impl Iterator<Item = (&'a Place, &'a Link)>) -> Vec<Neighbour> {
-    let mut joined = BTreeMap::<Place, Link>::new();
-    ends.for_each(|(place, link)| joined.entry(place.clone().whole()).or_default().join(link));
-    let neighbour = |(place, link): (Place, Link)| Neighbour {
-        namespace: place.namespace().to_owned(),
-        name: place.name().to_owned(),
-        is_service: place.service().is_some(),
+fn neighbours<'a>(view: &MeshView, ends: impl Iterator<Item = (&'a GraphLocation, &'a Link)>) -> Vec<Neighbour> {
+    let mut joined = BTreeMap::<GraphLocation, Link>::new();
+    ends.for_each(|(location, link)| joined.entry(location.clone().whole()).or_default().join(link));
+    let neighbour = |(location, link): (GraphLocation, Link)| Neighbour {
+        namespace: location.namespace().to_owned(),
+        name: location.name().to_owned(),
+        is_service: location.service().is_some(),
         mutual_tls: link.mutual_tls(),
-        health: Verdict::of(&link.traffic).health,
+        health: HealthVerdict::of(&link.traffic).health,
         numbers: Numbers::new(&link.traffic, view.traffic.seconds),
     };
     joined.into_iter().map(neighbour).collect()
 }
 
 /// The endpoints of a service, and the workloads that have vanished.
-fn instances(view: &View, service: &Name, host: &str) -> Vec<Instance> {
+fn instances(view: &MeshView, service: &Name, host: &str) -> Vec<Instance> {
     let numbers = |workload: &str| {
         let mut traffic = Traffic::default();
         let edges = view.traffic.edges.iter().filter(|edge| is_call(edge, host, workload));
@@ -224,7 +225,8 @@ fn instances(view: &View, service: &Name, host: &str) -> Vec<Instance> {
 }
 
 fn is_call(edge: &Edge, host: &str, workload: &str) -> bool {
-    let is_callee = |party: &proto::mesh::Party| party.service == host && party.workload == workload;
+    let is_callee =
+        |traffic_peer: &proto::mesh::TrafficPeer| traffic_peer.service == host && traffic_peer.workload == workload;
     edge.destination.as_ref().is_some_and(is_callee)
 }
 
@@ -239,10 +241,10 @@ fn endpoint_state(
     if let Some(seconds) = gone.and_then(|(_, workload)| workload.gone) {
         return (InstanceState::Gone, Some(format!("its proxy has been disconnected for {seconds} s")));
     }
-    let avoided = proxies.proxies.iter().flat_map(|proxy| &proxy.avoided);
-    let mut here = avoided.filter(|one| one.service == host && endpoint.addresses.contains(&one.address));
+    let unhealthy = proxies.proxies.iter().flat_map(|proxy| &proxy.unhealthy);
+    let mut here = unhealthy.filter(|one| one.service == host && endpoint.addresses.contains(&one.address));
     match here.next() {
-        Some(avoided) => (InstanceState::Avoided, Some(avoided.reason.clone())),
+        Some(unhealthy) => (InstanceState::Avoided, Some(unhealthy.reason.clone())),
         None => (InstanceState::Serving, None),
     }
 }

@@ -12,7 +12,7 @@ const ENOUGH: u64 = 20;
 
 /// The routes to a service. `history`: its traffic in steps.
 pub(super) fn splits(asked: &[SplitDescription], host: &str, history: &TrafficResponse) -> Vec<Split> {
-    let seen = Seen::latest(host, history);
+    let seen = ObservedSplit::latest(host, history);
     let split = |(index, split): (usize, &SplitDescription)| {
         let others = asked.iter().enumerate().filter(|(other, _)| *other != index);
         let others: Vec<_> = others.flat_map(|(_, split)| &split.destinations).collect();
@@ -54,11 +54,12 @@ fn percent(count: u64, all: u64) -> f64 {
 }
 
 /// Requests by version.
-struct Seen(Vec<(String, u64)>);
+struct ObservedSplit(Vec<(String, u64)>);
 
-impl Seen {
+impl ObservedSplit {
     fn latest(host: &str, history: &TrafficResponse) -> Self {
-        let received = |edge: &&Edge| edge.destination.as_ref().is_some_and(|party| party.service == host);
+        let received =
+            |edge: &&Edge| edge.destination.as_ref().is_some_and(|traffic_peer| traffic_peer.service == host);
         let edges: Vec<_> = history.edges.iter().filter(received).collect();
         let end = edges.iter().filter_map(|edge| Some(edge.steps.last()?.start)).max().unwrap_or_default();
         let mut times = TIMES.into_iter().map(|time| Self::since(end - time, &edges));
@@ -70,7 +71,7 @@ impl Seen {
         let count = |edge: &&Edge| {
             let steps = edge.steps.iter().filter(|step| step.start > start);
             let count = steps.filter_map(|step| step.traffic.as_ref()).map(requests).sum();
-            (edge.destination.as_ref().map(|party| party.version.clone()).unwrap_or_default(), count)
+            (edge.destination.as_ref().map(|traffic_peer| traffic_peer.version.clone()).unwrap_or_default(), count)
         };
         Self(edges.iter().map(count).collect())
     }
@@ -89,7 +90,7 @@ impl Seen {
 
 #[cfg(test)]
 mod tests {
-    use proto::mesh::{Party, Step, Traffic};
+    use proto::mesh::{Step, Traffic, TrafficPeer};
 
     use super::*;
 
@@ -104,7 +105,7 @@ mod tests {
 
     fn seen(version: &str, counts: &[(i64, u64)]) -> Edge {
         let service = "reviews.a.svc".to_owned();
-        let destination = Some(Party { version: version.to_owned(), service, ..Party::default() });
+        let destination = Some(TrafficPeer { version: version.to_owned(), service, ..TrafficPeer::default() });
         let step = |(start, succeeded): &(i64, u64)| Step {
             start: *start,
             traffic: Some(Traffic { succeeded: *succeeded, ..Traffic::default() }),

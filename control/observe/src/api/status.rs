@@ -7,7 +7,7 @@ use super::{
     types::{Member, MeshStatus, ProxyStatus},
 };
 use crate::{
-    Shared,
+    ObserveState,
     proxies::{ConfigState, ProxyNode, proxy_problems},
 };
 
@@ -20,7 +20,7 @@ pub(super) fn with_problems(all: &ProxiesResponse) -> usize {
     all.proxies.iter().filter(|proxy| !is_well(proxy)).count()
 }
 
-pub(super) async fn status(shared: &Shared, all: &ProxiesResponse) -> MeshStatus {
+pub(super) async fn status(shared: &ObserveState, all: &ProxiesResponse) -> MeshStatus {
     let members = all.members.iter().map(|member| Member {
         name: member.name.clone(),
         address: member.address.clone(),

@@ -7,11 +7,11 @@ use axum::{
     response::sse::{Event, KeepAlive, Sse},
 };
 use futures_util::{Stream, StreamExt, stream};
-use proto::mesh::{LoggedRequest, LoggedRequests, Party, TapFilter, TapRequest};
+use proto::mesh::{LoggedRequest, LoggedRequests, TapFilter, TapRequest, TrafficPeer};
 use serde::Deserialize;
 
 use super::{error::ApiError, types::TappedRequest};
-use crate::{Shared, requests};
+use crate::{ObserveState, requests};
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -21,7 +21,7 @@ pub(super) struct TapParameters {
 }
 
 pub(super) async fn tap(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<ObserveState>>,
     parameters: Result<Query<TapParameters>, QueryRejection>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, ApiError> {
     let Query(TapParameters { service, failed }) = parameters?;
@@ -65,8 +65,8 @@ fn tapped(request: LoggedRequest) -> TappedRequest {
 }
 
 /// For example `reviews-v2`, or a host outside the mesh.
-fn name(party: Option<Party>) -> String {
-    let Party { workload, app, service, service_account, .. } = party.unwrap_or_default();
+fn name(traffic_peer: Option<TrafficPeer>) -> String {
+    let TrafficPeer { workload, app, service, service_account, .. } = traffic_peer.unwrap_or_default();
     let mut names = [workload, app, service, service_account].into_iter().filter(|name| !name.is_empty());
     names.next().unwrap_or_else(|| "client".to_owned())
 }
@@ -77,9 +77,10 @@ mod tests {
 
     #[test]
     fn requests_are_named_by_their_workloads() {
-        let party = Party { workload: "reviews-v2".to_owned(), app: "reviews".to_owned(), ..Party::default() };
+        let traffic_peer =
+            TrafficPeer { workload: "reviews-v2".to_owned(), app: "reviews".to_owned(), ..TrafficPeer::default() };
         let request =
-            LoggedRequest { time: 1_800_000_000_500_000, destination: Some(party), ..LoggedRequest::default() };
+            LoggedRequest { time: 1_800_000_000_500_000, destination: Some(traffic_peer), ..LoggedRequest::default() };
         let shown = serde_json::to_value(tapped(request)).expect("it is JSON");
         assert_eq!(shown["time"], 1_800_000_000.5);
         assert_eq!((&shown["source"], &shown["destination"]), (&"client".into(), &"reviews-v2".into()));

@@ -3,7 +3,7 @@
 use proto::mesh::{BackendState, ObjectiveState};
 
 use super::types::{Backend, BurnRate, Objective};
-use crate::Shared;
+use crate::ObserveState;
 
 /// A back end at one member.
 pub(super) fn backend(state: &BackendState) -> Backend {
@@ -13,7 +13,7 @@ pub(super) fn backend(state: &BackendState) -> Backend {
 }
 
 /// All objectives, or those of the service with this host name.
-pub(super) async fn objectives(shared: &Shared, host: Option<&str>) -> Vec<Objective> {
+pub(super) async fn objectives(shared: &ObserveState, host: Option<&str>) -> Vec<Objective> {
     let all = shared.objectives().await.into_iter();
     all.filter(|state| host.is_none_or(|host| state.service == host)).map(objective).collect()
 }

@@ -6,11 +6,11 @@ use proto::mesh::{ObserveRequest, ProxiesResponse, TrafficResponse};
 use tonic::Status;
 
 use super::{catalog::Catalog, types::MemberProblem};
-use crate::Shared;
+use crate::ObserveState;
 
 /// The mesh at a time.
 #[derive(Debug)]
-pub(crate) struct View {
+pub(crate) struct MeshView {
     pub(crate) catalog: Catalog,
     pub(crate) traffic: TrafficResponse,
     pub(crate) proxies: Arc<ProxiesResponse>,
@@ -19,9 +19,9 @@ pub(crate) struct View {
 /// The end and the length of a time, in seconds; 0 for now and for a minute.
 pub(crate) type Time = (u64, u32);
 
-impl Shared {
+impl ObserveState {
     /// The whole mesh. Everybody who asks for the same time within a second gets the same view.
-    pub(crate) async fn view(&self, (until, seconds): Time) -> Result<Arc<View>, Status> {
+    pub(crate) async fn view(&self, (until, seconds): Time) -> Result<Arc<MeshView>, Status> {
         // It is large, and part of every answer.
         let compute = Box::pin(async {
             let until = i64::try_from(until).unwrap_or_default();
@@ -29,14 +29,14 @@ impl Shared {
             let (traffic, proxies) = tokio::join!(self.all_traffic(request), self.recent_proxies());
             let (traffic, proxies) = (traffic?, proxies?);
             let catalog = Catalog::new(self.description.services(), &traffic.edges, &proxies.proxies);
-            Ok(Arc::new(View { catalog, traffic, proxies }))
+            Ok(Arc::new(MeshView { catalog, traffic, proxies }))
         });
-        self.answers.views.get((until, seconds), compute).await.unwrap_or_else(too_many)
+        self.response_cache.views.get((until, seconds), compute).await.unwrap_or_else(too_many)
     }
 
     /// The proxies of all members, not older than a second.
     pub(crate) async fn recent_proxies(&self) -> Result<Arc<ProxiesResponse>, Status> {
-        let proxies = self.answers.proxies.get((), Box::pin(async { Arc::new(self.proxies().await) })).await;
+        let proxies = self.response_cache.proxies.get((), Box::pin(async { Arc::new(self.proxies().await) })).await;
         proxies.map_or_else(too_many, Ok)
     }
 }
@@ -45,7 +45,7 @@ pub(crate) fn too_many<T>() -> Result<T, Status> {
     Err(Status::resource_exhausted("too many dashboard queries: try again"))
 }
 
-impl View {
+impl MeshView {
     /// Members whose part is missing.
     pub(crate) fn problems(&self) -> Vec<MemberProblem> {
         let members = self.traffic.members.iter().filter(|member| !member.problem.is_empty());

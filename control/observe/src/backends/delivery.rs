@@ -12,7 +12,7 @@ use tracing::{info, warn};
 
 use super::{
     Backend,
-    exporter::{ExportError, Exporter, Taken},
+    exporter::{ExportAck, ExportError, Exporter},
 };
 
 /// Time in which small parts gather to a batch.
@@ -24,10 +24,10 @@ const PAUSED_FROM: u32 = 5;
 
 /// How the last deliveries went.
 #[derive(Default)]
-pub(super) struct Health(Mutex<Last>);
+pub(super) struct Health(Mutex<LastOutcome>);
 
 #[derive(Default)]
-struct Last {
+struct LastOutcome {
     failures: u32,
     error: String,
 }
@@ -46,7 +46,7 @@ impl Health {
 
     /// Returns the number of failures in a row before.
     pub(super) fn set(&self, failures: u32, error: String) -> u32 {
-        std::mem::replace(&mut *self.0.lock(), Last { failures, error }).failures
+        std::mem::replace(&mut *self.0.lock(), LastOutcome { failures, error }).failures
     }
 }
 
@@ -78,7 +78,7 @@ async fn deliver(backend: &Backend, exporter: &dyn Exporter, failures: u32) -> b
     let sent = sent.unwrap_or_else(|_| Err(ExportError::Failed(format!("no response within {limit:?}"))));
     let name = &backend.name;
     match sent {
-        Ok(Taken { rejected, reason }) => {
+        Ok(ExportAck { rejected, reason }) => {
             batch.taken(rejected);
             let reason = if rejected > 0 { backend.secrets.hide(&reason) } else { String::new() };
             if backend.health.set(0, reason) > 0 {

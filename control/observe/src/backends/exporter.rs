@@ -58,7 +58,7 @@ pub(super) enum ExportError {
 
 /// A back end has taken a batch.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Taken {
+pub(super) struct ExportAck {
     /// The number of spans, metrics or log entries that it did not want.
     pub(super) rejected: u64,
     /// Why it did not want them.
@@ -76,5 +76,5 @@ pub(super) trait Exporter: Send + Sync {
     }
 
     /// Sends a batch. It can be dropped at any time; the batch is then sent again.
-    fn send(&self, signal: Signal, batch: Bytes) -> BoxFuture<'_, Result<Taken, ExportError>>;
+    fn send(&self, signal: Signal, batch: Bytes) -> BoxFuture<'_, Result<ExportAck, ExportError>>;
 }

@@ -14,20 +14,20 @@ use futures_util::future::BoxFuture;
 use serde::Serialize;
 
 use super::{
-    exporter::{Data, ExportError, Exporter, Signal, Taken},
+    exporter::{Data, ExportAck, ExportError, Exporter, Signal},
     messages,
 };
 
 pub(super) struct File(PathBuf);
 
 impl File {
-    /// `path`: relative to `folder`.
-    pub(super) fn new(folder: &Path, path: &Path) -> Result<Self, String> {
+    /// `path`: relative to `directory`.
+    pub(super) fn new(directory: &Path, path: &Path) -> Result<Self, String> {
         let mut parts = path.components().peekable();
         if parts.peek().is_none() || !parts.all(|part| matches!(part, Component::Normal(_))) {
-            return Err(format!("{} is not a path below {}", path.display(), folder.display()));
+            return Err(format!("{} is not a path below {}", path.display(), directory.display()));
         }
-        Ok(Self(folder.join(path)))
+        Ok(Self(directory.join(path)))
     }
 }
 
@@ -40,14 +40,14 @@ impl Exporter for File {
         }
     }
 
-    fn send(&self, _signal: Signal, batch: Bytes) -> BoxFuture<'_, Result<Taken, ExportError>> {
+    fn send(&self, _signal: Signal, batch: Bytes) -> BoxFuture<'_, Result<ExportAck, ExportError>> {
         let path = self.0.clone();
         Box::pin(async move {
             let written = tokio::task::spawn_blocking(move || {
                 append(&path, &batch).map_err(|error| format!("cannot write {}: {error}", path.display()))
             });
             match written.await {
-                Ok(Ok(())) => Ok(Taken::default()),
+                Ok(Ok(())) => Ok(ExportAck::default()),
                 Ok(Err(error)) => Err(ExportError::Failed(error)),
                 Err(error) => Err(ExportError::Failed(error.to_string())),
             }
@@ -63,8 +63,8 @@ fn line(message: &impl Serialize) -> Option<Bytes> {
 
 /// Appends all or nothing.
 fn append(path: &Path, lines: &[u8]) -> io::Result<()> {
-    if let Some(folder) = path.parent() {
-        std::fs::create_dir_all(folder)?;
+    if let Some(directory) = path.parent() {
+        std::fs::create_dir_all(directory)?;
     }
     let mut file = std::fs::OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
     let length = file.metadata()?.len();

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::SystemTime};
 
 use proto::{
-    mesh::{LoggedRequest, Party},
+    mesh::{LoggedRequest, TrafficPeer},
     opentelemetry::{
         collector::{logs::v1::ExportLogsServiceRequest, metrics::v1::ExportMetricsServiceRequest},
         common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value::Value},
@@ -38,7 +38,7 @@ pub(super) fn logs(requests: &[&LoggedRequest]) -> ExportLogsServiceRequest {
     let mut by_workload = BTreeMap::<_, Vec<_>>::new();
     for request in requests {
         let own = if request.inbound { &request.destination } else { &request.source };
-        let Party { namespace, workload, app, version, .. } = own.clone().unwrap_or_default();
+        let TrafficPeer { namespace, workload, app, version, .. } = own.clone().unwrap_or_default();
         let name = if workload.is_empty() { app } else { workload };
         by_workload.entry((namespace, name, version)).or_default().push(record(request));
     }
@@ -81,8 +81,8 @@ fn line(request: &LoggedRequest) -> String {
 
 /// The fields of a request, by the names of OpenTelemetry's conventions where there is one.
 fn attributes(request: &LoggedRequest) -> Vec<KeyValue> {
-    let party = |party: &Option<Party>| party.clone().unwrap_or_default();
-    let (source, destination) = (party(&request.source), party(&request.destination));
+    let traffic_peer = |traffic_peer: &Option<TrafficPeer>| traffic_peer.clone().unwrap_or_default();
+    let (source, destination) = (traffic_peer(&request.source), traffic_peer(&request.destination));
     let texts = [
         ("http.request.method", &request.method),
         ("server.address", &request.authority),
@@ -213,10 +213,10 @@ mod tests {
 
     #[test]
     fn a_request_is_logged_by_its_own_side() {
-        let party = |workload: &str| Some(Party { workload: workload.into(), ..Party::default() });
+        let traffic_peer = |workload: &str| Some(TrafficPeer { workload: workload.into(), ..TrafficPeer::default() });
         let request = LoggedRequest {
-            source: party("shop"),
-            destination: party("orders"),
+            source: traffic_peer("shop"),
+            destination: traffic_peer("orders"),
             inbound: true,
             method: "GET".into(),
             path: "/a".into(),

@@ -8,7 +8,7 @@ use std::{
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::{Backend, exporter::Data};
-use crate::{Shared, series::Series};
+use crate::{ObserveState, series::Series};
 
 /// Metrics in one message. A histogram has some twenty samples.
 const SERIES_MAX: usize = 200;
@@ -48,7 +48,7 @@ pub(super) async fn run(backend: Arc<Backend>, source: MetricsSource) {
     }
 }
 
-impl Shared {
+impl ObserveState {
     /// The metrics that this member sends to back ends.
     pub(crate) fn own_series(&self) -> Vec<Series> {
         self.series().into_iter().chain(self.objectives.own_series()).collect()

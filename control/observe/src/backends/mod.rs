@@ -59,7 +59,7 @@ pub(crate) struct Settings {
     /// The name of the member.
     pub(crate) member: String,
     /// The folder for the files of back ends.
-    pub(crate) folder: PathBuf,
+    pub(crate) directory: PathBuf,
     /// The longest time until a back end that is down is tried again.
     pub(crate) pause_max: Duration,
 }
@@ -166,7 +166,7 @@ impl Backends {
     fn start(&self, name: &str, settings: &BackendSettings, queue: Arc<Queue>, metrics: &MetricsSource) -> Running {
         queue.resize(settings.queue_bytes_max);
         let (secrets, health) = (Secrets::of(&settings.target), Health::default());
-        let exporter = exporter(&settings.target, &self.settings.folder).map_err(|problem| {
+        let exporter = exporter(&settings.target, &self.settings.directory).map_err(|problem| {
             let problem = secrets.hide(&problem);
             warn!(backend = name, %problem, "invalid telemetry backend configuration");
             health.set(0, problem);
@@ -241,11 +241,11 @@ fn is_same_kind(one: &BackendTarget, other: &BackendTarget) -> bool {
 }
 
 /// The exporter of a target. Fails with a text for people.
-fn exporter(target: &BackendTarget, folder: &Path) -> Result<Box<dyn Exporter>, String> {
+fn exporter(target: &BackendTarget, directory: &Path) -> Result<Box<dyn Exporter>, String> {
     Ok(match target {
         BackendTarget::Otlp { endpoint, headers } => Box::new(Otlp::new(endpoint, headers)?),
         BackendTarget::PrometheusRemoteWrite { url, headers } => Box::new(RemoteWrite::new(url, headers)?),
-        BackendTarget::File { path } => Box::new(File::new(folder, path)?),
+        BackendTarget::File { path } => Box::new(File::new(directory, path)?),
     })
 }
 

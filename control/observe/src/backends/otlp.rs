@@ -19,7 +19,7 @@ use tonic::{
 };
 
 use super::{
-    exporter::{Data, ExportError, Exporter, Signal, Taken},
+    exporter::{Data, ExportAck, ExportError, Exporter, Signal},
     messages,
     secrets::{sensitive_headers, url},
 };
@@ -38,14 +38,14 @@ impl Otlp {
         Ok(Self { channel: Endpoint::from(uri).connect_with_connector_lazy(connector), headers })
     }
 
-    async fn export(&self, path: &'static str, batch: Bytes) -> Result<Taken, Status> {
+    async fn export(&self, path: &'static str, batch: Bytes) -> Result<ExportAck, Status> {
         let mut client = Grpc::new(self.channel.clone());
         client.ready().await.map_err(|error| Status::unavailable(net::connect_error(&error)))?;
         let mut request = Request::new(batch);
         *request.metadata_mut() = self.headers.clone();
         let answer = client.unary(request, PathAndQuery::from_static(path), EncodedCodec).await?.into_inner();
         let partial = answer.partial_success.unwrap_or_default();
-        Ok(Taken { rejected: u64::try_from(partial.rejected_spans).unwrap_or(0), reason: partial.error_message })
+        Ok(ExportAck { rejected: u64::try_from(partial.rejected_spans).unwrap_or(0), reason: partial.error_message })
     }
 }
 
@@ -58,7 +58,7 @@ impl Exporter for Otlp {
         })
     }
 
-    fn send(&self, signal: Signal, batch: Bytes) -> BoxFuture<'_, Result<Taken, ExportError>> {
+    fn send(&self, signal: Signal, batch: Bytes) -> BoxFuture<'_, Result<ExportAck, ExportError>> {
         let path = match signal {
             Signal::Traces => "/opentelemetry.proto.collector.trace.v1.TraceService/Export",
             Signal::Metrics => "/opentelemetry.proto.collector.metrics.v1.MetricsService/Export",

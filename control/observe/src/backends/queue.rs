@@ -22,14 +22,14 @@ pub(super) struct Queue {
 struct State {
     bytes_max: usize,
     last_number: u64,
-    traces: VecDeque<Part>,
-    metrics: VecDeque<Part>,
-    logs: VecDeque<Part>,
+    traces: VecDeque<QueuePart>,
+    metrics: VecDeque<QueuePart>,
+    logs: VecDeque<QueuePart>,
     sent: u64,
     dropped: u64,
 }
 
-struct Part {
+struct QueuePart {
     /// Later parts have higher numbers.
     number: u64,
     /// Spans, metrics or log entries.
@@ -38,7 +38,7 @@ struct Part {
 }
 
 /// The numbers of a queue.
-pub(super) struct Counted {
+pub(super) struct QueueStats {
     pub(super) bytes: usize,
     pub(super) bytes_max: usize,
     pub(super) sent: u64,
@@ -69,7 +69,7 @@ impl Queue {
         }
         state.last_number += 1;
         let number = state.last_number;
-        state.parts(signal).push_back(Part { number, count, bytes });
+        state.parts(signal).push_back(QueuePart { number, count, bytes });
         self.bytes.send_modify(|bytes| *bytes += length);
     }
 
@@ -103,9 +103,9 @@ impl Queue {
         *self.bytes.borrow()
     }
 
-    pub(super) fn counted(&self) -> Counted {
+    pub(super) fn counted(&self) -> QueueStats {
         let state = self.state.lock();
-        Counted { bytes: self.bytes(), bytes_max: state.bytes_max, sent: state.sent, dropped: state.dropped }
+        QueueStats { bytes: self.bytes(), bytes_max: state.bytes_max, sent: state.sent, dropped: state.dropped }
     }
 
     /// Takes the oldest part, with others of the same signal as long as they have at most `batch_bytes`.
@@ -123,7 +123,7 @@ impl Queue {
 }
 
 impl State {
-    fn parts(&mut self, signal: Signal) -> &mut VecDeque<Part> {
+    fn parts(&mut self, signal: Signal) -> &mut VecDeque<QueuePart> {
         match signal {
             Signal::Traces => &mut self.traces,
             Signal::Metrics => &mut self.metrics,
@@ -143,7 +143,7 @@ impl State {
 pub(super) struct Batch {
     queue: Arc<Queue>,
     pub(super) signal: Signal,
-    parts: Vec<Part>,
+    parts: Vec<QueuePart>,
 }
 
 impl Batch {

@@ -12,7 +12,7 @@ use prost::Message;
 use proto::prometheus::{Label, Sample, TimeSeries, WriteRequest};
 
 use super::{
-    exporter::{Data, ExportError, Exporter, Signal, Taken},
+    exporter::{Data, ExportAck, ExportError, Exporter, Signal},
     metrics::Metrics,
     secrets::{sensitive_headers, url},
 };
@@ -78,8 +78,8 @@ impl Exporter for RemoteWrite {
         0
     }
 
-    fn send(&self, _signal: Signal, batch: Bytes) -> BoxFuture<'_, Result<Taken, ExportError>> {
-        Box::pin(async move { self.write(batch).await.map(|()| Taken::default()) })
+    fn send(&self, _signal: Signal, batch: Bytes) -> BoxFuture<'_, Result<ExportAck, ExportError>> {
+        Box::pin(async move { self.write(batch).await.map(|()| ExportAck::default()) })
     }
 }
 

@@ -70,21 +70,21 @@ fn span(name: &str) -> ExportTraceServiceRequest {
 struct Running {
     backends: Arc<Backends>,
     settings: watch::Sender<Arc<TelemetrySettings>>,
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     _task: AbortOnDropHandle<()>,
 }
 
 impl Running {
     fn start() -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
+        let directory = tempfile::tempdir().expect("a folder");
         let pause_max = Duration::from_millis(300);
         let backends =
-            Arc::new(Backends::new(Settings { member: "a".into(), folder: folder.path().into(), pause_max }));
+            Arc::new(Backends::new(Settings { member: "a".into(), directory: directory.path().into(), pause_max }));
         let (settings, receiver) = watch::channel(Arc::default());
         let metrics = MetricsSource { member: "a".into(), read: Arc::new(Vec::new) };
         let running = Arc::clone(&backends);
         let task = tokio::spawn(async move { running.run(receiver, metrics).await });
-        Self { backends, settings, folder, _task: AbortOnDropHandle::new(task) }
+        Self { backends, settings, directory, _task: AbortOnDropHandle::new(task) }
     }
 
     async fn set(&self, name: &str, settings: BackendSettings) {
@@ -153,7 +153,7 @@ async fn a_file_has_a_message_in_each_line() {
     running.backends.log(&[request.clone(), LoggedRequest { providers: vec!["other".into()], ..request }]);
     running.backends.trace(None, &span("first"));
     running.backends.flush(Duration::from_secs(30)).await;
-    let text = std::fs::read_to_string(running.folder.path().join("logs/requests.json")).expect("written");
+    let text = std::fs::read_to_string(running.directory.path().join("logs/requests.json")).expect("written");
     let lines: Vec<serde_json::Value> = text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
     assert_eq!(lines.len(), 2, "{text}");
     let spans = lines.iter().find_map(|line| line.pointer("/resourceSpans/0/scopeSpans/0/spans/0/name"));

@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use proto::mesh::{Edge, Party, Responses, Step, Traffic, TrafficResponse};
+use proto::mesh::{Edge, Responses, Step, Traffic, TrafficPeer, TrafficResponse};
 use tracing::debug;
 
 use self::{
@@ -39,8 +39,8 @@ const COUNTS_PER_SECOND_MAX: u64 = 1 << 27;
 /// The two ends of an edge, and how they talk.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct EdgeKey {
-    pub(crate) source: Party,
-    pub(crate) destination: Party,
+    pub(crate) source: TrafficPeer,
+    pub(crate) destination: TrafficPeer,
     pub(crate) mutual_tls: bool,
     /// The called side reported the edge.
     pub(crate) inbound: bool,
@@ -49,7 +49,8 @@ pub(crate) struct EdgeKey {
 impl EdgeKey {
     /// Namespace and service account of the proxy that reported the edge.
     fn reporter(&self) -> Account {
-        let Party { namespace, service_account, .. } = if self.inbound { &self.destination } else { &self.source };
+        let TrafficPeer { namespace, service_account, .. } =
+            if self.inbound { &self.destination } else { &self.source };
         (namespace.clone(), service_account.clone())
     }
 
@@ -87,7 +88,7 @@ pub(crate) struct Capacity {
     pub(crate) bytes: usize,
 }
 
-struct Known {
+struct TrackedEdge {
     key: Arc<EdgeKey>,
     totals: Totals,
     /// When it last had traffic.
@@ -100,7 +101,7 @@ struct Known {
 pub(crate) struct History {
     capacity: Capacity,
     numbers: HashMap<Arc<EdgeKey>, EdgeNumber>,
-    edges: BTreeMap<EdgeNumber, Known>,
+    edges: BTreeMap<EdgeNumber, TrackedEdge>,
     last_number: EdgeNumber,
     /// The number of edges that each account reported.
     accounts: HashMap<Account, usize>,
@@ -138,7 +139,7 @@ impl History {
         self.last_report = now;
         let number = match self.numbers.get(&key).copied() {
             Some(number) => number,
-            None if self.has_room(&key.reporter(), second) => self.insert(key),
+            None if self.has_capacity(&key.reporter(), second) => self.insert(key),
             None => {
                 self.uncounted += 1;
                 return;
@@ -162,12 +163,12 @@ impl History {
         self.last_number += 1;
         let key = Arc::new(key);
         self.numbers.insert(Arc::clone(&key), self.last_number);
-        self.edges.insert(self.last_number, Known { key, totals: Totals::default(), used: 0, counted: 0 });
+        self.edges.insert(self.last_number, TrackedEdge { key, totals: Totals::default(), used: 0, counted: 0 });
         self.last_number
     }
 
     /// Whether the account may have one more edge. Removes unused edges, if it has to.
-    fn has_room(&mut self, account: &Account, now: u64) -> bool {
+    fn has_capacity(&mut self, account: &Account, now: u64) -> bool {
         let is_full = |history: &Self| {
             let reported = history.accounts.get(account).copied().unwrap_or_default();
             history.edges.len() >= history.capacity.edges || reported >= history.capacity.account_edges
@@ -311,8 +312,8 @@ mod tests {
     }
 
     fn key(account: &str, app: &str) -> EdgeKey {
-        let source = Party { service_account: account.to_owned(), ..Party::default() };
-        let destination = Party { app: app.to_owned(), ..Party::default() };
+        let source = TrafficPeer { service_account: account.to_owned(), ..TrafficPeer::default() };
+        let destination = TrafficPeer { app: app.to_owned(), ..TrafficPeer::default() };
         EdgeKey { source, destination, mutual_tls: true, inbound: false }
     }
 

@@ -21,7 +21,7 @@ const HOUR: Duration = Duration::from_hours(1);
 const BAD_MIN: u64 = 10;
 
 /// A long and a short window. Above `limit` in both, the budget burns.
-struct Pair {
+struct BurnWindows {
     long: Duration,
     short: Duration,
     limit: f64,
@@ -31,10 +31,10 @@ struct Pair {
 /// The state of an objective that spends its budget far too fast.
 pub(super) const FAST: &str = "fast burn";
 
-const PAIRS: [Pair; 3] = [
-    Pair { long: HOUR, short: MINUTE.saturating_mul(5), limit: 14.4, state: FAST },
-    Pair { long: HOUR.saturating_mul(6), short: MINUTE.saturating_mul(30), limit: 6.0, state: FAST },
-    Pair { long: HOUR.saturating_mul(72), short: HOUR.saturating_mul(6), limit: 1.0, state: "slow burn" },
+const PAIRS: [BurnWindows; 3] = [
+    BurnWindows { long: HOUR, short: MINUTE.saturating_mul(5), limit: 14.4, state: FAST },
+    BurnWindows { long: HOUR.saturating_mul(6), short: MINUTE.saturating_mul(30), limit: 6.0, state: FAST },
+    BurnWindows { long: HOUR.saturating_mul(72), short: HOUR.saturating_mul(6), limit: 1.0, state: "slow burn" },
 ];
 
 /// The state of an objective at a minute of Unix time.

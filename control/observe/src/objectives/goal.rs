@@ -80,7 +80,7 @@ pub(super) fn text(settings: &ObjectiveSettings) -> String {
 
 #[cfg(test)]
 mod tests {
-    use proto::mesh::{Edge, Party, Step};
+    use proto::mesh::{Edge, Step, TrafficPeer};
 
     use super::*;
 
@@ -115,7 +115,7 @@ mod tests {
     fn only_calls_of_the_service_count() {
         let edge = |service: &str, start| {
             let traffic = Some(Traffic { succeeded: 1, ..Traffic::default() });
-            let destination = Some(Party { service: service.into(), ..Party::default() });
+            let destination = Some(TrafficPeer { service: service.into(), ..TrafficPeer::default() });
             Edge { destination, steps: vec![Step { start, traffic }], ..Edge::default() }
         };
         let edges = vec![edge("orders", 60), edge("orders", 115), edge("orders", 120), edge("ratings", 60)];

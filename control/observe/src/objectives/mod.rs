@@ -8,8 +8,8 @@
 //! - The counts of whole hours survive restarts of all members. Windows of up to six hours are counted from memory.
 
 mod burn;
+mod evaluator;
 mod goal;
-mod keeper;
 mod record;
 mod rollback;
 mod sums;
@@ -20,9 +20,9 @@ use client::Client;
 use parking_lot::Mutex;
 use proto::mesh::{ObjectiveState, ObjectivesRequest, ObserveRequest, observe_client::ObserveClient};
 
-pub(crate) use self::keeper::run;
+pub(crate) use self::evaluator::run;
 use crate::{
-    Shared,
+    ObserveState,
     series::{Sample, Series},
 };
 
@@ -55,7 +55,7 @@ impl Objectives {
     }
 }
 
-impl Shared {
+impl ObserveState {
     /// The states of all objectives, from whichever member computes them.
     pub(crate) async fn objectives(&self) -> Vec<ObjectiveState> {
         if let Some(own) = self.objectives.own() {

@@ -41,7 +41,7 @@ pub(super) async fn follow(editor: &Editor, objective: &Name, route: &Name, reco
     let before = record.clone();
     note_change(record, current.modified.get(), now);
     if is_to_blame(record, now) {
-        set_back(editor, Author::Rollback(format!("{}/{}", objective.0, objective.1)), &route, current, record).await;
+        roll_back(editor, Author::Rollback(format!("{}/{}", objective.0, objective.1)), &route, current, record).await;
     }
     *record != before
 }
@@ -62,7 +62,7 @@ fn is_to_blame(record: &Record, now: u64) -> bool {
         && record.decided != record.route_revision
 }
 
-async fn set_back(editor: &Editor, author: Author, route: &Id, current: Version, record: &mut Record) {
+async fn roll_back(editor: &Editor, author: Author, route: &Id, current: Version, record: &mut Record) {
     let changed = current.modified.get();
     record.rollout = match apply_earlier(editor, author, route, current).await {
         Ok(Some(revision)) => {
@@ -134,7 +134,7 @@ mod tests {
         let [created, modified] = [10, 12].map(|revision| Revision::new(revision).unwrap());
         let current = Version { created, modified, generation: 2, lease: None };
         let route = Id::new(Kind::VirtualService, "default", "reviews");
-        set_back(&editor, Author::Rollback("default/slo".to_owned()), &route, current, &mut record).await;
+        roll_back(&editor, Author::Rollback("default/slo".to_owned()), &route, current, &mut record).await;
         assert!(record.rollout.contains("could not be"), "{}", record.rollout);
         assert!(is_to_blame(&record, 2100));
     }

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use proto::mesh::{AvoidedEndpoint, ObservedProxy, ProxyReport, ProxyState};
+use proto::mesh::{ObservedProxy, ProxyReport, ProxyState, UnhealthyEndpoint};
 use types::SpiffeId;
 
 pub(crate) use newest::newest;
@@ -21,7 +21,7 @@ const PROBLEMS_MAX: usize = 16;
 /// Characters of one problem.
 const PROBLEM_LENGTH_MAX: usize = 512;
 /// Avoided endpoints of one proxy that are kept.
-const AVOIDED_MAX: usize = 100;
+const UNHEALTHY_MAX: usize = 100;
 
 /// A proxy, by its certificate and the ID of its xDS node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -31,14 +31,14 @@ pub(crate) struct ProxyKey {
 }
 
 #[derive(Debug)]
-struct Reported {
+struct LastReport {
     /// The number of the stream that the report came by.
     stream: u64,
     certificate_not_after: i64,
     problems: Vec<String>,
     stopping: bool,
     metrics_address: String,
-    avoided: Vec<AvoidedEndpoint>,
+    unhealthy: Vec<UnhealthyEndpoint>,
     gone: Option<Instant>,
 }
 
@@ -48,7 +48,7 @@ pub(crate) struct Reports {
     max: usize,
     account_max: usize,
     last_stream: u64,
-    proxies: HashMap<ProxyKey, Reported>,
+    proxies: HashMap<ProxyKey, LastReport>,
 }
 
 impl Reports {
@@ -64,29 +64,29 @@ impl Reports {
     }
 
     pub(crate) fn put(&mut self, key: &ProxyKey, stream: u64, report: &ProxyReport) {
-        if !self.proxies.contains_key(key) && !self.has_room(&key.account) {
+        if !self.proxies.contains_key(key) && !self.has_capacity(&key.account) {
             return;
         }
         let shorten = |text: &String| text.chars().take(PROBLEM_LENGTH_MAX).collect::<String>();
-        let avoided = report.avoided.iter().take(AVOIDED_MAX).map(|endpoint| AvoidedEndpoint {
+        let unhealthy = report.unhealthy.iter().take(UNHEALTHY_MAX).map(|endpoint| UnhealthyEndpoint {
             service: shorten(&endpoint.service),
             address: shorten(&endpoint.address),
             reason: shorten(&endpoint.reason),
         });
-        let reported = Reported {
+        let reported = LastReport {
             stream,
             certificate_not_after: report.certificate_not_after,
             problems: report.problems.iter().take(PROBLEMS_MAX).map(shorten).collect(),
             stopping: report.stopping,
             metrics_address: shorten(&report.metrics_address),
-            avoided: avoided.collect(),
+            unhealthy: unhealthy.collect(),
             gone: None,
         };
         self.proxies.insert(key.clone(), reported);
     }
 
     /// Whether the account may have one more proxy. Forgets its proxy that has been gone for longest, if it has to.
-    fn has_room(&mut self, account: &SpiffeId) -> bool {
+    fn has_capacity(&mut self, account: &SpiffeId) -> bool {
         let own = self.proxies.iter().filter(|(key, _)| key.account == *account);
         if own.clone().count() >= self.account_max {
             let gone = own.filter_map(|(key, reported)| Some((reported.gone?, key.clone())));
@@ -120,15 +120,17 @@ impl Reports {
             .iter()
             .map(|(key, reported)| ((key.account.to_string(), key.node.clone()), reported))
             .collect();
-        let observed = |state: ProxyState, reported: Option<&Reported>| ObservedProxy {
+        let observed = |state: ProxyState, reported: Option<&LastReport>| ObservedProxy {
             state: Some(state),
             member: member.to_owned(),
             certificate_not_after: reported.map_or(0, |reported| reported.certificate_not_after),
             problems: reported.map(|reported| reported.problems.clone()).unwrap_or_default(),
-            gone_seconds: reported.and_then(|reported| reported.gone).map_or(0, |gone| gone.elapsed().as_secs().max(1)),
+            disconnected_seconds: reported
+                .and_then(|reported| reported.gone)
+                .map_or(0, |gone| gone.elapsed().as_secs().max(1)),
             stopping: reported.is_some_and(|reported| reported.stopping),
             metrics_address: reported.map(|reported| reported.metrics_address.clone()).unwrap_or_default(),
-            avoided: reported.map(|reported| reported.avoided.clone()).unwrap_or_default(),
+            unhealthy: reported.map(|reported| reported.unhealthy.clone()).unwrap_or_default(),
         };
         let mut all: Vec<_> = connected
             .into_iter()
@@ -174,7 +176,7 @@ mod tests {
         let mut all: Vec<_> = reports
             .with(connected, "m", Duration::from_mins(1))
             .into_iter()
-            .map(|proxy| (proxy.state.expect("set").id, proxy.gone_seconds > 0))
+            .map(|proxy| (proxy.state.expect("set").id, proxy.disconnected_seconds > 0))
             .collect();
         all.sort();
         all

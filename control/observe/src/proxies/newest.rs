@@ -12,8 +12,10 @@ pub(crate) fn newest(mut proxies: Vec<ObservedProxy>) -> Vec<ObservedProxy> {
         let state = proxy.state.clone().unwrap_or_default();
         (state.id.split('~').nth(2).unwrap_or(&state.id).to_owned(), state.spiffe_id)
     };
-    proxies.sort_by_cached_key(|proxy| (id(proxy), proxy.gone_seconds));
-    proxies.dedup_by(|later, earlier| id(later) == id(earlier) && (later.gone_seconds > 0 || join(later, earlier)));
+    proxies.sort_by_cached_key(|proxy| (id(proxy), proxy.disconnected_seconds));
+    proxies.dedup_by(|later, earlier| {
+        id(later) == id(earlier) && (later.disconnected_seconds > 0 || join(later, earlier))
+    });
     proxies
 }
 
@@ -44,14 +46,14 @@ mod tests {
 
     #[test]
     fn a_proxy_that_moved_is_not_gone() {
-        let proxy = |id: &str, member: &str, gone_seconds| ObservedProxy {
+        let proxy = |id: &str, member: &str, disconnected_seconds| ObservedProxy {
             state: Some(ProxyState { id: id.to_owned(), ..ProxyState::default() }),
             member: member.to_owned(),
-            gone_seconds,
+            disconnected_seconds,
             ..ObservedProxy::default()
         };
         let found = newest(vec![proxy("a", "1", 3), proxy("a", "2", 0), proxy("b", "1", 9)]);
-        let listed: Vec<_> = found.iter().map(|proxy| (proxy.member.as_str(), proxy.gone_seconds)).collect();
+        let listed: Vec<_> = found.iter().map(|proxy| (proxy.member.as_str(), proxy.disconnected_seconds)).collect();
         assert_eq!(listed, [("2", 0), ("1", 9)]);
     }
 

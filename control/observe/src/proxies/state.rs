@@ -21,7 +21,7 @@ impl ConfigState {
     /// `revisions`: those of the configuration, in order.
     pub fn of(proxy: &ObservedProxy, revisions: &[i64]) -> Self {
         let types = proxy.state.as_ref().map(|state| state.types.as_slice()).unwrap_or_default();
-        if proxy.gone_seconds > 0 {
+        if proxy.disconnected_seconds > 0 {
             return Self::Gone;
         }
         if types.iter().any(|one| one.rejected > 0) {
@@ -86,7 +86,7 @@ pub fn proxy_problems(proxy: &ObservedProxy) -> Vec<String> {
     let types = proxy.state.iter().flat_map(|state| &state.types).filter(|one| one.rejected > 0);
     let refused =
         types.map(|one| format!("rejected {} of revision {}: {}", content(one), one.rejected, one.reject_reason));
-    let gone = (proxy.gone_seconds > 0).then(|| format!("disconnected for {} s", proxy.gone_seconds));
+    let gone = (proxy.disconnected_seconds > 0).then(|| format!("disconnected for {} s", proxy.disconnected_seconds));
     let stopping = proxy.stopping.then(|| "is stopping".to_owned());
     gone.into_iter().chain(stopping).chain(refused).chain(proxy.problems.iter().cloned()).collect()
 }

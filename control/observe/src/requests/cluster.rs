@@ -19,7 +19,7 @@ use tonic::Status;
 use types::RateLimiter;
 
 use super::{pairs::Pairs, reasons::explained, taps::OpenTap};
-use crate::Shared;
+use crate::ObserveState;
 
 /// Messages that wait for a slow reader. More requests are left out.
 const QUEUE_MESSAGES: usize = 64;
@@ -29,7 +29,7 @@ const MEMBERS_INTERVAL: Duration = Duration::from_secs(1);
 /// Requests of the whole cluster as they end, or those of this member's proxies alone. Each is there once, although two proxies
 /// log it. Dropping the result ends the tap.
 pub(crate) fn tap(
-    shared: &Arc<Shared>,
+    shared: &Arc<ObserveState>,
     request: TapRequest,
 ) -> Result<BoxStream<'static, Result<LoggedRequests, Status>>, Status> {
     let rate = shared.requests.taps.rate(request.rate_max);
@@ -47,21 +47,21 @@ pub(crate) fn tap(
         tasks.spawn(join_pairs(receiver, joined, rate));
         whole
     };
-    let state = Open { receiver, _own: own, _tasks: tasks };
+    let state = TapSession { receiver, _own: own, _tasks: tasks };
     let stop = shared.stop.clone();
     let requests = stream::unfold(state, |mut state| async { Some((Ok(state.receiver.recv().await?), state)) });
     Ok(requests.take_until(stop.cancelled_owned()).boxed())
 }
 
 /// What a tap needs while it is open.
-struct Open {
+struct TapSession {
     receiver: mpsc::Receiver<LoggedRequests>,
     _own: OpenTap,
     _tasks: JoinSet<()>,
 }
 
 /// Reads the requests of all other members.
-async fn read_others(shared: Arc<Shared>, filter: TapFilter, rate: u32, sender: mpsc::Sender<LoggedRequests>) {
+async fn read_others(shared: Arc<ObserveState>, filter: TapFilter, rate: u32, sender: mpsc::Sender<LoggedRequests>) {
     let request = TapRequest { filter: Some(filter), rate_max: rate, this_member: true };
     let (mut reading, mut tasks) = (HashMap::<String, AbortHandle>::new(), JoinSet::new());
     loop {
@@ -77,7 +77,12 @@ async fn read_others(shared: Arc<Shared>, filter: TapFilter, rate: u32, sender: 
     }
 }
 
-async fn read_member(shared: Arc<Shared>, address: String, request: TapRequest, sender: mpsc::Sender<LoggedRequests>) {
+async fn read_member(
+    shared: Arc<ObserveState>,
+    address: String,
+    request: TapRequest,
+    sender: mpsc::Sender<LoggedRequests>,
+) {
     let Ok(mut client) = shared.others.client(&address) else { return };
     match client.tap(request).await {
         Ok(answer) => {

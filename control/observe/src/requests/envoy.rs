@@ -12,20 +12,20 @@ use proto::{
         access_log_service_server::{AccessLogService, AccessLogServiceServer},
         stream_access_logs_message::{Identifier, LogEntries},
     },
-    mesh::{LoggedRequest, Party, ReportedEdge, Responses, Traffic},
+    mesh::{LoggedRequest, ReportedEdge, Responses, Traffic, TrafficPeer},
 };
 use tonic::{Request, Response, Status, Streaming};
 use types::{Durations, SpiffeId};
 
 use super::{envoy_entry, log::checked};
-use crate::{Shared, report::own_party, series::number};
+use crate::{ObserveState, report::own_peer, series::number};
 
 /// The log that every Envoy of the mesh has.
 const MESH_LOG: &str = "meshstore";
 
 /// Receives the access logs of Envoys.
 #[derive(Clone)]
-pub struct AccessLogs(pub(crate) Arc<Shared>);
+pub struct AccessLogs(pub(crate) Arc<ObserveState>);
 
 impl AccessLogs {
     /// The gRPC service.
@@ -61,8 +61,8 @@ impl AccessLogService for AccessLogs {
     }
 }
 
-impl Shared {
-    fn receive_log(&self, account: &SpiffeId, own: &Party, log: &str, message: StreamAccessLogsMessage) {
+impl ObserveState {
+    fn receive_log(&self, account: &SpiffeId, own: &TrafficPeer, log: &str, message: StreamAccessLogsMessage) {
         let requests: Vec<_> = match message.log_entries {
             Some(LogEntries::HttpLogs(logs)) => {
                 logs.log_entry.into_iter().map(|entry| envoy_entry::http(entry, own)).collect()
@@ -74,7 +74,7 @@ impl Shared {
         };
         let mut requests: Vec<_> = requests.into_iter().map(|request| checked(request, account)).collect();
         if log == MESH_LOG {
-            self.add_edges(&own_party(account, own.clone()), requests.iter().map(edge).collect());
+            self.add_edges(&own_peer(account, own.clone()), requests.iter().map(edge).collect());
         } else {
             for request in &mut requests {
                 request.providers = vec![log.to_owned()];
@@ -86,12 +86,12 @@ impl Shared {
 
 /// One request as traffic.
 fn edge(request: &LoggedRequest) -> ReportedEdge {
-    let party = |party: &Option<Party>| party.clone().unwrap_or_default();
-    let (source, destination) = (party(&request.source), party(&request.destination));
+    let traffic_peer = |traffic_peer: &Option<TrafficPeer>| traffic_peer.clone().unwrap_or_default();
+    let (source, destination) = (traffic_peer(&request.source), traffic_peer(&request.destination));
     let service = destination.service.clone();
     ReportedEdge {
         inbound: request.inbound,
-        peer: Some(if request.inbound { source } else { Party { service: String::new(), ..destination } }),
+        peer: Some(if request.inbound { source } else { TrafficPeer { service: String::new(), ..destination } }),
         service,
         mutual_tls: request.mutual_tls,
         traffic: Some(traffic(request)),

@@ -16,7 +16,7 @@ use proto::{
         },
     },
     google::protobuf::{self as pb, value::Kind},
-    mesh::{LoggedRequest, Party},
+    mesh::{LoggedRequest, TrafficPeer},
 };
 use types::{SpiffeId, names::ClusterName};
 
@@ -28,7 +28,7 @@ const SERVICE: &str = "service";
 const DESTINATION: &str = "destination";
 
 /// The workload of an Envoy, as its xDS node describes it.
-pub(super) fn workload(node: &Node) -> Party {
+pub(super) fn workload(node: &Node) -> TrafficPeer {
     let name = node.id.split('~').nth(2).and_then(|name| name.rsplit_once('.')).map(|(name, _)| name.to_owned());
     let labels = node.metadata.as_ref().and_then(|metadata| match metadata.fields.get("LABELS")?.kind.as_ref()? {
         Kind::StructValue(labels) => Some(labels),
@@ -40,11 +40,11 @@ pub(super) fn workload(node: &Node) -> Party {
     };
     let (workload, app) = (name.unwrap_or_default(), label("app"));
     let app = if app.is_empty() { workload.clone() } else { app };
-    Party { workload, app, version: label("version"), ..Party::default() }
+    TrafficPeer { workload, app, version: label("version"), ..TrafficPeer::default() }
 }
 
 /// An HTTP request. `own`: the workload of the Envoy.
-pub(super) fn http(entry: HttpAccessLogEntry, own: &Party) -> LoggedRequest {
+pub(super) fn http(entry: HttpAccessLogEntry, own: &TrafficPeer) -> LoggedRequest {
     let HttpAccessLogEntry { common_properties, protocol_version, request, response } = entry;
     let request = request.unwrap_or_default();
     let response = response.unwrap_or_default();
@@ -73,7 +73,7 @@ pub(super) fn http(entry: HttpAccessLogEntry, own: &Party) -> LoggedRequest {
 }
 
 /// A TCP connection. `None` for what Envoy says while it is open.
-pub(super) fn tcp(entry: TcpAccessLogEntry, own: &Party) -> Option<LoggedRequest> {
+pub(super) fn tcp(entry: TcpAccessLogEntry, own: &TrafficPeer) -> Option<LoggedRequest> {
     let properties = entry.common_properties.unwrap_or_default();
     let kind = AccessLogType::try_from(properties.access_log_type).unwrap_or_default();
     if !matches!(kind, AccessLogType::NotSet | AccessLogType::TcpConnectionEnd) {
@@ -91,7 +91,7 @@ pub(super) fn tcp(entry: TcpAccessLogEntry, own: &Party) -> Option<LoggedRequest
 }
 
 /// What both have.
-fn common(properties: AccessLogCommon, own: &Party) -> LoggedRequest {
+fn common(properties: AccessLogCommon, own: &TrafficPeer) -> LoggedRequest {
     let tag = |name: &str| properties.custom_tags.get(name).cloned().unwrap_or_default();
     let cluster = ClusterName::parse(&properties.upstream_cluster);
     let inbound = tag(DIRECTION) == "inbound" || matches!(cluster, Some(ClusterName::Inbound(_)));
@@ -115,7 +115,7 @@ fn common(properties: AccessLogCommon, own: &Party) -> LoggedRequest {
     LoggedRequest {
         time,
         source: Some(source),
-        destination: Some(Party { service, ..destination }),
+        destination: Some(TrafficPeer { service, ..destination }),
         mutual_tls,
         inbound,
         response_flags: flags(&properties.response_flags.unwrap_or_default()),
@@ -127,20 +127,20 @@ fn common(properties: AccessLogCommon, own: &Party) -> LoggedRequest {
     }
 }
 
-fn account(name: &SubjectAltName) -> Option<Party> {
+fn account(name: &SubjectAltName) -> Option<TrafficPeer> {
     let Some(San::Uri(uri)) = &name.san else { return None };
     let id = SpiffeId::parse(uri).ok()?;
     let (namespace, account) = id.account()?;
     let (namespace, service_account) = (namespace.to_string(), account.to_string());
-    Some(Party { namespace, service_account, ..Party::default() })
+    Some(TrafficPeer { namespace, service_account, ..TrafficPeer::default() })
 }
 
 /// The workload behind an endpoint. Its account is not known.
-fn endpoint(tag: &str) -> Party {
+fn endpoint(tag: &str) -> TrafficPeer {
     let mut parts = tag.split(';').map(str::to_owned);
     let mut next = || parts.next().unwrap_or_default();
     let (workload, namespace, app, version) = (next(), next(), next(), next());
-    Party { workload, namespace, app, version, ..Party::default() }
+    TrafficPeer { workload, namespace, app, version, ..TrafficPeer::default() }
 }
 
 fn socket(address: Address) -> Option<String> {
@@ -217,7 +217,7 @@ mod tests {
 
     #[test]
     fn an_outgoing_request_names_the_called_workload() {
-        let own = Party { app: "productpage".into(), ..Party::default() };
+        let own = TrafficPeer { app: "productpage".into(), ..TrafficPeer::default() };
         let tags = [(DIRECTION, "outbound"), (DESTINATION, "reviews-v3;default;reviews;v3;")];
         let common = AccessLogCommon {
             upstream_cluster: "outbound|9080||reviews.default.svc.cluster.local".into(),

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use control::OpenStream;
 use futures_util::stream::{self, BoxStream};
-use proto::mesh::{LoggedRequest, LoggedRequests, Party, TapOrder};
+use proto::mesh::{LoggedRequest, LoggedRequests, TapConfig, TrafficPeer};
 use tokio::sync::watch;
 use tonic::{Request, Status, Streaming};
 use types::SpiffeId;
 
 use crate::{
-    Shared,
-    report::{named, own_party},
+    ObserveState,
+    report::{named, own_peer},
 };
 
 /// Characters of a text of a request. Longer ones are cut.
@@ -19,9 +19,9 @@ const TEXT_LENGTH_MAX: usize = 2048;
 
 /// Receives the requests of a proxy, and tells it which ones are tapped.
 pub(crate) fn log_requests(
-    shared: &Arc<Shared>,
+    shared: &Arc<ObserveState>,
     request: Request<Streaming<LoggedRequests>>,
-) -> Result<BoxStream<'static, Result<TapOrder, Status>>, Status> {
+) -> Result<BoxStream<'static, Result<TapConfig, Status>>, Status> {
     let open = shared.requests.log_streams.open(&request)?;
     let mut orders = shared.requests.taps.orders();
     // The first answer comes at once.
@@ -37,15 +37,15 @@ pub(crate) fn log_requests(
 }
 
 struct Stream {
-    shared: Arc<Shared>,
+    shared: Arc<ObserveState>,
     open: OpenStream,
     requests: Streaming<LoggedRequests>,
-    orders: watch::Receiver<TapOrder>,
+    orders: watch::Receiver<TapConfig>,
 }
 
 impl Stream {
     /// Receives requests until there is a new order. `None` when the proxy ends the stream.
-    async fn next_order(&mut self) -> Result<Option<TapOrder>, Status> {
+    async fn next_order(&mut self) -> Result<Option<TapConfig>, Status> {
         loop {
             tokio::select! {
                 ended = self.open.ended() => return Err(ended),
@@ -65,7 +65,7 @@ impl Stream {
     }
 }
 
-impl Shared {
+impl ObserveState {
     /// Passes requests on to those who tap, and to the back ends that they name.
     pub(super) fn receive_requests(&self, account: &SpiffeId, requests: Vec<LoggedRequest>) {
         self.requests.taps.publish(&requests);
@@ -83,7 +83,7 @@ pub(super) fn checked(mut request: LoggedRequest, account: &SpiffeId) -> LoggedR
     let (own, peer) = if request.inbound { (destination, source) } else { (source, destination) };
     *peer = Some(named(peer.take().unwrap_or_default()));
     let claimed = named(own.take().unwrap_or_default());
-    *own = Some(Party { service: claimed.service.clone(), ..own_party(account, claimed) });
+    *own = Some(TrafficPeer { service: claimed.service.clone(), ..own_peer(account, claimed) });
     for text in [
         &mut request.method,
         &mut request.authority,
@@ -113,14 +113,20 @@ mod tests {
         let account = SpiffeId::parse("spiffe://cluster.local/ns/default/sa/orders").expect("valid");
         let claimed = |app: &str| {
             let (namespace, service_account) = ("prod".to_owned(), "admin".to_owned());
-            Some(Party { namespace, service_account, app: app.into(), service: app.into(), ..Party::default() })
+            Some(TrafficPeer {
+                namespace,
+                service_account,
+                app: app.into(),
+                service: app.into(),
+                ..TrafficPeer::default()
+            })
         };
         let request = LoggedRequest { source: claimed("shop"), destination: claimed("orders"), ..Default::default() };
         for (inbound, expected) in [(true, ["admin", "orders"]), (false, ["orders", "admin"])] {
             let found = checked(LoggedRequest { inbound, ..request.clone() }, &account);
-            let parties = [found.source, found.destination].map(|party| party.expect("set"));
-            assert_eq!(parties.each_ref().map(|party| party.service_account.as_str()), expected);
-            assert_eq!(parties.map(|party| party.service), ["shop", "orders"]);
+            let traffic_peers = [found.source, found.destination].map(|traffic_peer| traffic_peer.expect("set"));
+            assert_eq!(traffic_peers.each_ref().map(|traffic_peer| traffic_peer.service_account.as_str()), expected);
+            assert_eq!(traffic_peers.map(|traffic_peer| traffic_peer.service), ["shop", "orders"]);
         }
     }
 }

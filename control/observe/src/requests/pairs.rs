@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use proto::mesh::{LoggedRequest, Party};
+use proto::mesh::{LoggedRequest, TrafficPeer};
 
 /// Proxies send requests every 100 ms.
 const WAIT: Duration = Duration::from_millis(700);
@@ -19,10 +19,10 @@ const WAITING_MAX: usize = 10_000;
 #[derive(Default)]
 pub(super) struct Pairs {
     /// In the order of arrival.
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<UnpairedRequest>,
 }
 
-struct Waiting {
+struct UnpairedRequest {
     since: Instant,
     request: LoggedRequest,
     /// The other side is known too. It stays for further attempts of the caller's proxy.
@@ -41,7 +41,7 @@ impl Pairs {
             if is_full {
                 return Some(request);
             }
-            self.waiting.push_back(Waiting { since: now, request, is_whole: false });
+            self.waiting.push_back(UnpairedRequest { since: now, request, is_whole: false });
             return None;
         };
         if std::mem::replace(&mut other.is_whole, true) {
@@ -65,7 +65,8 @@ impl Pairs {
 
 /// Whether both are about one request. An application passes its request's ID on, so the called service has to be the same.
 fn is_same(one: &LoggedRequest, other: &LoggedRequest) -> bool {
-    let service = |request: &LoggedRequest| request.destination.as_ref().map(|party| party.service.clone());
+    let service =
+        |request: &LoggedRequest| request.destination.as_ref().map(|traffic_peer| traffic_peer.service.clone());
     one.inbound != other.inbound && one.request_id == other.request_id && service(one) == service(other)
 }
 
@@ -86,10 +87,10 @@ fn joined(sent: LoggedRequest, received: LoggedRequest) -> LoggedRequest {
 }
 
 /// The party as its own proxy describes it, completed by the other one.
-fn known(own: Option<Party>, other: Option<Party>) -> Option<Party> {
+fn known(own: Option<TrafficPeer>, other: Option<TrafficPeer>) -> Option<TrafficPeer> {
     let (Some(own), Some(other)) = (own.clone(), other.clone()) else { return own.or(other) };
     let first = |own: String, other: String| if own.is_empty() { other } else { own };
-    Some(Party {
+    Some(TrafficPeer {
         namespace: first(own.namespace, other.namespace),
         service_account: first(own.service_account, other.service_account),
         app: first(own.app, other.app),
@@ -104,7 +105,7 @@ mod tests {
     use super::*;
 
     fn request(id: &str, service: &str, inbound: bool) -> LoggedRequest {
-        let destination = Some(Party { service: service.into(), ..Party::default() });
+        let destination = Some(TrafficPeer { service: service.into(), ..TrafficPeer::default() });
         LoggedRequest { request_id: id.into(), destination, inbound, mutual_tls: true, ..LoggedRequest::default() }
     }
 

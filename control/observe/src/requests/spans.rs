@@ -14,7 +14,7 @@ use proto::opentelemetry::{
 };
 use tonic::{Request, Response, Status, metadata::MetadataMap};
 
-use crate::Shared;
+use crate::ObserveState;
 
 /// Names of back ends, separated by commas.
 const BACKEND: &str = "x-meshstore-backend";
@@ -23,7 +23,7 @@ const SENDER: &str = "meshstore.spiffe_id";
 
 /// Receives spans.
 #[derive(Clone)]
-pub struct Spans(pub(crate) Arc<Shared>);
+pub struct Spans(pub(crate) Arc<ObserveState>);
 
 impl Spans {
     /// The gRPC service.

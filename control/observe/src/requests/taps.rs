@@ -6,7 +6,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use proto::mesh::{LoggedRequest, LoggedRequests, TapFilter, TapOrder};
+use proto::mesh::{LoggedRequest, LoggedRequests, TapConfig, TapFilter};
 use tokio::sync::{mpsc, watch};
 use tonic::Status;
 use types::RateLimiter;
@@ -19,7 +19,7 @@ pub(crate) struct Taps {
     readers_max: usize,
     rate_max: u32,
     readers: Mutex<Readers>,
-    order: watch::Sender<TapOrder>,
+    order: watch::Sender<TapConfig>,
 }
 
 #[derive(Default)]
@@ -49,7 +49,7 @@ impl Taps {
     }
 
     /// What proxies send now, and its changes.
-    pub(super) fn orders(&self) -> watch::Receiver<TapOrder> {
+    pub(super) fn orders(&self) -> watch::Receiver<TapConfig> {
         self.order.subscribe()
     }
 
@@ -106,7 +106,7 @@ impl Reader {
 }
 
 /// All filters, each once. One without conditions replaces the others.
-fn order(readers: &[Reader]) -> TapOrder {
+fn order(readers: &[Reader]) -> TapConfig {
     let mut filters = Vec::new();
     for reader in readers {
         if !filters.contains(&reader.filter) {
@@ -116,7 +116,7 @@ fn order(readers: &[Reader]) -> TapOrder {
     if filters.contains(&TapFilter::default()) {
         filters = vec![TapFilter::default()];
     }
-    TapOrder { filters, rate_max: readers.iter().map(|reader| reader.rate).max().unwrap_or_default() }
+    TapConfig { filters, rate_max: readers.iter().map(|reader| reader.rate).max().unwrap_or_default() }
 }
 
 /// A reader's place. Dropping it ends the tap.

@@ -9,13 +9,13 @@ use axum::{
 };
 use serde_json::{Value, json};
 
-use super::{Refusal, product_id};
+use super::{ErrorResponse, product_id};
 
 pub(super) fn router(pod: Arc<str>) -> Router {
     Router::new().route("/details/{id}", get(details)).with_state(pod)
 }
 
-async fn details(State(pod): State<Arc<str>>, Path(id): Path<String>) -> Result<Json<Value>, Refusal> {
+async fn details(State(pod): State<Arc<str>>, Path(id): Path<String>) -> Result<Json<Value>, ErrorResponse> {
     let id = product_id(&id)?;
     Ok(Json(json!({
         "id": id,

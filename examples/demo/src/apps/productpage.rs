@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 
 use self::session::User;
 use super::{
-    Refusal, headers, product_id,
+    ErrorResponse, headers, product_id,
     upstream::{Upstream, UpstreamError},
 };
 
@@ -41,7 +41,7 @@ struct ProductPage {
     upstream: Upstream,
 }
 
-type Shared = State<Arc<ProductPage>>;
+type PageState = State<Arc<ProductPage>>;
 
 pub(super) fn router(pod: Arc<str>, upstream: Upstream) -> Router {
     Router::new()
@@ -56,7 +56,7 @@ pub(super) fn router(pod: Arc<str>, upstream: Upstream) -> Router {
         .with_state(Arc::new(ProductPage { pod, upstream }))
 }
 
-async fn page(State(app): Shared, incoming: HeaderMap) -> Html<String> {
+async fn page(State(app): PageState, incoming: HeaderMap) -> Html<String> {
     let user = session::user(&incoming);
     let outgoing = outgoing(&incoming, user.as_ref());
     let (details, reviews) = tokio::join!(app.details(PRODUCT, &outgoing), app.reviews(PRODUCT, &outgoing));
@@ -75,8 +75,8 @@ struct Login {
     username: String,
 }
 
-async fn login(Form(form): Form<Login>) -> Result<Response, Refusal> {
-    let user = User::parse(&form.username).ok_or(Refusal {
+async fn login(Form(form): Form<Login>) -> Result<Response, ErrorResponse> {
+    let user = User::parse(&form.username).ok_or(ErrorResponse {
         status: StatusCode::BAD_REQUEST,
         message: "a user name has 1 to 64 letters, digits and . _ - @",
     })?;
@@ -95,25 +95,29 @@ async fn products() -> Json<Value> {
     Json(json!([{ "id": PRODUCT, "title": TITLE, "descriptionHtml": DESCRIPTION }]))
 }
 
-async fn product(State(app): Shared, Path(id): Path<String>, incoming: HeaderMap) -> Result<Json<Value>, Refusal> {
+async fn product(
+    State(app): PageState,
+    Path(id): Path<String>,
+    incoming: HeaderMap,
+) -> Result<Json<Value>, ErrorResponse> {
     let (id, outgoing) = (known(&id)?, outgoing(&incoming, session::user(&incoming).as_ref()));
     app.details(id, &outgoing).await.map(Json).map_err(|error| unavailable(&error))
 }
 
 async fn product_reviews(
-    State(app): Shared,
+    State(app): PageState,
     Path(id): Path<String>,
     incoming: HeaderMap,
-) -> Result<Json<Value>, Refusal> {
+) -> Result<Json<Value>, ErrorResponse> {
     let (id, outgoing) = (known(&id)?, outgoing(&incoming, session::user(&incoming).as_ref()));
     app.reviews(id, &outgoing).await.map(Json).map_err(|error| unavailable(&error))
 }
 
 async fn product_ratings(
-    State(app): Shared,
+    State(app): PageState,
     Path(id): Path<String>,
     incoming: HeaderMap,
-) -> Result<Json<Value>, Refusal> {
+) -> Result<Json<Value>, ErrorResponse> {
     let (id, outgoing) = (known(&id)?, outgoing(&incoming, session::user(&incoming).as_ref()));
     let ratings = app.upstream.json("ratings", &format!("/ratings/{id}"), outgoing, DEADLINE).await;
     ratings.map(Json).map_err(|error| unavailable(&error))
@@ -147,13 +151,13 @@ fn outgoing(incoming: &HeaderMap, user: Option<&User>) -> HeaderMap {
     outgoing
 }
 
-fn known(id: &str) -> Result<u32, Refusal> {
+fn known(id: &str) -> Result<u32, ErrorResponse> {
     match product_id(id)? {
         PRODUCT => Ok(PRODUCT),
-        _ => Err(Refusal { status: StatusCode::NOT_FOUND, message: "no such product" }),
+        _ => Err(ErrorResponse { status: StatusCode::NOT_FOUND, message: "no such product" }),
     }
 }
 
-fn unavailable(error: &UpstreamError) -> Refusal {
-    Refusal { status: error.status(), message: "the service behind this is not available right now" }
+fn unavailable(error: &UpstreamError) -> ErrorResponse {
+    ErrorResponse { status: error.status(), message: "the service behind this is not available right now" }
 }

@@ -3,13 +3,13 @@
 use axum::{Json, Router, extract::Path, routing::get};
 use serde_json::{Value, json};
 
-use super::{Refusal, product_id};
+use super::{ErrorResponse, product_id};
 
 pub(super) fn router() -> Router {
     Router::new().route("/ratings/{id}", get(ratings))
 }
 
-async fn ratings(Path(id): Path<String>) -> Result<Json<Value>, Refusal> {
+async fn ratings(Path(id): Path<String>) -> Result<Json<Value>, ErrorResponse> {
     let id = product_id(&id)?;
     Ok(Json(json!({ "id": id, "ratings": { "Reviewer1": 5, "Reviewer2": 4 } })))
 }

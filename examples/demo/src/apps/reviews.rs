@@ -10,7 +10,7 @@ use axum::{
 };
 use serde_json::{Value, json};
 
-use super::{Refusal, Version, headers, product_id, upstream::Upstream};
+use super::{ErrorResponse, Version, headers, product_id, upstream::Upstream};
 
 const REVIEWS: [(&str, &str); 2] = [
     ("Reviewer1", "Two pairs of twins, one town, a hundred mistakes: I laughed from the first scene to the last."),
@@ -47,7 +47,7 @@ async fn reviews(
     State(app): State<Arc<Reviews>>,
     Path(id): Path<String>,
     incoming: HeaderMap,
-) -> Result<Json<Value>, Refusal> {
+) -> Result<Json<Value>, ErrorResponse> {
     let id = product_id(&id)?;
     let mut reviews: Vec<Value> =
         REVIEWS.iter().map(|(reviewer, text)| json!({ "reviewer": reviewer, "text": text })).collect();

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// Ratings accepts reviews, and refuses productpage.
-pub(super) async fn stranger_refused(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
+pub(super) async fn unauthorized_denied(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
     let ask = async |app| {
         let pod = bookinfo.topology.pod(app, Version::V1);
         let probe = Probe { pod, host: "ratings:9080", path: "/ratings/0", user: None, client: Client::new() };

@@ -168,7 +168,7 @@ async fn visit(bookinfo: &Bookinfo, root: &CertificateDer<'_>) -> anyhow::Result
         };
         tokio::select! {
             status = exchange => status,
-            ended = connection => { ended?; anyhow::bail!("the gateway closed the connection") }
+            exited = connection => { exited?; anyhow::bail!("the gateway closed the connection") }
         }
     };
     timeout(DEADLINE, answer).await.context("the gateway did not respond in time")?

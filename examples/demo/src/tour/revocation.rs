@@ -33,37 +33,37 @@ const ROBBED: App = App::Productpage;
 
 /// A thief calls details with a copied certificate. Its open connection ends, it gets no other, and no visit fails.
 pub(super) async fn under_traffic(bookinfo: &mut Bookinfo, visitors: &Visitors) -> anyhow::Result<Row> {
-    let (visits, ended) = during(visitors, async |mut visited| {
+    let (visits, exited) = during(visitors, async |mut visited| {
         visited.more().await?;
-        let ended = revoke(bookinfo).await?;
+        let exited = revoke(bookinfo).await?;
         visited.more().await?;
-        Ok(ended)
+        Ok(exited)
     })
     .await?;
-    Ok(row(&visits, ended))
+    Ok(row(&visits, exited))
 }
 
 /// Returns the time from the command to the end of the thief's connection.
 async fn revoke(bookinfo: &mut Bookinfo) -> anyhow::Result<Duration> {
-    let folder = bookinfo.dir.state().join("thief");
-    let (account, out) = (format!("{NAMESPACE}/bookinfo-{}", ROBBED.name()), folder.display().to_string());
+    let directory = bookinfo.dir.state().join("thief");
+    let (account, out) = (format!("{NAMESPACE}/bookinfo-{}", ROBBED.name()), directory.display().to_string());
     bookinfo.command(&["identity", "issue", &account, "--out", &out]).await?;
     let details = bookinfo.topology.pod(App::Details, Version::V1).inbound;
-    let mut thief = connect(&folder, details).await?;
+    let mut thief = connect(&directory, details).await?;
     ensure!(answers(&mut thief).await?, "details refused the certificate before it was revoked");
 
-    let (certificate, since) = (folder.join("tls.crt").display().to_string(), Instant::now());
+    let (certificate, since) = (directory.join("tls.crt").display().to_string(), Instant::now());
     bookinfo.command(&["identity", "revoke", "--key", &certificate, "--reason", "it was stolen"]).await?;
     let end = timeout(DEADLINE, thief.read_to_end(&mut Vec::new())).await;
     drop(end.context("the connection of the revoked certificate stays open")?);
     let took = since.elapsed();
-    let again = async { answers(&mut connect(&folder, details).await?).await };
+    let again = async { answers(&mut connect(&directory, details).await?).await };
     ensure!(!again.await.unwrap_or(false), "details accepts the revoked certificate");
     Ok(took)
 }
 
-async fn connect(folder: &Path, to: SocketAddr) -> anyhow::Result<TlsStream<TcpStream>> {
-    let file = |name| folder.join(name);
+async fn connect(directory: &Path, to: SocketAddr) -> anyhow::Result<TlsStream<TcpStream>> {
+    let file = |name| directory.join(name);
     let credentials = Credentials::from_files(&file("tls.crt"), &file("tls.key"), &file("ca.crt"))?;
     let details = SpiffeId::parse(&spiffe_id(&format!("bookinfo-{}", App::Details.name())))?;
     let config = tls::client_config(&credentials, Expect::OneOf(vec![details]), &[b"http/1.1"]);
@@ -74,18 +74,18 @@ async fn connect(folder: &Path, to: SocketAddr) -> anyhow::Result<TlsStream<TcpS
 /// Whether a request on the connection is answered with status 200.
 async fn answers(stream: &mut TlsStream<TcpStream>) -> anyhow::Result<bool> {
     stream.write_all(b"GET /details/0 HTTP/1.1\r\nhost: details:9080\r\n\r\n").await?;
-    let mut answer = vec![0; 4096];
-    let length = timeout(DEADLINE, stream.read(&mut answer)).await??;
-    Ok(answer[..length].starts_with(b"HTTP/1.1 200"))
+    let mut response = vec![0; 4096];
+    let length = timeout(DEADLINE, stream.read(&mut response)).await??;
+    Ok(response[..length].starts_with(b"HTTP/1.1 200"))
 }
 
-fn row(visits: &Visits, ended: Duration) -> Row {
+fn row(visits: &Visits, exited: Duration) -> Row {
     Row {
         step: "stolen certificate revoked under traffic",
         expected: "its connection is closed, new ones are rejected, and no visit fails".to_owned(),
         measured: format!(
             "its connection was closed {} after the command; {} visits, {} failed",
-            types::rounded_duration(ended),
+            types::rounded_duration(exited),
             visits.total(),
             visits.failed()
         ),

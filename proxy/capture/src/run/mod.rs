@@ -6,11 +6,11 @@
 //!
 //! - The program has a network of its own, without a link to the outside. All its connections lead to the proxy, which runs
 //!   in this process, in the host's network. The system removes the network with its last process.
-//! - Three processes: this one, the program, and the [`keeper`] of its network. When one ends, however it ends, so do the
+//! - Three processes: this one, the program, and the [`namespace_holder`] of its network. When one ends, however it ends, so do the
 //!   others.
 //! - Where the system has no such networks, the program learns of its proxy by environment variables.
 
-mod keeper;
+mod namespace_holder;
 mod network;
 mod processes;
 mod program;
@@ -24,7 +24,7 @@ use rustix::process::Signal;
 use tokio::{process::Child, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::keeper::{PROGRAMS, feed};
+pub(crate) use self::namespace_holder::{PROGRAMS, feed};
 pub use self::network::Network;
 use self::signals::Signals;
 
@@ -32,7 +32,7 @@ use self::signals::Signals;
 #[derive(Debug, clap::Subcommand)]
 pub enum Part {
     /// Keeps the network of a program
-    Keeper(keeper::Args),
+    NamespaceHolder(namespace_holder::Args),
     /// Becomes the program
     Program(program::Args),
 }
@@ -41,7 +41,7 @@ impl Part {
     /// Does the work of this process.
     pub fn run(self) -> anyhow::Result<()> {
         match self {
-            Self::Keeper(args) => keeper::run(&args),
+            Self::NamespaceHolder(args) => namespace_holder::run(&args),
             Self::Program(args) => Err(program::run(&args)),
         }
     }

@@ -23,7 +23,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use types::{ClusterDomain, Namespace};
 
-use super::{keeper, processes};
+use super::{holder, processes};
 use crate::fd_passing::{FILES_MAX, receive, send};
 
 /// The longest that the system may take to make a network.
@@ -38,7 +38,7 @@ const OUTSIDE_V6: &str = "[2001:db8::1]:9";
 /// A network without a link to the outside. Its keeper removes it when this process ends.
 #[derive(Debug)]
 pub struct Network {
-    keeper: Child,
+    holder: Child,
     /// The other end of the keeper's standard input.
     socket: Arc<OwnedFd>,
     /// Is cancelled when the thread that passes sockets on has exited, also by a panic.
@@ -47,7 +47,7 @@ pub struct Network {
     /// Whether it also has users of its own, as somebody who is not root needs it.
     has_users: bool,
     capture: Arc<Capture>,
-    folder: OwnedFd,
+    directory: OwnedFd,
 }
 
 impl Network {
@@ -76,7 +76,7 @@ impl Network {
             command.args(["--map-current-user", "--keep-caps"]);
         }
         let binary = std::env::current_exe().context("cannot find the path of this binary")?;
-        command.args(["--net", "--mount", "--"]).arg(binary).args(["internal", "keeper"]);
+        command.args(["--net", "--mount", "--"]).arg(binary).args(["internal", "namespace-holder"]);
         // The last files of the message are those for DNS and the folder.
         command.args(["--cluster-domain", domain.as_str()]);
         command.args(["--namespace", namespace.as_str(), "--listeners", &workers.clamp(1, FILES_MAX - 4).to_string()]);
@@ -85,7 +85,7 @@ impl Network {
         }
         // In a process group of its own, Ctrl-C does not reach it.
         command.stdin(theirs).stdout(Stdio::null()).stderr(Stdio::piped()).process_group(0);
-        let mut keeper = command.spawn().context("unshare, a program of util-linux, cannot be run")?;
+        let mut holder = command.spawn().context("unshare, a program of util-linux, cannot be run")?;
         drop(command);
         let (socket, (requests, queue), (ready, first)) =
             (Arc::new(socket), mpsc::channel(REQUESTS_MAX), oneshot::channel());
@@ -99,17 +99,17 @@ impl Network {
         let first = timeout(READY_DEADLINE, first).await.context("timed out waiting for the network namespace")?;
         let (text, files) = first.context("the namespace holder does not respond")??;
         if text != "ready" {
-            return Err(if text.is_empty() { refusal(&mut keeper).await } else { anyhow!(text) });
+            return Err(if text.is_empty() { refusal(&mut holder).await } else { anyhow!(text) });
         }
-        if let Some(errors) = keeper.stderr.take() {
+        if let Some(errors) = holder.stderr.take() {
             // From now on, only a failure or a panic of the keeper writes there.
             let mut errors = io::PipeReader::from(errors.into_owned_fd()?);
             thread::spawn(move || io::copy(&mut errors, &mut io::stderr()));
         }
-        let id = keeper.id().context("the namespace holder has exited")?;
-        let (capture, folder) = sort(files, requests).context("the namespace holder sent too few sockets")?;
+        let id = holder.id().context("the namespace holder has exited")?;
+        let (capture, directory) = sort(files, requests).context("the namespace holder sent too few sockets")?;
         let identity = processes::network_of(&id.to_string())?;
-        Ok(Self { keeper, socket, passing_ended, identity, has_users, capture: Arc::new(capture), folder })
+        Ok(Self { holder, socket, passing_ended, identity, has_users, capture: Arc::new(capture), directory })
     }
 
     /// The sockets for the proxy.
@@ -118,11 +118,11 @@ impl Network {
     }
 
     /// The port in the network where the proxy gets the program's connections.
-    pub const PORT: u16 = keeper::PORT;
+    pub const PORT: u16 = namespace_holder::PORT;
 
     /// A folder in memory, which only this process has. It ends with the process.
-    pub fn folder(&self) -> PathBuf {
-        PathBuf::from(format!("/proc/self/fd/{}/proxy", self.folder.as_raw_fd()))
+    pub fn directory(&self) -> PathBuf {
+        PathBuf::from(format!("/proc/self/fd/{}/proxy", self.directory.as_raw_fd()))
     }
 
     /// The start of a command that runs in the network, without its program.
@@ -131,8 +131,8 @@ impl Network {
         if self.has_users {
             command.args(["--user", "--preserve-credentials"]);
         }
-        let keeper = self.keeper.id().unwrap_or_default().to_string();
-        command.args(["--net", "--mount", "--target", &keeper, "--"]);
+        let holder = self.holder.id().unwrap_or_default().to_string();
+        command.args(["--net", "--mount", "--target", &holder, "--"]);
         command
     }
 
@@ -140,7 +140,7 @@ impl Network {
     pub(super) async fn close(mut self) {
         // The keeper reads the end of its standard input.
         let _gone = shutdown(&*self.socket, Shutdown::Both);
-        if !matches!(timeout(CLOSE_DEADLINE, self.keeper.wait()).await, Ok(Ok(status)) if status.success()) {
+        if !matches!(timeout(CLOSE_DEADLINE, self.holder.wait()).await, Ok(Ok(status)) if status.success()) {
             // Somebody has killed it.
             let identity = self.identity.clone();
             let _ended = tokio::task::spawn_blocking(move || processes::end_all(&identity)).await;
@@ -153,7 +153,7 @@ pub(super) async fn lost(network: Option<&mut Network>) -> anyhow::Error {
     let Some(network) = network else { return std::future::pending().await };
     let reason = tokio::select! {
         biased;
-        _status = network.keeper.wait() => "the process that holds the program's network namespace was killed",
+        _status = network.holder.wait() => "the process that holds the program's network namespace was killed",
         () = network.passing_ended.cancelled() => "task program-sockets exited early, or the namespace holder was killed",
     };
     let identity = network.identity.clone();
@@ -161,17 +161,17 @@ pub(super) async fn lost(network: Option<&mut Network>) -> anyhow::Error {
     anyhow!(reason)
 }
 
-type First = oneshot::Sender<io::Result<(String, Vec<OwnedFd>)>>;
+type FirstSocketsSender = oneshot::Sender<io::Result<(String, Vec<OwnedFd>)>>;
 
 /// Passes sockets of the keeper on to the proxy, until one of them has gone.
-fn pass_on(keeper: &OwnedFd, ready: First, mut requests: mpsc::Receiver<SocketRequest>) {
-    if ready.send(receive(keeper)).is_err() {
+fn pass_on(holder: &OwnedFd, ready: FirstSocketsSender, mut requests: mpsc::Receiver<SocketRequest>) {
+    if ready.send(receive(holder)).is_err() {
         return;
     }
     let mut sockets = Vec::new();
     while let Some(request) = requests.blocking_recv() {
         if sockets.is_empty() {
-            match send(keeper, "sockets", &[]).and_then(|()| receive(keeper)) {
+            match send(holder, "sockets", &[]).and_then(|()| receive(holder)) {
                 Ok((_, more)) => sockets = more,
                 Err(error) => return tracing::debug!(%error, "the program's network namespace is gone"),
             }
@@ -184,19 +184,19 @@ fn pass_on(keeper: &OwnedFd, ready: First, mut requests: mpsc::Receiver<SocketRe
 
 /// Sorts the files of the keeper's first message.
 fn sort(mut files: Vec<OwnedFd>, sockets: mpsc::Sender<SocketRequest>) -> Option<(Capture, OwnedFd)> {
-    let (folder, tcp, udp) = (files.pop()?, files.pop()?, files.pop()?);
+    let (directory, tcp, udp) = (files.pop()?, files.pop()?, files.pop()?);
     let connections: Vec<TcpListener> = files.into_iter().map(Into::into).collect();
     let capture = Capture { connections, dns: (UdpSocket::from(udp), TcpListener::from(tcp)), sockets: Some(sockets) };
-    Some((capture, folder))
+    Some((capture, directory))
 }
 
 /// Why `unshare` has failed.
-async fn refusal(keeper: &mut Child) -> anyhow::Error {
+async fn refusal(holder: &mut Child) -> anyhow::Error {
     let mut text = String::new();
-    if let Some(errors) = &mut keeper.stderr {
+    if let Some(errors) = &mut holder.stderr {
         let _read = errors.read_to_string(&mut text).await;
     }
-    let _ended = keeper.wait().await;
+    let _ended = holder.wait().await;
     let text = text.lines().next().unwrap_or("unshare has failed").to_owned();
     anyhow!(
         "{text}: allow user namespaces (sysctl kernel.apparmor_restrict_unprivileged_userns=0 on Ubuntu), or run this \

@@ -14,7 +14,7 @@ use crate::open_files;
 pub struct Args {
     /// The program's folder
     #[arg(long)]
-    folder: Option<PathBuf>,
+    directory: Option<PathBuf>,
     /// How many files it may open
     #[arg(long)]
     open_files: Option<u64>,
@@ -39,8 +39,8 @@ pub(super) fn start(
         None => Command::new(binary),
     };
     starter.args(["internal", "program"]);
-    if let Ok(folder) = std::env::current_dir() {
-        starter.arg("--folder").arg(folder);
+    if let Ok(directory) = std::env::current_dir() {
+        starter.arg("--folder").arg(directory);
     }
     if let Some(files) = open_files::initial() {
         starter.arg("--open-files").arg(files.to_string());
@@ -54,8 +54,8 @@ pub(super) fn run(args: &Args) -> anyhow::Error {
     let Some((program, arguments)) = args.command.split_first() else { return anyhow!("no program is given") };
     // When `meshstore run` is killed, the program ends as well.
     let ready = set_parent_process_death_signal(Some(Signal::TERM)).map_err(io::Error::from);
-    let in_folder = args.folder.as_ref().map_or(Ok(()), std::env::set_current_dir);
-    if let Err(error) = ready.and(in_folder) {
+    let in_directory = args.directory.as_ref().map_or(Ok(()), std::env::set_current_dir);
+    if let Err(error) = ready.and(in_directory) {
         return anyhow::Error::from(error).context("cannot prepare the program");
     }
     if let Some(files) = args.open_files {

@@ -74,7 +74,7 @@ impl Handle for Balance {
 
 fn respond(exchange: &Exchange, sent: Sent) -> Outcome {
     let (mut parts, body) = sent.response.into_parts();
-    let body = ResponseBody::upstream(body, sent.lease);
+    let body = ResponseBody::upstream(body, sent.pooled);
     let protocol = parts.headers.get(UPGRADE).cloned();
     strip_hop_by_hop(&mut parts.headers);
     // Each hop has its own version of HTTP.

@@ -24,13 +24,13 @@ use tls::{Svid, TrustBundle};
 use tonic::Status;
 use types::names::ROOTS_SECRET;
 
-use super::Current;
+use super::CurrentIdentities;
 
 /// The caller's secret of this name.
 ///
 /// # Errors
 /// The caller has no such secret.
-pub(super) fn secret(current: &Current, name: &str) -> Result<Secret, Status> {
+pub(super) fn secret(current: &CurrentIdentities, name: &str) -> Result<Secret, Status> {
     let trust_domain = format!("spiffe://{}", current.roots.trust_domain());
     let content = match name {
         "default" => current.svids.first().map(certificate),

@@ -25,18 +25,18 @@ fn host(namespace: &str, name: &str) -> String {
 }
 
 /// The workload `NAME-VERSION`.
-fn party(namespace: &str, name: &str, version: &str) -> Party {
-    Party {
+fn traffic_peer(namespace: &str, name: &str, version: &str) -> TrafficPeer {
+    TrafficPeer {
         namespace: namespace.to_owned(),
         app: name.to_owned(),
         version: version.to_owned(),
         workload: format!("{name}-{version}"),
-        ..Party::default()
+        ..TrafficPeer::default()
     }
 }
 
-fn call(source: Party, destination: Party, service: &str, traffic: Traffic) -> Edge {
-    let destination = Party { service: service.to_owned(), ..destination };
+fn call(source: TrafficPeer, destination: TrafficPeer, service: &str, traffic: Traffic) -> Edge {
+    let destination = TrafficPeer { service: service.to_owned(), ..destination };
     let (source, destination, traffic) = (Some(source), Some(destination), Some(traffic));
     Edge { source, destination, traffic, mutual_tls: true, ..Edge::default() }
 }
@@ -54,13 +54,13 @@ fn ids(nodes: &[GraphNode]) -> Vec<&str> {
 }
 
 fn bookinfo() -> (Vec<ServiceDescription>, Vec<Edge>) {
-    let page = party("default", "productpage", "v1");
+    let page = traffic_peer("default", "productpage", "v1");
     let reviews = host("default", "reviews");
     let edges = vec![
-        call(Party::default(), page.clone(), &host("default", "productpage"), succeeded(40)),
-        call(page.clone(), party("default", "reviews", "v1"), &reviews, succeeded(30)),
-        call(page.clone(), party("default", "reviews", "v2"), &reviews, succeeded(10)),
-        call(page, Party::default(), "api.example.com", succeeded(1)),
+        call(TrafficPeer::default(), page.clone(), &host("default", "productpage"), succeeded(40)),
+        call(page.clone(), traffic_peer("default", "reviews", "v1"), &reviews, succeeded(30)),
+        call(page.clone(), traffic_peer("default", "reviews", "v2"), &reviews, succeeded(10)),
+        call(page, TrafficPeer::default(), "api.example.com", succeeded(1)),
     ];
     let services = vec![service("default", "productpage", &["v1"]), service("default", "reviews", &["v1", "v2"])];
     (services, edges)
@@ -100,8 +100,8 @@ fn a_large_mesh_is_joined_until_it_can_be_read() {
     for index in 0..2000 {
         let (namespace, name) = (format!("team-{}", index % 20), format!("app-{index}"));
         services.push(service(&namespace, &name, &["v1", "v2"]));
-        let caller = party("team-0", "app-0", "v1");
-        edges.push(call(caller, party(&namespace, &name, "v2"), &host(&namespace, &name), succeeded(1)));
+        let caller = traffic_peer("team-0", "app-0", "v1");
+        edges.push(call(caller, traffic_peer(&namespace, &name, "v2"), &host(&namespace, &name), succeeded(1)));
     }
     let (nodes, links) = drawn(services.clone(), &edges, &Selection::default());
     assert_eq!((nodes.len(), links.len()), (20, 19));
@@ -123,10 +123,11 @@ fn what_is_down_has_a_reason() {
     let (mut services, mut edges) = bookinfo();
     services.push(service("default", "ratings", &[]));
     let failed = Traffic { server_errors: 5, ..Traffic::default() };
-    let unconnected = call(party("default", "reviews", "v2"), Party::default(), &host("default", "ratings"), failed);
+    let unconnected =
+        call(traffic_peer("default", "reviews", "v2"), TrafficPeer::default(), &host("default", "ratings"), failed);
     edges.push(Edge { mutual_tls: false, ..unconnected });
     let state = ProxyState { id: "sidecar~127.0.0.1~reviews-v2.default~x".to_owned(), ..ProxyState::default() };
-    let gone = ObservedProxy { state: Some(state), gone_seconds: 7, ..ObservedProxy::default() };
+    let gone = ObservedProxy { state: Some(state), disconnected_seconds: 7, ..ObservedProxy::default() };
     let (nodes, links) = draw(&Catalog::new(Arc::new(services), &edges, &[gone]), &edges, &Selection::default(), 10.0);
     let verdict = |id: &str| {
         let node = nodes.iter().find(|node| node.id == id).expect("it is shown");

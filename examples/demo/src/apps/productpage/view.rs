@@ -1,6 +1,6 @@
 //! The product page as HTML, without scripts, images or anything from another host.
 //!
-//! - All text from outside goes through [`Text`], which escapes it.
+//! - All text from outside goes through [`Escaped`], which escapes it.
 
 use std::fmt::{self, Display, Formatter};
 
@@ -47,19 +47,19 @@ pub(super) fn page(page: &Page<'_>) -> String {
          <footer>This page was put together by <span class=\"pod\">{pod}</span>. \
          Reload it to see which version of reviews responds.</footer>\n\
          </body>\n</html>\n",
-        title = Text(page.title),
-        description = Text(page.description),
+        title = Escaped(page.title),
+        description = Escaped(page.description),
         user = sign_in(page.user),
         details = section("details", "Book details", &page.details, details),
         reviews = section("reviews", "Reviews", &page.reviews, reviews),
-        pod = Text(page.pod),
+        pod = Escaped(page.pod),
     )
 }
 
 fn sign_in(user: Option<&str>) -> String {
     match user {
         Some(user) => {
-            format!("<form action=\"/logout\">Signed in as <b>{}</b><button>Sign out</button></form>", Text(user))
+            format!("<form action=\"/logout\">Signed in as <b>{}</b><button>Sign out</button></form>", Escaped(user))
         }
         None => "<form method=\"post\" action=\"/login\">\
              <input name=\"username\" placeholder=\"jason\" aria-label=\"User name\" required>\
@@ -73,7 +73,7 @@ fn sign_in(user: Option<&str>) -> String {
 fn section(service: &str, heading: &str, response: &Result<Value, StatusCode>, body: fn(&Value) -> String) -> String {
     match response {
         Ok(response) => {
-            let pod = Text(response["podname"].as_str().unwrap_or("unknown"));
+            let pod = Escaped(response["podname"].as_str().unwrap_or("unknown"));
             let body = body(response);
             format!(
                 "<section data-service=\"{service}\" data-pod=\"{pod}\">\
@@ -95,7 +95,7 @@ fn details(response: &Value) -> String {
             Value::String(text) => text.clone(),
             other => other.to_string(),
         };
-        Some(format!("<dt>{label}</dt><dd>{}</dd>\n", Text(&value)))
+        Some(format!("<dt>{label}</dt><dd>{}</dd>\n", Escaped(&value)))
     });
     format!("<dl>\n{}</dl>\n", rows.collect::<String>())
 }
@@ -108,8 +108,8 @@ fn reviews(response: &Value) -> String {
 fn review(review: &Value) -> String {
     format!(
         "<blockquote><p>{text}</p><cite>{reviewer}</cite>{rating}</blockquote>\n",
-        text = Text(review["text"].as_str().unwrap_or_default()),
-        reviewer = Text(review["reviewer"].as_str().unwrap_or_default()),
+        text = Escaped(review["text"].as_str().unwrap_or_default()),
+        reviewer = Escaped(review["reviewer"].as_str().unwrap_or_default()),
         rating = rating(&review["rating"]),
     )
 }
@@ -121,7 +121,7 @@ fn rating(rating: &Value) -> String {
     }
     let Some(stars) = rating["stars"].as_u64() else {
         let reason = rating["error"].as_str().unwrap_or("ratings are not available right now");
-        return format!("<span class=\"missing\">{}</span>", Text(reason));
+        return format!("<span class=\"missing\">{}</span>", Escaped(reason));
     };
     let color = if rating["color"] == "red" { "red" } else { "black" };
     let given = stars.min(STARS_MAX);
@@ -134,9 +134,9 @@ fn rating(rating: &Value) -> String {
 }
 
 /// Text that is escaped for HTML, also within quoted attributes.
-struct Text<'a>(&'a str);
+struct Escaped<'a>(&'a str);
 
-impl Display for Text<'_> {
+impl Display for Escaped<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         for character in self.0.chars() {
             match character {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use types::{Namespace, SYSTEM_NAMESPACE, ServiceAccount, SpiffeId};
 
-use super::{Certificate, IssueError, Issuer, Order};
+use super::{Certificate, IssueError, IssueRequest, Issuer};
 use crate::{
     csr,
     ledger::{Caller, DeleteToken, LedgerCommand, Refusal, TokenId},
@@ -43,7 +43,7 @@ impl Issuer {
         }
         let spki = self.compute(move || csr::public_key(&csr)).await??;
         let caller = Caller::Administrator(by);
-        self.order(Order { caller, spiffe_id: id, dns: Vec::new(), ips: Vec::new(), spki, ttl }).await
+        self.order(IssueRequest { caller, spiffe_id: id, dns: Vec::new(), ips: Vec::new(), spki, ttl }).await
     }
 
     /// Deletes an unused join token. Returns the identity that it was for.

@@ -17,18 +17,18 @@ const AGE_MAX: Duration = Duration::from_secs(1);
 
 /// Answers by question.
 #[derive(Debug)]
-pub(crate) struct Answers<Q, A> {
+pub(crate) struct ResponseCache<Q, A> {
     max: usize,
-    known: Mutex<HashMap<Q, Answer<A>>>,
+    known: Mutex<HashMap<Q, CachedResponse<A>>>,
 }
 
 #[derive(Debug)]
-struct Answer<A> {
+struct CachedResponse<A> {
     asked: Instant,
     cell: Arc<OnceCell<A>>,
 }
 
-impl<A> Answer<A> {
+impl<A> CachedResponse<A> {
     /// Whether it may be used, or somebody computes it.
     fn is_useful(&self) -> bool {
         let is_computed = self.cell.initialized();
@@ -36,22 +36,22 @@ impl<A> Answer<A> {
     }
 }
 
-impl<Q: Eq + Hash, A: Clone> Answers<Q, A> {
+impl<Q: Eq + Hash, A: Clone> ResponseCache<Q, A> {
     /// `max`: different questions in a second.
     pub(crate) fn new(max: usize) -> Self {
         Self { max, known: Mutex::default() }
     }
 
     /// The answer, which `compute` finds if there is none. `None` if there are too many different questions.
-    pub(crate) async fn get(&self, question: Q, compute: impl Future<Output = A>) -> Option<A> {
+    pub(crate) async fn get(&self, query: Q, compute: impl Future<Output = A>) -> Option<A> {
         let cell = {
             let mut known = self.known.lock();
             known.retain(|_, answer| answer.is_useful());
-            if known.len() >= self.max && !known.contains_key(&question) {
+            if known.len() >= self.max && !known.contains_key(&query) {
                 return None;
             }
-            let new = || Answer { asked: Instant::now(), cell: Arc::default() };
-            Arc::clone(&known.entry(question).or_insert_with(new).cell)
+            let new = || CachedResponse { asked: Instant::now(), cell: Arc::default() };
+            Arc::clone(&known.entry(query).or_insert_with(new).cell)
         };
         Some(cell.get_or_init(|| compute).await.clone())
     }
@@ -68,14 +68,14 @@ mod tests {
 
     #[tokio::test]
     async fn an_answer_is_computed_once_for_all() {
-        let (answers, computed) = (Answers::new(1), AtomicUsize::new(0));
+        let (response_cache, computed) = (ResponseCache::new(1), AtomicUsize::new(0));
         let ask = || {
-            answers.get("graph", async {
+            response_cache.get("graph", async {
                 sleep(Duration::from_millis(10)).await;
                 computed.fetch_add(1, Ordering::Relaxed)
             })
         };
         assert!(join_all((0..100).map(|_| ask())).await.iter().all(|answer| *answer == Some(0)));
-        assert_eq!(answers.get("another", async { 5 }).await, None, "there is no room for another question");
+        assert_eq!(response_cache.get("another", async { 5 }).await, None, "there is no room for another question");
     }
 }

@@ -16,7 +16,7 @@ use jsonwebtoken::{
 use serde::Serialize;
 use zeroize::Zeroizing;
 
-use super::AuthorityError;
+use super::CaError;
 
 /// Separates this use of the issuing key from others.
 const PURPOSE: &[u8] = b"meshstore JWT-SVIDs 1";
@@ -32,8 +32,8 @@ pub(crate) struct TokenKey {
 
 impl TokenKey {
     /// The key that belongs to an issuing key.
-    pub(super) fn derive(issuing: &EcdsaKeyPair) -> Result<Self, AuthorityError> {
-        let failed = || AuthorityError::Crypto("derive the JWT signing key");
+    pub(super) fn derive(issuing: &EcdsaKeyPair) -> Result<Self, CaError> {
+        let failed = || CaError::Crypto("derive the JWT signing key");
         let secret = EncodingKey::from_ec_der(derive(issuing).ok_or_else(failed)?.as_ref());
         let mut public = Jwk::from_encoding_key(&secret, Algorithm::ES256).map_err(|_| failed())?;
         public.common.key_id = Some(public.thumbprint(ThumbprintHash::SHA256).map_err(|_| failed())?);
@@ -42,9 +42,9 @@ impl TokenKey {
     }
 
     /// A signed token.
-    pub(crate) fn sign(&self, claims: &impl Serialize) -> Result<String, AuthorityError> {
+    pub(crate) fn sign(&self, claims: &impl Serialize) -> Result<String, CaError> {
         let header = Header { kid: self.public.common.key_id.clone(), ..Header::new(Algorithm::ES256) };
-        jsonwebtoken::encode(&header, claims, &self.secret).map_err(|_| AuthorityError::Crypto("sign a JWT-SVID"))
+        jsonwebtoken::encode(&header, claims, &self.secret).map_err(|_| CaError::Crypto("sign a JWT-SVID"))
     }
 }
 
@@ -64,7 +64,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::authority::generate;
+    use crate::signer::generate;
 
     #[test]
     fn a_token_is_verified_by_the_published_key() {

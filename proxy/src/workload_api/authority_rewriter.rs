@@ -7,7 +7,7 @@
 //! - Text in Huffman code is left alone. Those clients do not use it here.
 
 /// The client's side of one HTTP/2 connection, byte by byte.
-pub(super) struct Authorities {
+pub(super) struct AuthorityRewriter {
     /// Bytes that are left of the connection's preface.
     preface: usize,
     /// The header of the current frame, and how much of it has arrived.
@@ -23,10 +23,10 @@ pub(super) struct Authorities {
     priority: usize,
     /// Bytes of padding after the fields.
     padding: usize,
-    fields: Next,
+    fields: FieldState,
 }
 
-impl Default for Authorities {
+impl Default for AuthorityRewriter {
     fn default() -> Self {
         Self {
             preface: b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".len(),
@@ -37,14 +37,14 @@ impl Default for Authorities {
             is_padded: false,
             priority: 0,
             padding: 0,
-            fields: Next::Field,
+            fields: FieldState::Field,
         }
     }
 }
 
-impl Authorities {
+impl AuthorityRewriter {
     /// Mends the next bytes that the client sent.
-    pub(super) fn mend(&mut self, bytes: &mut [u8]) {
+    pub(super) fn rewrite(&mut self, bytes: &mut [u8]) {
         for byte in bytes {
             self.read(byte);
         }
@@ -91,19 +91,19 @@ const AUTHORITY: &[u8] = b":authority";
 
 /// What the next byte of the header fields is.
 #[derive(Clone, Copy)]
-enum Next {
+enum FieldState {
     /// The first byte of a field.
     Field,
     /// The first byte of a text's length.
-    Length(Text),
+    Length(StringKind),
     /// A further byte of a number.
     Number { value: usize, shift: u32, of: Number },
     /// A byte of a text.
-    Text { left: usize, text: Text },
+    StringKind { left: usize, text: StringKind },
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Text {
+enum StringKind {
     /// A name, and how many bytes of [`AUTHORITY`] it has so far; `None` for another name.
     Name(Option<usize>),
     Value,
@@ -116,10 +116,10 @@ enum Number {
     Complete,
     /// The index of a name, whose value follows.
     Name,
-    Length(Text),
+    Length(StringKind),
 }
 
-impl Next {
+impl FieldState {
     fn read(self, byte: &mut u8) -> Self {
         match self {
             Self::Field => match *byte {
@@ -130,7 +130,7 @@ impl Next {
             },
             Self::Length(text) => {
                 let is_huffman = *byte & 0x80 != 0;
-                let text = if is_huffman && text == Text::Authority { Text::Value } else { text };
+                let text = if is_huffman && text == StringKind::Authority { StringKind::Value } else { text };
                 Self::number(*byte, 0x7f, Number::Length(text))
             }
             Self::Number { value, shift, of } => {
@@ -141,16 +141,18 @@ impl Next {
                     Self::Number { value, shift: shift.saturating_add(7), of }
                 }
             }
-            Self::Text { left, text } => {
+            Self::StringKind { left, text } => {
                 let text = match text {
-                    Text::Name(read) => Text::Name(read.filter(|at| AUTHORITY.get(*at) == Some(byte)).map(|at| at + 1)),
-                    Text::Authority if !byte.is_ascii_alphanumeric() && !b".-_:[]".contains(byte) => {
+                    StringKind::Name(read) => {
+                        StringKind::Name(read.filter(|at| AUTHORITY.get(*at) == Some(byte)).map(|at| at + 1))
+                    }
+                    StringKind::Authority if !byte.is_ascii_alphanumeric() && !b".-_:[]".contains(byte) => {
                         *byte = b'-';
                         text
                     }
-                    Text::Value | Text::Authority => text,
+                    StringKind::Value | StringKind::Authority => text,
                 };
-                if left > 1 { Self::Text { left: left - 1, text } } else { Self::after_text(text) }
+                if left > 1 { Self::StringKind { left: left - 1, text } } else { Self::after_text(text) }
             }
         }
     }
@@ -166,19 +168,19 @@ impl Next {
         const AUTHORITY_INDEX: usize = 1;
         match (of, value) {
             (Number::Complete, _) => Self::Field,
-            (Number::Name, 0) => Self::Length(Text::Name(Some(0))),
-            (Number::Name, AUTHORITY_INDEX) => Self::Length(Text::Authority),
-            (Number::Name, _) => Self::Length(Text::Value),
+            (Number::Name, 0) => Self::Length(StringKind::Name(Some(0))),
+            (Number::Name, AUTHORITY_INDEX) => Self::Length(StringKind::Authority),
+            (Number::Name, _) => Self::Length(StringKind::Value),
             (Number::Length(text), 0) => Self::after_text(text),
-            (Number::Length(text), left) => Self::Text { left, text },
+            (Number::Length(text), left) => Self::StringKind { left, text },
         }
     }
 
-    fn after_text(text: Text) -> Self {
+    fn after_text(text: StringKind) -> Self {
         match text {
-            Text::Name(Some(read)) if read == AUTHORITY.len() => Self::Length(Text::Authority),
-            Text::Name(_) => Self::Length(Text::Value),
-            Text::Value | Text::Authority => Self::Field,
+            StringKind::Name(Some(read)) if read == AUTHORITY.len() => Self::Length(StringKind::Authority),
+            StringKind::Name(_) => Self::Length(StringKind::Value),
+            StringKind::Value | StringKind::Authority => Self::Field,
         }
     }
 }
@@ -195,9 +197,9 @@ mod tests {
     }
 
     /// The bytes after they arrived in pieces of `size`.
-    fn mended(bytes: &[u8], size: usize) -> Vec<u8> {
-        let (mut authorities, mut bytes) = (Authorities::default(), bytes.to_vec());
-        bytes.chunks_mut(size).for_each(|piece| authorities.mend(piece));
+    fn rewritten(bytes: &[u8], size: usize) -> Vec<u8> {
+        let (mut authorities, mut bytes) = (AuthorityRewriter::default(), bytes.to_vec());
+        bytes.chunks_mut(size).for_each(|piece| authorities.rewrite(piece));
         bytes
     }
 
@@ -217,7 +219,7 @@ mod tests {
                 .concat()
         };
         for size in [1, 2, 7, 1000] {
-            assert_eq!(mended(&connection(&sent), size), connection(&expected), "{size}");
+            assert_eq!(rewritten(&connection(&sent), size), connection(&expected), "{size}");
         }
     }
 
@@ -228,9 +230,9 @@ mod tests {
             let bytes = [&[0x40, length(name)], name.as_bytes(), &[length(value)], value.as_bytes()].concat();
             [PREFACE, &frame(1, 4, &bytes)].concat()
         };
-        assert_eq!(mended(&fields(":authority", "/a/b"), 4), fields(":authority", "-a-b"));
+        assert_eq!(rewritten(&fields(":authority", "/a/b"), 4), fields(":authority", "-a-b"));
         for other in [":authorit", ":authority2", ":path"] {
-            assert_eq!(mended(&fields(other, "/a/b"), 4), fields(other, "/a/b"));
+            assert_eq!(rewritten(&fields(other, "/a/b"), 4), fields(other, "/a/b"));
         }
     }
 
@@ -240,6 +242,6 @@ mod tests {
         let bytes =
             [PREFACE, &frame(1, 0, &long[..100]), &frame(9, 4, &long[100..]), &frame(1, 4, &[0x41, 0x81, b'/'])]
                 .concat();
-        assert_eq!(mended(&bytes, 3), bytes);
+        assert_eq!(rewritten(&bytes, 3), bytes);
     }
 }

@@ -102,7 +102,7 @@ fn prepare(args: &Args) -> anyhow::Result<Vec<OwnedFd>> {
     let (udp, tcp) = (UdpSocket::bind(dns)?, TcpListener::bind(dns)?);
     udp.set_nonblocking(true)?;
     tcp.set_nonblocking(true)?;
-    files.extend([udp.into(), tcp.into(), folder().context("cannot mount a tmpfs")?]);
+    files.extend([udp.into(), tcp.into(), directory().context("cannot mount a tmpfs")?]);
     Ok(files)
 }
 
@@ -128,7 +128,7 @@ pub(crate) fn feed(program: &str, arguments: &[&str], input: &str) -> anyhow::Re
 }
 
 /// A folder in memory that has no path. The system removes it when the last process that uses it has ended.
-fn folder() -> io::Result<OwnedFd> {
+fn directory() -> io::Result<OwnedFd> {
     let system = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
     fsconfig_create(&system)?;
     let flags = MountAttrFlags::MOUNT_ATTR_NOSUID | MountAttrFlags::MOUNT_ATTR_NODEV;

@@ -7,7 +7,7 @@ use std::{
 use super::*;
 use crate::{
     Time,
-    testing::{TestAuthority, empty_key_store, traces_of, trust_domain},
+    testing::{TestCa, empty_key_store, traces_of, trust_domain},
 };
 
 fn set_mode(path: &Path, mode: u32) {
@@ -23,7 +23,7 @@ fn keys_are_made_once() {
     let again = keys.create(&trust_domain(), Time::now().plus(Duration::from_hours(1))).unwrap();
     assert_eq!(first, again, "an interrupted bootstrap is taken up");
     let other = types::TrustDomain::parse("other").unwrap();
-    assert!(matches!(keys.create(&other, Time::now()), Err(AuthorityError::TrustDomain { .. })));
+    assert!(matches!(keys.create(&other, Time::now()), Err(CaError::TrustDomain { .. })));
 }
 
 #[test]
@@ -38,7 +38,7 @@ fn what_an_interrupted_bootstrap_left_is_replaced() {
 
 #[test]
 fn files_are_for_the_owner_alone() {
-    let setup = TestAuthority::new();
+    let setup = TestCa::new();
     let modes = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
     let dir = setup.dir.path().join("ca");
     assert_eq!(modes(&dir), 0o700);
@@ -54,10 +54,10 @@ fn files_are_for_the_owner_alone() {
 fn files_that_others_may_touch_are_refused() {
     for (name, mode) in [("ca", 0o755), ("ca", 0o710), ("kek", 0o644), ("kek", 0o620), ("ca/issuing.key.sealed", 0o604)]
     {
-        let setup = TestAuthority::new();
+        let setup = TestCa::new();
         set_mode(&setup.dir.path().join(name), mode);
-        let error = Authority::open(&setup.keys, setup.ledger.clone()).unwrap_err();
-        assert!(matches!(&error, AuthorityError::Mode { mode: found, .. } if *found == mode), "{name}: {error}");
+        let error = CaSigner::open(&setup.keys, setup.ledger.clone()).unwrap_err();
+        assert!(matches!(&error, CaError::Mode { mode: found, .. } if *found == mode), "{name}: {error}");
     }
 }
 
@@ -83,44 +83,44 @@ fn links_damage_and_the_wrong_key_are_refused() {
         ("a short key-encryption key", |dir| fs::write(dir.join("kek"), [1; 31]).unwrap()),
     ];
     for (case, harm) in cases {
-        let setup = TestAuthority::new();
+        let setup = TestCa::new();
         harm(setup.dir.path());
-        let error = Authority::open(&setup.keys, setup.ledger.clone());
+        let error = CaSigner::open(&setup.keys, setup.ledger.clone());
         assert!(error.is_err(), "{case}");
     }
 }
 
 #[test]
 fn a_place_without_a_certificate_is_not_signed() {
-    let setup = TestAuthority::new();
-    let authority = Authority::open(&setup.keys, setup.ledger.clone()).unwrap();
+    let setup = TestCa::new();
+    let ca = CaSigner::open(&setup.keys, setup.ledger.clone()).unwrap();
     for entry_number in [0, 1, u64::MAX] {
         let entry_number = EntryNumber::new(entry_number);
-        assert!(matches!(authority.sign(entry_number), Err(SignError::NotIssued(_))), "{entry_number}");
+        assert!(matches!(ca.sign(entry_number), Err(SignError::NotIssued(_))), "{entry_number}");
     }
 }
 
 #[tokio::test]
 async fn what_another_key_is_to_sign_is_not_signed() {
-    let (setup, other) = (TestAuthority::new(), TestAuthority::new());
+    let (setup, other) = (TestCa::new(), TestCa::new());
     let admin = types::SpiffeId::admin(trust_domain());
     let issued = setup.issuer.issue_own(admin, vec![], vec![], Duration::from_hours(1)).await.unwrap();
-    let stranger = Authority::open(&other.keys, setup.ledger.clone()).unwrap();
-    assert!(matches!(stranger.sign(issued.certificate().record.entry_number), Err(SignError::NotOurKey)));
+    let outsider = CaSigner::open(&other.keys, setup.ledger.clone()).unwrap();
+    assert!(matches!(outsider.sign(issued.certificate().record.entry_number), Err(SignError::NotOurKey)));
 }
 
 #[tokio::test]
 async fn keys_leave_no_trace() {
-    let setup = TestAuthority::new();
+    let setup = TestCa::new();
     let admin = types::SpiffeId::admin(trust_domain());
     let issued = setup.issuer.issue_own(admin, vec![], vec![], Duration::from_hours(1)).await.unwrap();
-    let authority = Authority::open(&setup.keys, setup.ledger.clone()).unwrap();
+    let ca = CaSigner::open(&setup.keys, setup.ledger.clone()).unwrap();
     let issuing = setup.keys.issuing_key().unwrap().to_pkcs8v1().unwrap();
     let ours = rustls::pki_types::pem::PemObject::from_pem_slice(issued.key_pem().as_bytes());
     let ours: rustls::pki_types::PrivatePkcs8KeyDer<'_> = ours.unwrap();
 
     let mut seen: Vec<Vec<u8>> = setup.log.rows().into_iter().flat_map(|(key, value)| [key, value]).collect();
-    seen.push(format!("{authority:?} {issued:?} {:?} {:?}", setup.keys, issued.certificate()).into_bytes());
+    seen.push(format!("{ca:?} {issued:?} {:?} {:?}", setup.keys, issued.certificate()).into_bytes());
     for file in fs::read_dir(setup.dir.path().join("ca")).unwrap() {
         seen.push(fs::read(file.unwrap().path()).unwrap());
     }
@@ -131,14 +131,14 @@ async fn keys_leave_no_trace() {
 
 #[test]
 fn confidential_values_are_read_only_under_their_name_and_by_their_authority() {
-    let (setup, other) = (TestAuthority::new(), TestAuthority::new());
-    let authority = Authority::open(&setup.keys, setup.ledger.clone()).unwrap();
-    let encrypted = authority.encrypt("shop", b"a private key").unwrap();
+    let (setup, other) = (TestCa::new(), TestCa::new());
+    let ca = CaSigner::open(&setup.keys, setup.ledger.clone()).unwrap();
+    let encrypted = ca.encrypt("shop", b"a private key").unwrap();
     assert!(!encrypted.windows(7).any(|part| part == b"private"));
-    assert_ne!(encrypted, authority.encrypt("shop", b"a private key").unwrap());
-    let again = Authority::open(&setup.keys, setup.ledger.clone()).unwrap();
+    assert_ne!(encrypted, ca.encrypt("shop", b"a private key").unwrap());
+    let again = CaSigner::open(&setup.keys, setup.ledger.clone()).unwrap();
     assert_eq!(again.decrypt("shop", &encrypted).unwrap()[..], b"a private key"[..]);
-    let other = Authority::open(&other.keys, other.ledger.clone()).unwrap();
+    let other = CaSigner::open(&other.keys, other.ledger.clone()).unwrap();
     let refused = [
         again.decrypt("mine", &encrypted),
         again.decrypt("shop", &encrypted[..encrypted.len() - 1]),

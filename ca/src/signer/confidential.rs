@@ -11,7 +11,7 @@ use aws_lc_rs::{
 use sha2::{Digest, Sha256};
 use zeroize::Zeroizing;
 
-use super::{Authority, AuthorityError, random};
+use super::{CaError, CaSigner, random};
 
 /// Separate the uses of a secret.
 const ENCRYPTION: &[u8] = b"meshstore confidential values 2";
@@ -53,10 +53,10 @@ impl fmt::Debug for SharedSecret {
     }
 }
 
-impl Authority {
+impl CaSigner {
     /// Encrypts a value. `name` is authenticated, so that the value cannot be read under another name.
-    pub fn encrypt(&self, name: &str, plain: &[u8]) -> Result<Vec<u8>, AuthorityError> {
-        let failed = || AuthorityError::Crypto("encrypt a value");
+    pub fn encrypt(&self, name: &str, plain: &[u8]) -> Result<Vec<u8>, CaError> {
+        let failed = || CaError::Crypto("encrypt a value");
         let nonce: [u8; NONCE_BYTES] = random()?;
         let mut value = Zeroizing::new(plain.to_vec());
         let key = self.shared.key().ok_or_else(failed)?;
@@ -69,10 +69,10 @@ impl Authority {
     ///
     /// # Errors
     /// Another cluster encrypted the value, or it was changed.
-    pub fn decrypt(&self, name: &str, encrypted: &[u8]) -> Result<Zeroizing<Vec<u8>>, AuthorityError> {
-        let (id, rest) = encrypted.split_at_checked(ID_BYTES).ok_or(AuthorityError::Crypto("read a value"))?;
+    pub fn decrypt(&self, name: &str, encrypted: &[u8]) -> Result<Zeroizing<Vec<u8>>, CaError> {
+        let (id, rest) = encrypted.split_at_checked(ID_BYTES).ok_or(CaError::Crypto("read a value"))?;
         if *id != self.shared.id() {
-            return Err(AuthorityError::Crypto("decrypt a value: another cluster encrypted it"));
+            return Err(CaError::Crypto("decrypt a value: another cluster encrypted it"));
         }
         let open = || {
             let (nonce, value) = rest.split_first_chunk::<NONCE_BYTES>()?;
@@ -82,6 +82,6 @@ impl Authority {
             value.truncate(plain);
             Some(value)
         };
-        open().ok_or(AuthorityError::Crypto("decrypt a value: it was changed"))
+        open().ok_or(CaError::Crypto("decrypt a value: it was changed"))
     }
 }

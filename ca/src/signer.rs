@@ -6,7 +6,7 @@
 //!
 //! - Only entries that this member has applied are signed: their bytes are read from its own ledger.
 //! - Every signature is verified before it is returned: a faulty signature could reveal the key.
-//! - The cluster's members identify each other by certificates of a separate [`MemberAuthority`]. They need these before
+//! - The cluster's members identify each other by certificates of a separate [`MemberCa`]. They need these before
 //!   there is a ledger, so that no ledger records them.
 //! - Keys have neither `Debug` nor a serial form. On disk they are encrypted (see [`KeyStore`]).
 
@@ -29,12 +29,12 @@ use jsonwebtoken::jwk::Jwk;
 use parking_lot::Mutex;
 
 pub(crate) use jwt::TokenKey;
-pub use key_store::{AuthorityKeys, KeyStore};
-pub use members::{MemberAuthority, recovery_credential};
+pub use key_store::{CaKeys, KeyStore};
+pub use members::{MemberCa, recovery_credential};
 
 use self::confidential::SharedSecret;
 use crate::{
-    ledger::{EntryNumber, LedgerError, LedgerView, RevokedCertificate, TrustedAuthority},
+    ledger::{EntryNumber, LedgerError, LedgerView, RevokedCertificate, TrustedCa},
     profile::{self, KeyId},
     revocation_list::RevocationList,
 };
@@ -46,7 +46,7 @@ const SIGNED_MAX: usize = 1024;
 
 /// Why the authority's keys cannot be used. The text never contains key material.
 #[derive(Debug, thiserror::Error)]
-pub enum AuthorityError {
+pub enum CaError {
     /// A file cannot be read or written.
     #[error("{path}: {source}")]
     Io {
@@ -109,7 +109,7 @@ pub enum SignError {
 }
 
 /// Signs the certificates that the ledger has recorded.
-pub struct Authority {
+pub struct CaSigner {
     shared: SharedSecret,
     /// The issuing keys that were used, by identifier. The others are in the ledger, encrypted.
     keys: Mutex<BTreeMap<KeyId, Arc<EcdsaKeyPair>>>,
@@ -117,9 +117,9 @@ pub struct Authority {
     signed: Mutex<BTreeMap<EntryNumber, Bytes>>,
 }
 
-impl Authority {
+impl CaSigner {
     /// Decrypts this member's keys.
-    pub fn open(keys: &KeyStore, ledger: LedgerView) -> Result<Self, AuthorityError> {
+    pub fn open(keys: &KeyStore, ledger: LedgerView) -> Result<Self, CaError> {
         let (key, shared) = (keys.issuing_key()?, keys.shared_secret()?);
         let (_, key_id) = public_half(&key)?;
         let keys = Mutex::new(BTreeMap::from([(key_id, Arc::new(key))]));
@@ -134,7 +134,7 @@ impl Authority {
         if let Some(key) = self.keys.lock().get(id) {
             return Ok(Arc::clone(key));
         }
-        let trusted = self.ledger.authorities()?;
+        let trusted = self.ledger.trusted_cas()?;
         let named = trusted.iter().find(|one| one.issuer_key == *id).ok_or(SignError::NotOurKey)?;
         let key = Arc::new(self.unseal(named).ok_or(SignError::NotOurKey)?);
         let mut keys = self.keys.lock();
@@ -144,15 +144,15 @@ impl Authority {
     }
 
     /// The key that signs tokens.
-    pub(crate) fn token_key(&self) -> Result<TokenKey, AuthorityError> {
-        let active = self.active_key().map_err(|_| AuthorityError::Crypto("read the issuing key"))?;
+    pub(crate) fn token_key(&self) -> Result<TokenKey, CaError> {
+        let active = self.active_key().map_err(|_| CaError::Crypto("read the issuing key"))?;
         TokenKey::derive(&active)
     }
 
     /// The public keys of all valid tokens.
-    pub(crate) fn token_keys(&self) -> Result<Vec<Jwk>, AuthorityError> {
-        let unreadable = |_| AuthorityError::Crypto("read the issuing keys");
-        let trusted = self.ledger.authorities().map_err(unreadable)?;
+    pub(crate) fn token_keys(&self) -> Result<Vec<Jwk>, CaError> {
+        let unreadable = |_| CaError::Crypto("read the issuing keys");
+        let trusted = self.ledger.trusted_cas().map_err(unreadable)?;
         // A key that is missing here signs nothing here. Other members publish it.
         let keys = trusted.iter().filter_map(|one| self.key(&one.issuer_key).ok());
         keys.map(|key| TokenKey::derive(&key).map(|key| key.public)).collect()
@@ -181,30 +181,30 @@ impl Authority {
     }
 }
 
-impl Authority {
+impl CaSigner {
     /// The authority's revocation list, PEM. `number`: greater for later lists. Its content is that of this member's ledger.
     pub(crate) fn revocation_list(
         &self,
-        authority: &TrustedAuthority,
+        ca: &TrustedCa,
         number: u64,
         revoked: &[RevokedCertificate],
     ) -> Result<String, SignError> {
         // A list is valid from the beginning of the mesh on, so that a host whose clock is behind does not refuse everybody.
-        let this_update = self.ledger.genesis()?.map_or(authority.since, |genesis| genesis.time).minus(BACKDATE);
+        let this_update = self.ledger.genesis()?.map_or(ca.since, |genesis| genesis.time).minus(BACKDATE);
         let list = RevocationList {
-            issuer_key: &authority.issuer_key,
+            issuer_key: &ca.issuer_key,
             number,
             this_update,
-            next_update: authority.issuer_not_after,
+            next_update: ca.issuer_not_after,
             revoked,
         };
         let tbs = list.tbs();
-        let signature = sign_checked(&*self.key(&authority.issuer_key)?, &tbs).ok_or(SignError::Fault)?;
+        let signature = sign_checked(&*self.key(&ca.issuer_key)?, &tbs).ok_or(SignError::Fault)?;
         Ok(tls::revocation_list_pem(&profile::certificate(&tbs, &signature)))
     }
 }
 
-impl fmt::Debug for Authority {
+impl fmt::Debug for CaSigner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Authority").finish_non_exhaustive()
     }
@@ -219,8 +219,8 @@ fn sign_checked(key: &EcdsaKeyPair, message: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// The public key as `SubjectPublicKeyInfo`, DER, and its identifier.
-pub(crate) fn public_half(key: &EcdsaKeyPair) -> Result<(Vec<u8>, KeyId), AuthorityError> {
-    let failed = AuthorityError::Crypto("encode the public key");
+pub(crate) fn public_half(key: &EcdsaKeyPair) -> Result<(Vec<u8>, KeyId), CaError> {
+    let failed = CaError::Crypto("encode the public key");
     let Ok(spki) = key.public_key().as_der() else { return Err(failed) };
     let spki = spki.as_ref().to_vec();
     let key_id = profile::key_id(&spki).ok_or(failed)?;
@@ -228,21 +228,21 @@ pub(crate) fn public_half(key: &EcdsaKeyPair) -> Result<(Vec<u8>, KeyId), Author
 }
 
 /// Generates a P-256 key: the pair, and its PKCS#8 form, which is zeroed when dropped.
-pub(crate) fn generate() -> Result<(EcdsaKeyPair, aws_lc_rs::pkcs8::Document), AuthorityError> {
+pub(crate) fn generate() -> Result<(EcdsaKeyPair, aws_lc_rs::pkcs8::Document), CaError> {
     let algorithm = &ECDSA_P256_SHA256_ASN1_SIGNING;
     let made = EcdsaKeyPair::generate(algorithm).and_then(|key| key.to_pkcs8v1().map(|pkcs8| (key, pkcs8)));
-    made.map_err(|_| AuthorityError::Crypto("make a key"))
+    made.map_err(|_| CaError::Crypto("make a key"))
 }
 
 /// Random bytes from the operating system.
-pub(crate) fn random<const N: usize>() -> Result<[u8; N], AuthorityError> {
+pub(crate) fn random<const N: usize>() -> Result<[u8; N], CaError> {
     let mut bytes = [0; N];
-    aws_lc_rs::rand::fill(&mut bytes).map_err(|_| AuthorityError::Crypto("draw random bytes"))?;
+    aws_lc_rs::rand::fill(&mut bytes).map_err(|_| CaError::Crypto("draw random bytes"))?;
     Ok(bytes)
 }
 
 /// A serial number: random, positive, and of sixteen octets.
-pub(crate) fn random_serial() -> Result<profile::Serial, AuthorityError> {
+pub(crate) fn random_serial() -> Result<profile::Serial, CaError> {
     let mut serial: profile::Serial = random()?;
     serial[0] = serial[0] & 0x7f | 0x40;
     Ok(serial)

@@ -11,14 +11,14 @@ use super::{
     layers::{self, Handle},
     reply::Failure,
 };
-use crate::{body::RequestBody, worker::Shared};
+use crate::{body::RequestBody, worker::ProxyShared};
 
 /// Sends a question and reads the whole reply. A question changes nothing, so it is sent again if its connection fails.
-pub(crate) async fn ask(
-    shared: &Shared,
+pub(crate) async fn check_authorization(
+    shared: &ProxyShared,
     worker: usize,
     cluster: &AuthzCluster,
-    question: Request<Bytes>,
+    query: Request<Bytes>,
 ) -> Result<AuthzResponse, AuthzError> {
     let deadline = cluster.timeout.map(|timeout| Instant::now() + timeout);
     let cluster = shared.snapshot.load().clusters.get(&cluster.name).cloned();
@@ -26,7 +26,7 @@ pub(crate) async fn ask(
     loop {
         let timeout = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         let cluster = cluster.clone().ok_or(StatusCode::SERVICE_UNAVAILABLE);
-        let mut exchange = Exchange::once(question.clone().map(RequestBody::Full), worker, cluster, timeout);
+        let mut exchange = Exchange::once(query.clone().map(RequestBody::Full), worker, cluster, timeout);
         let response = match layers::stack().handle(&mut exchange).await {
             Ok(response) => response,
             Err(Failure::Connect(_) | Failure::Unsent | Failure::RefusedStream | Failure::Reset) if !is_repeated => {

@@ -9,12 +9,12 @@ use std::{
 use tokio::time::{Instant, Sleep, sleep_until};
 
 /// A time limit that moves with each step of a connection. Moving it to a later time does not touch the timer.
-pub(crate) struct Alarm {
+pub(crate) struct DeadlineTimer {
     timer: Pin<Box<Sleep>>,
     deadline: Instant,
 }
 
-impl Alarm {
+impl DeadlineTimer {
     pub(crate) fn after(limit: Duration) -> Self {
         let deadline = Instant::now() + limit;
         Self { timer: Box::pin(sleep_until(deadline)), deadline }
@@ -49,12 +49,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_limit_moves() {
         let start = Instant::now();
-        let mut alarm = Alarm::after(Duration::from_secs(10));
-        alarm.set(Duration::from_secs(20));
-        poll_fn(|cx| alarm.poll(cx)).await;
+        let mut timer = DeadlineTimer::after(Duration::from_secs(10));
+        timer.set(Duration::from_secs(20));
+        poll_fn(|cx| timer.poll(cx)).await;
         assert_eq!(start.elapsed().as_secs(), 20);
-        alarm.set(Duration::from_secs(5));
-        poll_fn(|cx| alarm.poll(cx)).await;
+        timer.set(Duration::from_secs(5));
+        poll_fn(|cx| timer.poll(cx)).await;
         assert_eq!(start.elapsed().as_secs(), 25);
     }
 }

@@ -4,11 +4,11 @@
 
 use std::time::{Duration, SystemTime};
 
-use super::{Authority, SignError, sign_checked};
+use super::{CaSigner, SignError, sign_checked};
 use crate::proof::SignedTreeHead;
 
-impl Authority {
-    /// Signs the current head of the tree. Takes as long as [`Authority::sign`].
+impl CaSigner {
+    /// Signs the current head of the tree. Takes as long as [`CaSigner::sign`].
     ///
     /// # Errors
     /// See [`SignError`].

@@ -21,13 +21,13 @@ async fn a_kept_lease_is_renewed_until_it_is_gone() {
     let fake = Fake::new();
     let client = Client::in_process(fake.routes());
     client.lease_grant(TTL, Some(lease())).await.unwrap();
-    let mut keeper = client.lease_keep_alive(lease()).await.unwrap();
-    assert_eq!(keeper.id(), lease());
-    assert_eq!(keeper.renewed().await.unwrap().ttl, TTL);
+    let mut keep_alive = client.lease_keep_alive(lease()).await.unwrap();
+    assert_eq!(keep_alive.id(), lease());
+    assert_eq!(keep_alive.renewed().await.unwrap().ttl, TTL);
     until("three renewals", || fake.state().renewals >= 3).await;
     client.lease_revoke(lease()).await.unwrap();
-    assert_eq!(timeout(TTL, keeper.lost()).await.unwrap(), LeaseLost::Gone);
-    assert_eq!(keeper.renewed().await, Err(LeaseLost::Gone));
+    assert_eq!(timeout(TTL, keep_alive.lost()).await.unwrap(), LeaseLost::Gone);
+    assert_eq!(keep_alive.renewed().await, Err(LeaseLost::Gone));
 }
 
 #[tokio::test]
@@ -36,11 +36,11 @@ async fn a_lease_without_renewals_is_lost_within_its_ttl() {
     let mut node = Node::start(&fake);
     let client = Client::connect(&Config::new([node.endpoint()])).unwrap();
     client.lease_grant(TTL, Some(lease())).await.unwrap();
-    let mut keeper = client.lease_keep_alive(lease()).await.unwrap();
-    keeper.renewed().await.unwrap();
+    let mut keep_alive = client.lease_keep_alive(lease()).await.unwrap();
+    keep_alive.renewed().await.unwrap();
     node.kill();
     let killed = Instant::now();
-    let lost = timeout(2 * TTL, keeper.lost()).await.unwrap();
+    let lost = timeout(2 * TTL, keep_alive.lost()).await.unwrap();
     assert!(matches!(lost, LeaseLost::Unconfirmed(_)), "{lost:?}");
     assert!(killed.elapsed() <= TTL + Duration::from_millis(100), "told after {:?}", killed.elapsed());
 }
@@ -51,10 +51,10 @@ async fn a_keeper_survives_the_loss_of_one_endpoint() {
     let (mut first, second) = (Node::start(&fake), Node::start(&fake));
     let client = Client::connect(&Config::new([first.endpoint(), second.endpoint()])).unwrap();
     client.lease_grant(TTL, Some(lease())).await.unwrap();
-    let mut keeper = client.lease_keep_alive(lease()).await.unwrap();
+    let mut keep_alive = client.lease_keep_alive(lease()).await.unwrap();
     first.kill();
     for _ in 0..3 {
-        keeper.renewed().await.unwrap();
+        keep_alive.renewed().await.unwrap();
     }
 }
 
@@ -63,9 +63,9 @@ async fn a_dropped_keeper_renews_no_more() {
     let fake = Fake::new();
     let client = Client::in_process(fake.routes());
     client.lease_grant(TTL, Some(lease())).await.unwrap();
-    let mut keeper = client.lease_keep_alive(lease()).await.unwrap();
-    keeper.renewed().await.unwrap();
-    drop(keeper);
+    let mut keep_alive = client.lease_keep_alive(lease()).await.unwrap();
+    keep_alive.renewed().await.unwrap();
+    drop(keep_alive);
     let renewals = fake.state().renewals;
     tokio::time::sleep(TTL).await;
     assert_eq!(fake.state().renewals, renewals);

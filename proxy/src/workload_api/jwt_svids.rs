@@ -37,14 +37,14 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const LEEWAY: u64 = 30;
 
 /// The tokens of the trust domain.
-pub(super) struct Tokens {
+pub(super) struct JwtSvids {
     links: OnceLock<Links>,
     keys: watch::Sender<Option<JwkSet>>,
     /// The number of issued tokens.
     issued: Arc<Counter>,
 }
 
-impl Tokens {
+impl JwtSvids {
     pub(super) fn new(issued: Arc<Counter>) -> Self {
         Self { links: OnceLock::new(), keys: watch::Sender::new(None), issued }
     }

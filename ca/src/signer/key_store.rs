@@ -26,10 +26,10 @@ use types::TrustDomain;
 use x509_parser::{certificate::X509Certificate, prelude::FromDer};
 use zeroize::Zeroizing;
 
-use super::{AuthorityError, confidential::SharedSecret, generate, public_half, random, random_serial, sign_checked};
+use super::{CaError, confidential::SharedSecret, generate, public_half, random, random_serial, sign_checked};
 use crate::{
-    ledger::{Genesis, TrustedAuthority},
-    profile::{self, AuthorityCertificate, KeyId, Tier},
+    ledger::{Genesis, TrustedCa},
+    profile::{self, CaCertificate, KeyId, Tier},
     time::Time,
 };
 
@@ -59,7 +59,7 @@ const FILE_BYTES_MAX: usize = 16 << 10;
 /// included. Send it only over an authenticated and encrypted connection. The secrets are zeroed when this is dropped, and never
 /// printed.
 #[derive(Clone)]
-pub struct AuthorityKeys {
+pub struct CaKeys {
     /// The root's certificate, DER.
     pub root: Bytes,
     /// The issuing certificate, DER.
@@ -70,7 +70,7 @@ pub struct AuthorityKeys {
     pub shared_secret: Zeroizing<Vec<u8>>,
 }
 
-impl fmt::Debug for AuthorityKeys {
+impl fmt::Debug for CaKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("AuthorityKeys([redacted])")
     }
@@ -97,7 +97,7 @@ impl KeyStore {
     }
 
     /// The trust domain that the keys were made for; `None` if there are no keys.
-    pub fn trust_domain(&self) -> Result<Option<TrustDomain>, AuthorityError> {
+    pub fn trust_domain(&self) -> Result<Option<TrustDomain>, CaError> {
         if self.exists() { self.genesis().map(|genesis| Some(genesis.trust_domain)) } else { Ok(None) }
     }
 
@@ -105,8 +105,8 @@ impl KeyStore {
     /// already, as after an interrupted bootstrap, returns their genesis again.
     ///
     /// # Errors
-    /// [`AuthorityError::TrustDomain`] if the existing keys belong to another trust domain; otherwise the disk's error.
-    pub fn create(&self, trust_domain: &TrustDomain, now: Time) -> Result<Genesis, AuthorityError> {
+    /// [`CaError::TrustDomain`] if the existing keys belong to another trust domain; otherwise the disk's error.
+    pub fn create(&self, trust_domain: &TrustDomain, now: Time) -> Result<Genesis, CaError> {
         if !self.exists() {
             self.make(trust_domain, now)?;
         }
@@ -115,7 +115,7 @@ impl KeyStore {
             return Ok(genesis);
         }
         let (found, asked) = (genesis.trust_domain, trust_domain.clone());
-        Err(AuthorityError::TrustDomain { path: self.dir.clone(), found, asked })
+        Err(CaError::TrustDomain { path: self.dir.clone(), found, asked })
     }
 
     /// Stores the key of the authority that issues certificates now, and deletes those of all earlier ones. `pkcs8`: its issuing
@@ -123,12 +123,12 @@ impl KeyStore {
     ///
     /// # Errors
     /// The disk's error. The keys of the earlier authority are still there then.
-    pub(crate) fn follow(&self, active: &TrustedAuthority, pkcs8: &[u8]) -> Result<(), AuthorityError> {
+    pub(crate) fn follow(&self, active: &TrustedCa, pkcs8: &[u8]) -> Result<(), CaError> {
         let kek = self.read_kek()?;
-        let folder = self.dir.join(const_hex::encode(active.issuer_key));
-        if self.current()? != folder {
-            if folder.symlink_metadata().is_err() {
-                create_folder(&folder, |building| {
+        let directory = self.dir.join(const_hex::encode(active.issuer_key));
+        if self.current()? != directory {
+            if directory.symlink_metadata().is_err() {
+                create_dir_atomically(&directory, |building| {
                     write_new(&building.join(ROOT_CERTIFICATE), &active.root)?;
                     write_new(&building.join(ISSUING_CERTIFICATE), &active.issuing)?;
                     write_new(&building.join(ISSUING_KEY), &seal(&kek, ISSUING_KEY, pkcs8)?)
@@ -142,7 +142,7 @@ impl KeyStore {
             let path = entry.map_err(io_error(&self.dir))?.path();
             let removed = match path.file_name().and_then(|name| name.to_str()) {
                 Some(ACTIVE | SHARED_SECRET) => continue,
-                _ if path == folder => continue,
+                _ if path == directory => continue,
                 _ if path.is_dir() => fs::remove_dir_all(&path),
                 _ => fs::remove_file(&path),
             };
@@ -152,7 +152,7 @@ impl KeyStore {
     }
 
     /// The folder with the keys of the authority that issues certificates: a later one has its own.
-    fn current(&self) -> Result<PathBuf, AuthorityError> {
+    fn current(&self) -> Result<PathBuf, CaError> {
         check_dir(&self.dir)?;
         let path = self.dir.join(ACTIVE);
         if path.symlink_metadata().is_err() {
@@ -160,43 +160,43 @@ impl KeyStore {
         }
         let name = read_private(&path)?;
         let name = std::str::from_utf8(&name).ok().filter(|name| name.bytes().all(|byte| byte.is_ascii_hexdigit()));
-        let folder = name.filter(|name| !name.is_empty()).map(|name| self.dir.join(name));
-        folder.ok_or(AuthorityError::Content { path, expected: "the name of an issuing key" })
+        let directory = name.filter(|name| !name.is_empty()).map(|name| self.dir.join(name));
+        directory.ok_or(CaError::Content { path, expected: "the name of an issuing key" })
     }
 
     /// The secret that all members share.
-    pub(super) fn shared_secret(&self) -> Result<SharedSecret, AuthorityError> {
+    pub(super) fn shared_secret(&self) -> Result<SharedSecret, CaError> {
         check_dir(&self.dir)?;
         let path = self.dir.join(SHARED_SECRET);
         let bytes = unseal(&self.read_kek()?, SHARED_SECRET, &path)?;
-        SharedSecret::of(&bytes).ok_or(AuthorityError::Content { path, expected: "the members' secret" })
+        SharedSecret::of(&bytes).ok_or(CaError::Content { path, expected: "the members' secret" })
     }
 
     /// Decrypts the issuing key.
-    pub(super) fn issuing_key(&self) -> Result<EcdsaKeyPair, AuthorityError> {
+    pub(super) fn issuing_key(&self) -> Result<EcdsaKeyPair, CaError> {
         let pkcs8 = self.issuing_pkcs8()?;
-        let malformed = |_| AuthorityError::Content { path: self.dir.join(ISSUING_KEY), expected: "a P-256 key" };
+        let malformed = |_| CaError::Content { path: self.dir.join(ISSUING_KEY), expected: "a P-256 key" };
         EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &pkcs8).map_err(malformed)
     }
 
-    fn issuing_pkcs8(&self) -> Result<Zeroizing<Vec<u8>>, AuthorityError> {
+    fn issuing_pkcs8(&self) -> Result<Zeroizing<Vec<u8>>, CaError> {
         unseal(&self.read_kek()?, ISSUING_KEY, &self.current()?.join(ISSUING_KEY))
     }
 
     /// The keys and certificates that a new member needs.
-    pub fn export(&self) -> Result<AuthorityKeys, AuthorityError> {
+    pub fn export(&self) -> Result<CaKeys, CaError> {
         let Genesis { root, issuing, .. } = self.genesis()?;
         let shared_secret = Zeroizing::new(self.shared_secret()?.as_bytes().to_vec());
-        Ok(AuthorityKeys { root, issuing, issuing_key: self.issuing_pkcs8()?, shared_secret })
+        Ok(CaKeys { root, issuing, issuing_key: self.issuing_pkcs8()?, shared_secret })
     }
 
     /// Stores the keys that another member has exported. Leftovers of an interrupted attempt are replaced; existing keys
     /// are not.
     ///
     /// # Errors
-    /// [`AuthorityError::Content`] if key and certificates do not belong together; otherwise the disk's error.
-    pub fn import(&self, given: &AuthorityKeys) -> Result<(), AuthorityError> {
-        let malformed = || AuthorityError::Content { path: self.dir.clone(), expected: "a CA's keys" };
+    /// [`CaError::Content`] if key and certificates do not belong together; otherwise the disk's error.
+    pub fn import(&self, given: &CaKeys) -> Result<(), CaError> {
+        let malformed = || CaError::Content { path: self.dir.clone(), expected: "a CA's keys" };
         let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &given.issuing_key);
         let (_, key) = public_half(&key.map_err(|_| malformed())?)?;
         if IssuerFacts::of(&given.issuing).is_none_or(|facts| facts.key != key) {
@@ -204,7 +204,7 @@ impl KeyStore {
         }
         let shared = SharedSecret::of(&given.shared_secret).ok_or_else(malformed)?;
         let kek = self.make_kek()?;
-        create_folder(&self.dir, |building| {
+        create_dir_atomically(&self.dir, |building| {
             write_new(&building.join(ROOT_CERTIFICATE), &given.root)?;
             write_new(&building.join(ISSUING_CERTIFICATE), &given.issuing)?;
             write_new(&building.join(SHARED_SECRET), &seal(&kek, SHARED_SECRET, shared.as_bytes())?)?;
@@ -213,11 +213,11 @@ impl KeyStore {
     }
 
     /// The content of the certificates, as the ledger records it.
-    pub(super) fn genesis(&self) -> Result<Genesis, AuthorityError> {
-        let folder = self.current()?;
-        let read = |name| read_private(&folder.join(name)).map(|bytes| Bytes::copy_from_slice(&bytes));
+    pub(super) fn genesis(&self) -> Result<Genesis, CaError> {
+        let directory = self.current()?;
+        let read = |name| read_private(&directory.join(name)).map(|bytes| Bytes::copy_from_slice(&bytes));
         let (root, issuing) = (read(ROOT_CERTIFICATE)?, read(ISSUING_CERTIFICATE)?);
-        let malformed = |name| AuthorityError::Content { path: self.dir.join(name), expected: "our certificate" };
+        let malformed = |name| CaError::Content { path: self.dir.join(name), expected: "our certificate" };
         let issuer = IssuerFacts::of(&issuing).ok_or_else(|| malformed(ISSUING_CERTIFICATE))?;
         let bundle = tls::TrustBundle::from_pem(tls::certificate_pem(&root).as_bytes());
         let trust_domain = bundle.map_err(|_| malformed(ROOT_CERTIFICATE))?.trust_domain().clone();
@@ -231,12 +231,12 @@ impl KeyStore {
         })
     }
 
-    fn make(&self, trust_domain: &TrustDomain, now: Time) -> Result<(), AuthorityError> {
+    fn make(&self, trust_domain: &TrustDomain, now: Time) -> Result<(), CaError> {
         let kek = self.make_kek()?;
         let (root_key, root_pkcs8) = generate()?;
         let (issuing_key, issuing_pkcs8) = generate()?;
-        let certificate = |tier| authority_certificate(tier, trust_domain, now, &root_key, &issuing_key);
-        create_folder(&self.dir, |building| {
+        let certificate = |tier| ca_certificate(tier, trust_domain, now, &root_key, &issuing_key);
+        create_dir_atomically(&self.dir, |building| {
             write_new(&building.join(ROOT_CERTIFICATE), &certificate(Tier::Root)?)?;
             write_new(&building.join(ISSUING_CERTIFICATE), &certificate(Tier::Issuing)?)?;
             write_new(&building.join(ROOT_KEY), &seal(&kek, ROOT_KEY, root_pkcs8.as_ref())?)?;
@@ -247,7 +247,7 @@ impl KeyStore {
     }
 
     /// Generates the key-encryption key, unless the operator has provided one.
-    fn make_kek(&self) -> Result<Kek, AuthorityError> {
+    fn make_kek(&self) -> Result<Kek, CaError> {
         if self.kek.symlink_metadata().is_err() {
             let kek: Kek = Zeroizing::new(random()?);
             write_new(&self.kek, &kek[..])?;
@@ -256,11 +256,11 @@ impl KeyStore {
         self.read_kek()
     }
 
-    fn read_kek(&self) -> Result<Kek, AuthorityError> {
+    fn read_kek(&self) -> Result<Kek, CaError> {
         let bytes = read_private(&self.kek)?;
         match <[u8; KEK_BYTES]>::try_from(&bytes[..]) {
             Ok(kek) => Ok(Zeroizing::new(kek)),
-            Err(_) => Err(AuthorityError::Content { path: self.kek.clone(), expected: "a key of 32 bytes" }),
+            Err(_) => Err(CaError::Content { path: self.kek.clone(), expected: "a key of 32 bytes" }),
         }
     }
 }
@@ -285,30 +285,30 @@ impl IssuerFacts {
 }
 
 /// Creates the folder atomically, with the files that `fill` writes.
-fn create_folder(folder: &Path, fill: impl FnOnce(&Path) -> Result<(), AuthorityError>) -> Result<(), AuthorityError> {
-    let building = folder.with_extension("new");
+fn create_dir_atomically(directory: &Path, fill: impl FnOnce(&Path) -> Result<(), CaError>) -> Result<(), CaError> {
+    let building = directory.with_extension("new");
     remove_leftover(&building)?;
     make_dir(&building)?;
     fill(&building)?;
     sync_dir(&building)?;
-    fs::rename(&building, folder).map_err(io_error(folder))?;
-    sync_parent(folder)
+    fs::rename(&building, directory).map_err(io_error(directory))?;
+    sync_parent(directory)
 }
 
-pub(super) fn authority_certificate(
+pub(super) fn ca_certificate(
     tier: Tier,
     trust_domain: &TrustDomain,
     now: Time,
     root: &EcdsaKeyPair,
     issuing: &EcdsaKeyPair,
-) -> Result<Vec<u8>, AuthorityError> {
+) -> Result<Vec<u8>, CaError> {
     let subject = match tier {
         Tier::Root => root,
         Tier::Issuing => issuing,
     };
     let (spki, subject_key) = public_half(subject)?;
     let (_, root_key) = public_half(root)?;
-    let tbs = profile::authority_tbs(&AuthorityCertificate {
+    let tbs = profile::ca_tbs(&CaCertificate {
         tier,
         serial: &random_serial()?,
         trust_domain,
@@ -318,12 +318,12 @@ pub(super) fn authority_certificate(
         subject_key: &subject_key,
         root_key: &root_key,
     });
-    let signature = sign_checked(root, &tbs).ok_or(AuthorityError::Crypto("sign a CA certificate"))?;
+    let signature = sign_checked(root, &tbs).ok_or(CaError::Crypto("sign a CA certificate"))?;
     Ok(profile::certificate(&tbs, &signature))
 }
 
 /// Encrypts a key. `name` is authenticated too, so that encrypted files cannot be swapped.
-fn seal(kek: &Kek, name: &str, plain: &[u8]) -> Result<Vec<u8>, AuthorityError> {
+fn seal(kek: &Kek, name: &str, plain: &[u8]) -> Result<Vec<u8>, CaError> {
     let nonce: [u8; NONCE_BYTES] = random()?;
     let mut sealed = Zeroizing::new(plain.to_vec());
     cipher(kek)
@@ -331,11 +331,11 @@ fn seal(kek: &Kek, name: &str, plain: &[u8]) -> Result<Vec<u8>, AuthorityError> 
             let nonce = Nonce::assume_unique_for_key(nonce);
             cipher.seal_in_place_append_tag(nonce, Aad::from(name), &mut *sealed).ok()
         })
-        .ok_or(AuthorityError::Crypto("seal a key"))?;
+        .ok_or(CaError::Crypto("seal a key"))?;
     Ok([MAGIC, &nonce, &sealed].concat())
 }
 
-fn unseal(kek: &Kek, name: &str, path: &Path) -> Result<Zeroizing<Vec<u8>>, AuthorityError> {
+fn unseal(kek: &Kek, name: &str, path: &Path) -> Result<Zeroizing<Vec<u8>>, CaError> {
     let file = read_private(path)?;
     let open = || {
         let (nonce, sealed) = file.strip_prefix(MAGIC)?.split_first_chunk::<NONCE_BYTES>()?;
@@ -345,31 +345,31 @@ fn unseal(kek: &Kek, name: &str, path: &Path) -> Result<Zeroizing<Vec<u8>>, Auth
         plain.truncate(length);
         Some(plain)
     };
-    open().ok_or_else(|| AuthorityError::Sealed(path.to_owned()))
+    open().ok_or_else(|| CaError::Sealed(path.to_owned()))
 }
 
 fn cipher(kek: &Kek) -> Option<LessSafeKey> {
     UnboundKey::new(&AES_256_GCM, &kek[..]).ok().map(LessSafeKey::new)
 }
 
-fn io_error(path: &Path) -> impl FnOnce(io::Error) -> AuthorityError {
+fn io_error(path: &Path) -> impl FnOnce(io::Error) -> CaError {
     let path = path.to_owned();
-    move |source| AuthorityError::Io { path, source }
+    move |source| CaError::Io { path, source }
 }
 
-fn make_dir(path: &Path) -> Result<(), AuthorityError> {
+fn make_dir(path: &Path) -> Result<(), CaError> {
     DirBuilder::new().mode(0o700).create(path).map_err(io_error(path))
 }
 
 /// Removes the leftovers of an interrupted bootstrap. No ledger refers to them.
-fn remove_leftover(path: &Path) -> Result<(), AuthorityError> {
+fn remove_leftover(path: &Path) -> Result<(), CaError> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error(path)(error)),
         _ => Ok(()),
     }
 }
 
-fn write_new(path: &Path, bytes: &[u8]) -> Result<(), AuthorityError> {
+fn write_new(path: &Path, bytes: &[u8]) -> Result<(), CaError> {
     let write = || {
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
         file.write_all(bytes)?;
@@ -378,24 +378,24 @@ fn write_new(path: &Path, bytes: &[u8]) -> Result<(), AuthorityError> {
     write().map_err(io_error(path))
 }
 
-fn sync_dir(path: &Path) -> Result<(), AuthorityError> {
+fn sync_dir(path: &Path) -> Result<(), CaError> {
     File::open(path).and_then(|dir| dir.sync_all()).map_err(io_error(path))
 }
 
-fn sync_parent(path: &Path) -> Result<(), AuthorityError> {
+fn sync_parent(path: &Path) -> Result<(), CaError> {
     match path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
         Some(parent) => sync_dir(parent),
         None => sync_dir(Path::new(".")),
     }
 }
 
-fn check_dir(path: &Path) -> Result<(), AuthorityError> {
+fn check_dir(path: &Path) -> Result<(), CaError> {
     let metadata = path.symlink_metadata().map_err(io_error(path))?;
     check_mode(path, &metadata, metadata.is_dir(), "a directory with mode 700")
 }
 
 /// Reads a small file that only its owner can access. Checks the opened file itself, and follows no symbolic link.
-fn read_private(path: &Path) -> Result<Zeroizing<Vec<u8>>, AuthorityError> {
+fn read_private(path: &Path) -> Result<Zeroizing<Vec<u8>>, CaError> {
     const EXPECTED: &str = "a regular file with mode 600";
     let named = path.symlink_metadata().map_err(io_error(path))?;
     check_mode(path, &named, named.is_file(), EXPECTED)?;
@@ -408,15 +408,10 @@ fn read_private(path: &Path) -> Result<Zeroizing<Vec<u8>>, AuthorityError> {
     Ok(bytes)
 }
 
-fn check_mode(
-    path: &Path,
-    metadata: &fs::Metadata,
-    right_kind: bool,
-    expected: &'static str,
-) -> Result<(), AuthorityError> {
+fn check_mode(path: &Path, metadata: &fs::Metadata, right_kind: bool, expected: &'static str) -> Result<(), CaError> {
     let mode = metadata.mode() & 0o777;
     if !right_kind || mode & 0o077 != 0 {
-        return Err(AuthorityError::Mode { path: path.to_owned(), expected, mode });
+        return Err(CaError::Mode { path: path.to_owned(), expected, mode });
     }
     Ok(())
 }

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use tls::{Svid, TrustBundle};
 use types::{SpiffeId, TrustDomain};
 
-use super::{AuthorityError, KeyStore, generate, public_half, random_serial, sign_checked};
+use super::{CaError, KeyStore, generate, public_half, random_serial, sign_checked};
 use crate::{
     ledger::Genesis,
     profile::{self, Leaf, Tier},
@@ -29,24 +29,24 @@ const BACKDATE: Duration = Duration::from_mins(5);
 const RECOVERY_LIFE: Duration = Duration::from_mins(5);
 
 /// Signs members' certificates.
-pub struct MemberAuthority {
+pub struct MemberCa {
     key: EcdsaKeyPair,
     genesis: Genesis,
 }
 
-impl MemberAuthority {
+impl MemberCa {
     /// Creates the authority of a cluster, which is named as a trust domain. Opens it if it exists already, as after an
     /// interrupted bootstrap.
     ///
     /// # Errors
-    /// [`AuthorityError::TrustDomain`] if the existing one belongs to another cluster; otherwise the disk's error.
-    pub fn create(keys: &KeyStore, cluster: &TrustDomain, now: Time) -> Result<Self, AuthorityError> {
+    /// [`CaError::TrustDomain`] if the existing one belongs to another cluster; otherwise the disk's error.
+    pub fn create(keys: &KeyStore, cluster: &TrustDomain, now: Time) -> Result<Self, CaError> {
         let genesis = keys.create(cluster, now)?;
         Ok(Self { key: keys.issuing_key()?, genesis })
     }
 
     /// Decrypts the authority's key; `None` if this member has none.
-    pub fn open(keys: &KeyStore) -> Result<Option<Self>, AuthorityError> {
+    pub fn open(keys: &KeyStore) -> Result<Option<Self>, CaError> {
         if !keys.exists() {
             return Ok(None);
         }
@@ -61,23 +61,23 @@ impl MemberAuthority {
     /// A new key with its certificate, and the roots to trust. `id` must be in [`Self::cluster`].
     ///
     /// # Errors
-    /// [`AuthorityError::Crypto`] if the cryptographic library fails.
-    pub fn issue(&self, id: &SpiffeId, ttl: Duration, now: Time) -> Result<(TrustBundle, Svid), AuthorityError> {
+    /// [`CaError::Crypto`] if the cryptographic library fails.
+    pub fn issue(&self, id: &SpiffeId, ttl: Duration, now: Time) -> Result<(TrustBundle, Svid), CaError> {
         let (key, pkcs8) = generate()?;
         let leaf = self.sign(id, &key, ttl, now)?;
         let shown = tls::certificate_pem(&leaf) + &tls::certificate_pem(&self.genesis.issuing);
-        let unusable = |_| AuthorityError::Crypto("use a certificate of our own");
+        let unusable = |_| CaError::Crypto("use a certificate of our own");
         let bundle = TrustBundle::from_pem(tls::certificate_pem(&self.genesis.root).as_bytes()).map_err(unusable)?;
         let key = tls::private_key_pem(pkcs8.as_ref());
         Ok((bundle, Svid::from_pem(shown.as_bytes(), key.as_bytes()).map_err(unusable)?))
     }
 
-    fn sign(&self, id: &SpiffeId, key: &EcdsaKeyPair, ttl: Duration, now: Time) -> Result<Bytes, AuthorityError> {
+    fn sign(&self, id: &SpiffeId, key: &EcdsaKeyPair, ttl: Duration, now: Time) -> Result<Bytes, CaError> {
         let (spki, subject_key) = public_half(key)?;
         let Genesis { issuer_key, issuer_not_after, .. } = &self.genesis;
         let tbs = profile::leaf_tbs(&Leaf {
             serial: &random_serial()?,
-            issuer: &profile::authority_name(Tier::Issuing, issuer_key),
+            issuer: &profile::ca_name(Tier::Issuing, issuer_key),
             issuer_key,
             not_before: now.minus(BACKDATE),
             not_after: now.plus(ttl).min(*issuer_not_after),
@@ -87,7 +87,7 @@ impl MemberAuthority {
             spki: &spki,
             subject_key: &subject_key,
         });
-        let signature = sign_checked(&self.key, &tbs).ok_or(AuthorityError::Crypto("sign a member's certificate"))?;
+        let signature = sign_checked(&self.key, &tbs).ok_or(CaError::Crypto("sign a member's certificate"))?;
         Ok(profile::certificate(&tbs, &signature).into())
     }
 }
@@ -96,13 +96,13 @@ impl MemberAuthority {
 /// there to create a new one: for the case that all administrators' certificates have expired. No ledger records it.
 ///
 /// # Errors
-/// [`AuthorityError`] if the keys cannot be read.
-pub fn recovery_credential(keys: &KeyStore, now: Time) -> Result<(TrustBundle, Svid), AuthorityError> {
-    let authority = MemberAuthority { key: keys.issuing_key()?, genesis: keys.genesis()? };
-    authority.issue(&SpiffeId::admin(authority.genesis.trust_domain.clone()), RECOVERY_LIFE, now)
+/// [`CaError`] if the keys cannot be read.
+pub fn recovery_credential(keys: &KeyStore, now: Time) -> Result<(TrustBundle, Svid), CaError> {
+    let ca = MemberCa { key: keys.issuing_key()?, genesis: keys.genesis()? };
+    ca.issue(&SpiffeId::admin(ca.genesis.trust_domain.clone()), RECOVERY_LIFE, now)
 }
 
-impl std::fmt::Debug for MemberAuthority {
+impl std::fmt::Debug for MemberCa {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("MemberAuthority").field("cluster", self.cluster()).finish_non_exhaustive()
     }
@@ -113,7 +113,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::AuthorityKeys;
+    use crate::CaKeys;
 
     const DAY: Duration = Duration::from_hours(24);
 
@@ -134,10 +134,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (here, there) = (key_store(dir.path(), "here"), key_store(dir.path(), "there"));
         let cluster = cluster("cdf81819.members");
-        let first = MemberAuthority::create(&here, &cluster, Time::now()).unwrap();
-        assert!(MemberAuthority::open(&there).unwrap().is_none());
+        let first = MemberCa::create(&here, &cluster, Time::now()).unwrap();
+        assert!(MemberCa::open(&there).unwrap().is_none());
         there.import(&here.export().unwrap()).unwrap();
-        let second = MemberAuthority::open(&there).unwrap().unwrap();
+        let second = MemberCa::open(&there).unwrap().unwrap();
         let (bundle, one) = first.issue(&id(&cluster, "m-1"), DAY, Time::now()).unwrap();
         let (again, other) = second.issue(&id(&cluster, "m-2"), DAY, Time::now()).unwrap();
         assert_eq!((bundle.trust_domain(), bundle.roots()), (&cluster, again.roots()));
@@ -151,10 +151,10 @@ mod tests {
     fn an_authority_is_of_one_cluster() {
         let dir = tempfile::tempdir().unwrap();
         let here = key_store(dir.path(), "here");
-        MemberAuthority::create(&here, &cluster("one.members"), Time::now()).unwrap();
-        MemberAuthority::create(&here, &cluster("one.members"), Time::now()).unwrap();
-        let other = MemberAuthority::create(&here, &cluster("other.members"), Time::now());
-        assert!(matches!(other, Err(AuthorityError::TrustDomain { .. })), "{other:?}");
+        MemberCa::create(&here, &cluster("one.members"), Time::now()).unwrap();
+        MemberCa::create(&here, &cluster("one.members"), Time::now()).unwrap();
+        let other = MemberCa::create(&here, &cluster("other.members"), Time::now());
+        assert!(matches!(other, Err(CaError::TrustDomain { .. })), "{other:?}");
     }
 
     #[test]
@@ -162,9 +162,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (here, other, there) =
             (key_store(dir.path(), "here"), key_store(dir.path(), "other"), key_store(dir.path(), "there"));
-        MemberAuthority::create(&here, &cluster("one.members"), Time::now()).unwrap();
-        MemberAuthority::create(&other, &cluster("one.members"), Time::now()).unwrap();
-        let mixed = AuthorityKeys { issuing_key: other.export().unwrap().issuing_key, ..here.export().unwrap() };
+        MemberCa::create(&here, &cluster("one.members"), Time::now()).unwrap();
+        MemberCa::create(&other, &cluster("one.members"), Time::now()).unwrap();
+        let mixed = CaKeys { issuing_key: other.export().unwrap().issuing_key, ..here.export().unwrap() };
         assert!(there.import(&mixed).is_err() && !there.exists());
         assert_eq!(format!("{mixed:?}"), "AuthorityKeys([redacted])");
     }

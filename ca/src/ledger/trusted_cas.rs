@@ -13,20 +13,20 @@ use engine::Batch;
 
 use super::{
     CheckError, Ledger, LedgerError, LedgerView, Position, Refusal, SPACE,
-    command::{AuthorityStep, Genesis, PublishAuthority, StepAuthority},
+    command::{AdvanceRotation, Genesis, PublishCa, RotationStep},
     is_server,
     listing::{Issued, IssuedQuery},
     record::{EntryNumber, IssuedRecord, key},
 };
 use crate::{
     codec::{DecodeError, Reader, Writer},
-    ledger::{AUTHORITY_BYTES_MAX, Caller, Issue},
+    ledger::{CA_BYTES_MAX, Caller, Issue},
     profile::KeyId,
     time::Time,
 };
 
 /// The most authorities at once: one that issues, the next one, and earlier ones whose certificates are in use.
-const AUTHORITIES_MAX: usize = 8;
+const CAS_MAX: usize = 8;
 /// Longest encrypted key, bytes.
 const SEALED_BYTES_MAX: usize = 1024;
 /// Longest reason, bytes.
@@ -34,7 +34,7 @@ const REASON_BYTES_MAX: usize = 1024;
 
 /// Where an authority is between its creation and its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AuthorityPhase {
+pub enum CaPhase {
     /// Its root is trusted. It issues nothing yet.
     Published,
     /// It issues the certificates.
@@ -45,7 +45,7 @@ pub enum AuthorityPhase {
 
 /// An authority that the mesh trusts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TrustedAuthority {
+pub struct TrustedCa {
     /// The self-signed root, DER.
     pub root: Bytes,
     /// The issuing certificate, DER, signed by the root.
@@ -55,7 +55,7 @@ pub struct TrustedAuthority {
     /// When the issuing certificate expires.
     pub issuer_not_after: Time,
     /// What it does now.
-    pub phase: AuthorityPhase,
+    pub phase: CaPhase,
     /// When that began.
     pub since: Time,
     /// The ledger entry that published it.
@@ -66,10 +66,10 @@ pub struct TrustedAuthority {
     pub(crate) sealed_key: Bytes,
 }
 
-impl TrustedAuthority {
+impl TrustedCa {
     /// Whether no member has its key: the ledger was restored from a backup that is older than the next authority.
     pub(crate) fn is_lost(&self) -> bool {
-        self.phase == AuthorityPhase::Draining && self.sealed_key.is_empty()
+        self.phase == CaPhase::Draining && self.sealed_key.is_empty()
     }
 }
 
@@ -85,9 +85,9 @@ impl LedgerView {
     ///
     /// # Errors
     /// [`LedgerError`] if the ledger cannot be read.
-    pub fn authorities(&self) -> Result<Vec<TrustedAuthority>, LedgerError> {
+    pub fn trusted_cas(&self) -> Result<Vec<TrustedCa>, LedgerError> {
         let engine = self.engine();
-        match engine.get(SPACE, key::AUTHORITIES)? {
+        match engine.get(SPACE, key::TRUSTED_CAS)? {
             Some(row) => Ok(decode(&row)?),
             None => Ok(super::view::genesis(&engine)?.iter().map(first).collect()),
         }
@@ -122,8 +122,8 @@ impl LedgerView {
 }
 
 impl Ledger {
-    fn authorities(&self) -> Result<Vec<TrustedAuthority>, LedgerError> {
-        match self.rows.get(key::AUTHORITIES)? {
+    fn trusted_cas(&self) -> Result<Vec<TrustedCa>, LedgerError> {
+        match self.rows.get(key::TRUSTED_CAS)? {
             Some(row) => Ok(decode(&row)?),
             None => Ok(self.genesis.iter().map(first).collect()),
         }
@@ -132,101 +132,101 @@ impl Ledger {
     /// The signer that the order names, if it may sign it. That is the active authority. The servers' own certificates may
     /// come from any that is not new: clients that know only an earlier root have to accept them.
     pub(super) fn signer(&self, issue: &Issue) -> Result<Result<Signer, Refusal>, LedgerError> {
-        let Some(genesis) = &self.genesis else { return Ok(Err(Refusal::NoAuthority)) };
+        let Some(genesis) = &self.genesis else { return Ok(Err(Refusal::NoCa)) };
         if issue.issuer_key == genesis.issuer_key {
             return Ok(Ok(Signer { key: genesis.issuer_key, not_after: genesis.issuer_not_after }));
         }
         if issue.caller != Caller::Admin || !is_server(&issue.spiffe_id) {
             return Ok(Err(Refusal::WrongIssuer));
         }
-        let authorities = self.authorities()?;
-        let named = authorities.iter().find(|one| one.issuer_key == issue.issuer_key);
-        let signer = named.filter(|one| one.phase == AuthorityPhase::Draining);
+        let trusted_cas = self.trusted_cas()?;
+        let named = trusted_cas.iter().find(|one| one.issuer_key == issue.issuer_key);
+        let signer = named.filter(|one| one.phase == CaPhase::Draining);
         Ok(signer
             .map(|one| Signer { key: one.issuer_key, not_after: one.issuer_not_after })
             .ok_or(Refusal::WrongIssuer))
     }
 
-    pub(super) fn check_publication(&self, new: &PublishAuthority) -> Result<Time, CheckError> {
+    pub(super) fn check_publication(&self, new: &PublishCa) -> Result<Time, CheckError> {
         let time = self.time_after(new.time)?;
         let sized = |bytes: &Bytes, most| (1..=most).contains(&bytes.len());
-        let is_formed = sized(&new.root, AUTHORITY_BYTES_MAX)
-            && sized(&new.issuing, AUTHORITY_BYTES_MAX)
+        let is_formed = sized(&new.root, CA_BYTES_MAX)
+            && sized(&new.issuing, CA_BYTES_MAX)
             && sized(&new.sealed_key, SEALED_BYTES_MAX)
             && new.sealed_active_key.len() <= SEALED_BYTES_MAX
             && new.reason.len() <= REASON_BYTES_MAX;
         if !is_formed || new.issuer_not_after <= time {
             return Err(Refusal::Malformed("authority").into());
         }
-        let authorities = self.authorities()?;
-        if authorities.iter().any(|one| one.phase == AuthorityPhase::Published || one.issuer_key == new.issuer_key) {
+        let trusted_cas = self.trusted_cas()?;
+        if trusted_cas.iter().any(|one| one.phase == CaPhase::Published || one.issuer_key == new.issuer_key) {
             return Err(Refusal::RotationUnderWay.into());
         }
-        if authorities.len() >= AUTHORITIES_MAX {
-            return Err(Refusal::TooManyAuthorities.into());
+        if trusted_cas.len() >= CAS_MAX {
+            return Err(Refusal::TooManyCas.into());
         }
         Ok(time)
     }
 
-    pub(super) fn publish_authority(
+    pub(super) fn publish_ca(
         &mut self,
         batch: &mut Batch,
         position: Position,
-        new: PublishAuthority,
+        new: PublishCa,
     ) -> Result<(), LedgerError> {
-        let mut authorities = self.authorities()?;
-        if let Some(active) = authorities.iter_mut().find(|one| one.phase == AuthorityPhase::Active) {
+        let mut trusted_cas = self.trusted_cas()?;
+        if let Some(active) = trusted_cas.iter_mut().find(|one| one.phase == CaPhase::Active) {
             active.sealed_key = new.sealed_active_key;
         }
-        authorities.push(TrustedAuthority {
+        trusted_cas.push(TrustedCa {
             root: new.root,
             issuing: new.issuing,
             issuer_key: new.issuer_key,
             issuer_not_after: new.issuer_not_after,
-            phase: AuthorityPhase::Published,
+            phase: CaPhase::Published,
             since: position.time,
             entry_number: position.entry_number,
             asked: new.asked,
             sealed_key: new.sealed_key,
         });
-        self.rows.put(batch, key::AUTHORITIES.to_vec(), encode(&authorities));
+        self.rows.put(batch, key::TRUSTED_CAS.to_vec(), encode(&trusted_cas));
         Ok(())
     }
 
-    pub(super) fn check_step(&self, step: &StepAuthority) -> Result<Time, CheckError> {
+    pub(super) fn check_step(&self, step: &AdvanceRotation) -> Result<Time, CheckError> {
         let time = self.time_after(step.time)?;
         if step.reason.len() > REASON_BYTES_MAX {
             return Err(Refusal::Malformed("reason").into());
         }
-        let authorities = self.authorities()?;
-        let phase = authorities.iter().find(|one| one.issuer_key == step.issuer_key).map(|one| one.phase);
+        let trusted_cas = self.trusted_cas()?;
+        let phase = trusted_cas.iter().find(|one| one.issuer_key == step.issuer_key).map(|one| one.phase);
         match (step.step, phase) {
-            (AuthorityStep::Activate, Some(AuthorityPhase::Published))
-            | (AuthorityStep::Remove, Some(AuthorityPhase::Published | AuthorityPhase::Draining)) => Ok(time),
-            (AuthorityStep::Remove, Some(AuthorityPhase::Active)) => Err(Refusal::AuthorityActive.into()),
-            (AuthorityStep::Activate, Some(_)) | (_, None) => Err(Refusal::StepTaken.into()),
+            (RotationStep::Activate, Some(CaPhase::Published))
+            | (RotationStep::Remove, Some(CaPhase::Published | CaPhase::Draining)) => Ok(time),
+            (RotationStep::Remove, Some(CaPhase::Active)) => Err(Refusal::CaActive.into()),
+            (RotationStep::Activate, Some(_)) | (_, None) => Err(Refusal::StepTaken.into()),
         }
     }
 
-    pub(super) fn step_authority(
+    pub(super) fn advance_rotation(
         &mut self,
         batch: &mut Batch,
         time: Time,
-        step: &StepAuthority,
+        step: &AdvanceRotation,
     ) -> Result<(), LedgerError> {
-        let mut authorities = self.authorities()?;
-        if step.step == AuthorityStep::Remove {
-            authorities.retain(|one| one.issuer_key != step.issuer_key);
+        let mut trusted_cas = self.trusted_cas()?;
+        if step.step == RotationStep::Remove {
+            trusted_cas.retain(|one| one.issuer_key != step.issuer_key);
         } else {
-            for one in &mut authorities {
+            for one in &mut trusted_cas {
                 let phase = match one.phase {
-                    AuthorityPhase::Active => AuthorityPhase::Draining,
-                    AuthorityPhase::Published if one.issuer_key == step.issuer_key => AuthorityPhase::Active,
+                    CaPhase::Active => CaPhase::Draining,
+                    CaPhase::Published if one.issuer_key == step.issuer_key => CaPhase::Active,
                     _ => continue,
                 };
                 (one.phase, one.since) = (phase, time);
             }
-            let active = authorities.iter().find(|one| one.phase == AuthorityPhase::Active);
+            let active = trusted_cas.iter().find(|one| one.phase == CaPhase::Active);
             if let (Some(genesis), Some(active)) = (&mut self.genesis, active) {
                 *genesis = Genesis {
                     time: genesis.time,
@@ -239,19 +239,19 @@ impl Ledger {
                 self.rows.put(batch, key::GENESIS.to_vec(), genesis.encode());
             }
         }
-        self.rows.put(batch, key::AUTHORITIES.to_vec(), encode(&authorities));
+        self.rows.put(batch, key::TRUSTED_CAS.to_vec(), encode(&trusted_cas));
         Ok(())
     }
 }
 
 /// The first authority, before there was a second one.
-fn first(genesis: &Genesis) -> TrustedAuthority {
-    TrustedAuthority {
+fn first(genesis: &Genesis) -> TrustedCa {
+    TrustedCa {
         root: genesis.root.clone(),
         issuing: genesis.issuing.clone(),
         issuer_key: genesis.issuer_key,
         issuer_not_after: genesis.issuer_not_after,
-        phase: AuthorityPhase::Active,
+        phase: CaPhase::Active,
         since: genesis.time,
         entry_number: EntryNumber::new(0),
         asked: true,
@@ -259,24 +259,15 @@ fn first(genesis: &Genesis) -> TrustedAuthority {
     }
 }
 
-fn encode(authorities: &[TrustedAuthority]) -> Bytes {
+fn encode(trusted_cas: &[TrustedCa]) -> Bytes {
     let mut out = Writer::default();
-    out.list(authorities, |out, one| {
-        let TrustedAuthority {
-            root,
-            issuing,
-            issuer_key,
-            issuer_not_after,
-            phase,
-            since,
-            entry_number,
-            asked,
-            sealed_key,
-        } = one;
+    out.list(trusted_cas, |out, one| {
+        let TrustedCa { root, issuing, issuer_key, issuer_not_after, phase, since, entry_number, asked, sealed_key } =
+            one;
         let phase = match phase {
-            AuthorityPhase::Published => 0,
-            AuthorityPhase::Active => 1,
-            AuthorityPhase::Draining => 2,
+            CaPhase::Published => 0,
+            CaPhase::Active => 1,
+            CaPhase::Draining => 2,
         };
         out.bytes(root).bytes(issuing).array(issuer_key).time(*issuer_not_after);
         out.byte(phase).time(*since).u64(entry_number.get()).byte((*asked).into()).bytes(sealed_key);
@@ -284,18 +275,18 @@ fn encode(authorities: &[TrustedAuthority]) -> Bytes {
     out.finish()
 }
 
-fn decode(bytes: &[u8]) -> Result<Vec<TrustedAuthority>, DecodeError> {
+fn decode(bytes: &[u8]) -> Result<Vec<TrustedCa>, DecodeError> {
     let mut input = Reader::new(bytes, "authorities row");
-    let authorities = input.list(|input| {
-        Ok(TrustedAuthority {
+    let trusted_cas = input.list(|input| {
+        Ok(TrustedCa {
             root: input.bytes()?,
             issuing: input.bytes()?,
             issuer_key: input.array()?,
             issuer_not_after: input.time()?,
             phase: match input.byte()? {
-                0 => AuthorityPhase::Published,
-                1 => AuthorityPhase::Active,
-                2 => AuthorityPhase::Draining,
+                0 => CaPhase::Published,
+                1 => CaPhase::Active,
+                2 => CaPhase::Draining,
                 _ => return Err(input.error()),
             },
             since: input.time()?,
@@ -304,5 +295,5 @@ fn decode(bytes: &[u8]) -> Result<Vec<TrustedAuthority>, DecodeError> {
             sealed_key: input.bytes()?,
         })
     })?;
-    input.finish().map(|()| authorities)
+    input.finish().map(|()| trusted_cas)
 }

@@ -20,7 +20,7 @@ use super::{
     rollback,
     sums::{MINUTES, Sums},
 };
-use crate::{Shared, report::unix_time};
+use crate::{ObserveState, report::unix_time};
 
 /// The lock of the member that computes the objectives.
 const LOCK: &str = "/mesh/objectives-member";
@@ -39,7 +39,7 @@ const RECOUNTED: u64 = 3;
 type Id = (String, String);
 
 /// Computes the objectives while there are any and this member is their leader. Runs until dropped.
-pub(crate) async fn run(shared: Arc<Shared>) {
+pub(crate) async fn run(shared: Arc<ObserveState>) {
     let needed = || async {
         let is_stopping =
             shared.settings.clone().wait_for(|settings| !settings.stored_objectives.is_empty()).await.is_err();
@@ -47,19 +47,19 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             pending::<()>().await;
         }
     };
-    let work = |fence| Keeper { shared: &shared, clients: &shared.clients, fence, kept: BTreeMap::new() }.run();
+    let work = |fence| SloEvaluator { shared: &shared, clients: &shared.clients, fence, kept: BTreeMap::new() }.run();
     shared.clients.store.run_as_leader(LOCK, LOCK_TTL, needed, work).await;
 }
 
-struct Keeper<'a> {
-    shared: &'a Shared,
+struct SloEvaluator<'a> {
+    shared: &'a ObserveState,
     clients: &'a Clients,
     /// The condition of all writes.
     fence: Comparison,
-    kept: BTreeMap<Id, Kept>,
+    kept: BTreeMap<Id, TrackedSlo>,
 }
 
-impl Drop for Keeper<'_> {
+impl Drop for SloEvaluator<'_> {
     /// A deposed or failed evaluator must not go on showing its last states.
     fn drop(&mut self) {
         self.shared.objectives.set(None);
@@ -67,7 +67,7 @@ impl Drop for Keeper<'_> {
 }
 
 /// An objective with its counts.
-struct Kept {
+struct TrackedSlo {
     record: Record,
     sums: Sums,
     saved: Instant,
@@ -75,7 +75,7 @@ struct Kept {
     from: u64,
 }
 
-impl Keeper<'_> {
+impl SloEvaluator<'_> {
     /// Computes the objectives until there are none, or the store does not answer.
     async fn run(mut self) -> Result<(), ClientError> {
         let mut settings = self.shared.settings.clone();
@@ -116,7 +116,7 @@ impl Keeper<'_> {
             kept
         } else {
             let (record, sums) = record::read(&self.clients.store, &self.fence, id, settings).await?;
-            Kept { record, sums, saved: Instant::now(), from: (now / 60).saturating_sub(MINUTES) }
+            TrackedSlo { record, sums, saved: Instant::now(), from: (now / 60).saturating_sub(MINUTES) }
         };
         self.count(&mut kept, settings, now).await;
         let mut state = burn::state(id, settings, &kept.sums, now / 60);
@@ -134,7 +134,7 @@ impl Keeper<'_> {
     }
 
     /// Counts the last minutes of the whole mesh.
-    async fn count(&self, kept: &mut Kept, settings: &ObjectiveSettings, now: u64) {
+    async fn count(&self, kept: &mut TrackedSlo, settings: &ObjectiveSettings, now: u64) {
         let seconds = u32::try_from(now.saturating_sub(kept.from * 60)).unwrap_or(u32::MAX);
         // Steps of five seconds are added up to whole minutes.
         let request =

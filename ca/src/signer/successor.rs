@@ -5,17 +5,17 @@ use bytes::Bytes;
 use zeroize::Zeroizing;
 
 use super::{
-    Authority, AuthorityError, SignError, generate,
-    key_store::{IssuerFacts, KeyStore, authority_certificate},
+    CaError, CaSigner, SignError, generate,
+    key_store::{IssuerFacts, KeyStore, ca_certificate},
     public_half,
 };
 use crate::{
-    ledger::{AuthorityPhase, Genesis, PublishAuthority, TrustedAuthority},
+    ledger::{CaPhase, Genesis, PublishCa, TrustedCa},
     profile::{KeyId, Tier},
     time::Time,
 };
 
-impl Authority {
+impl CaSigner {
     /// Makes a root and an issuing key for the trust domain of `active`, which issues now. The key of the root is forgotten
     /// once it has signed. `reason`: who asks for it, or why it is due.
     pub(crate) fn successor(
@@ -24,13 +24,13 @@ impl Authority {
         now: Time,
         asked: bool,
         reason: String,
-    ) -> Result<PublishAuthority, AuthorityError> {
+    ) -> Result<PublishCa, CaError> {
         let ((root_key, _), (issuing_key, pkcs8)) = (generate()?, generate()?);
-        let certificate = |tier| authority_certificate(tier, &active.trust_domain, now, &root_key, &issuing_key);
+        let certificate = |tier| ca_certificate(tier, &active.trust_domain, now, &root_key, &issuing_key);
         let (root, issuing) = (certificate(Tier::Root)?, certificate(Tier::Issuing)?);
-        let facts = IssuerFacts::of(&issuing).ok_or(AuthorityError::Crypto("read a certificate of our own"))?;
-        let own = self.key(&active.issuer_key).map_err(|_| AuthorityError::Crypto("read the issuing key"))?;
-        Ok(PublishAuthority {
+        let facts = IssuerFacts::of(&issuing).ok_or(CaError::Crypto("read a certificate of our own"))?;
+        let own = self.key(&active.issuer_key).map_err(|_| CaError::Crypto("read the issuing key"))?;
+        Ok(PublishCa {
             time: now,
             root: root.into(),
             issuing: issuing.into(),
@@ -49,7 +49,7 @@ impl Authority {
         keys: &KeyStore,
         active: &Genesis,
         now: Time,
-    ) -> Result<Option<PublishAuthority>, AuthorityError> {
+    ) -> Result<Option<PublishCa>, CaError> {
         let own = keys.genesis()?;
         let begin = |issuing: &[u8]| IssuerFacts::of(issuing).map(|facts| facts.not_before);
         if own.trust_domain != active.trust_domain
@@ -62,7 +62,7 @@ impl Authority {
             Ok(key) => Ok(self.encrypt(&name(id), &pkcs8_of(&key)?)?.into()),
             Err(_) => Ok(Bytes::new()),
         };
-        Ok(Some(PublishAuthority {
+        Ok(Some(PublishCa {
             time: now,
             sealed_key: seal(&own.issuer_key)?,
             sealed_active_key: seal(&active.issuer_key)?,
@@ -76,22 +76,22 @@ impl Authority {
     }
 
     /// Stores the keys of the active authority on this member's disk.
-    pub(crate) fn keep_active(&self, keys: &KeyStore, trusted: &[TrustedAuthority]) -> Result<(), AuthorityError> {
-        let active = trusted.iter().find(|one| one.phase == AuthorityPhase::Active);
+    pub(crate) fn keep_active(&self, keys: &KeyStore, trusted: &[TrustedCa]) -> Result<(), CaError> {
+        let active = trusted.iter().find(|one| one.phase == CaPhase::Active);
         // The first authority is on disk already, and never in the ledger alone.
         let Some(active) = active.filter(|one| !one.sealed_key.is_empty()) else { return Ok(()) };
         let key = self.key(&active.issuer_key).map_err(|error| match error {
-            SignError::NotOurKey => AuthorityError::Crypto("decrypt the issuing key: another cluster encrypted it"),
-            _ => AuthorityError::Crypto("read the issuing key"),
+            SignError::NotOurKey => CaError::Crypto("decrypt the issuing key: another cluster encrypted it"),
+            _ => CaError::Crypto("read the issuing key"),
         })?;
         keys.follow(active, &pkcs8_of(&key)?)
     }
 
     /// The issuing key in the ledger; `None` if it cannot be decrypted here.
-    pub(super) fn unseal(&self, authority: &TrustedAuthority) -> Option<EcdsaKeyPair> {
-        let pkcs8 = self.decrypt(&name(&authority.issuer_key), &authority.sealed_key).ok()?;
+    pub(super) fn unseal(&self, ca: &TrustedCa) -> Option<EcdsaKeyPair> {
+        let pkcs8 = self.decrypt(&name(&ca.issuer_key), &ca.sealed_key).ok()?;
         let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &pkcs8).ok()?;
-        public_half(&key).is_ok_and(|(_, id)| id == authority.issuer_key).then_some(key)
+        public_half(&key).is_ok_and(|(_, id)| id == ca.issuer_key).then_some(key)
     }
 }
 
@@ -100,7 +100,7 @@ fn name(key: &KeyId) -> String {
     format!("issuing key {}", const_hex::encode(key))
 }
 
-fn pkcs8_of(key: &EcdsaKeyPair) -> Result<Zeroizing<Vec<u8>>, AuthorityError> {
-    let pkcs8 = key.to_pkcs8v1().map_err(|_| AuthorityError::Crypto("encode the issuing key"))?;
+fn pkcs8_of(key: &EcdsaKeyPair) -> Result<Zeroizing<Vec<u8>>, CaError> {
+    let pkcs8 = key.to_pkcs8v1().map_err(|_| CaError::Crypto("encode the issuing key"))?;
     Ok(Zeroizing::new(pkcs8.as_ref().to_vec()))
 }
