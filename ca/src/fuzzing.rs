@@ -37,7 +37,7 @@ pub fn command(bytes: &[u8]) {
 
 /// Reads `bytes` as the certificate request of a caller who is not known yet, as it is and as what its PEM holds.
 pub fn request(bytes: &[u8]) {
-    // A refusal is as good an answer as any.
+    // A refusal is as good a response as any.
     let _key = std::str::from_utf8(bytes).map(csr::public_key);
     let pem =
         format!("-----BEGIN CERTIFICATE REQUEST-----\n{}\n-----END CERTIFICATE REQUEST-----\n", STANDARD.encode(bytes));

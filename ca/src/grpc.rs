@@ -1,4 +1,4 @@
-//! The gRPC services: Istio's certificate service, and the administration of the authority.
+//! The gRPC services: Istio's certificate service, and the administration of the CA.
 //!
 //! - A caller is identified by its join token, or by the client certificate of its connection.
 //! - Administration requires the administrator's identity.
@@ -60,7 +60,7 @@ pub fn certificate_service(
     service.max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// The administration of the authority. `proxies`: see [`LaggingProxies`].
+/// The administration of the CA. `proxies`: see [`LaggingProxies`].
 pub fn ca_admin_service(
     issuer: Arc<Issuer>,
     proxies: LaggingProxies,
@@ -245,7 +245,7 @@ fn bearer_token<T>(request: &Request<T>) -> Result<Option<JoinToken>, Status> {
     text.and_then(JoinToken::parse).map(Some).ok_or_else(|| status(IssueError::Unauthenticated))
 }
 
-/// The answer to the caller. Internal errors are logged here, and not sent.
+/// The response to the caller. Internal errors are logged here, and not sent.
 fn status(error: IssueError) -> Status {
     match error {
         IssueError::Csr(error) => Status::invalid_argument(error.to_string()),

@@ -69,7 +69,7 @@ types::limits! {
         pub admin_ttl: Duration = Duration::from_hours(365 * 24),
         /// Lifetime of hosts' certificates. A host that runs no program for this long has to join again.
         pub host_ttl: Duration = Duration::from_hours(30 * 24),
-        /// For how long an authority issues certificates, before another one replaces it.
+        /// For how long a CA issues certificates, before another one replaces it.
         pub ca_ttl: Duration = Duration::from_hours(365 * 24),
         /// Default lifetime of join tokens.
         pub token_ttl: Duration = Duration::from_hours(1),
@@ -343,7 +343,7 @@ impl Issuer {
     }
 
     async fn commit(&self, order: IssueRequest) -> Result<EntryNumber, IssueError> {
-        // An administrator or a stopped proxy may know only the root of an earlier authority.
+        // An administrator or a stopped proxy may know only the root of an earlier CA.
         let by_oldest = is_server(&order.spiffe_id);
         let mut issue = Issue {
             time: Time::now(),
@@ -360,7 +360,7 @@ impl Issuer {
         for _ in 1..SERIAL_DRAWS {
             match self.propose(issue.clone()).await {
                 Err(IssueError::Refused(Refusal::SerialTaken)) => issue.serial = random_serial()?,
-                // Another authority has become active in the meantime.
+                // Another CA has become active in the meantime.
                 Err(IssueError::Refused(Refusal::WrongIssuer)) if self.issuer_key(by_oldest)? != issue.issuer_key => {
                     issue.issuer_key = self.issuer_key(by_oldest)?;
                 }
@@ -374,7 +374,7 @@ impl Issuer {
         if by_oldest { self.oldest_ca().map(|one| one.issuer_key) } else { Ok(self.genesis()?.issuer_key) }
     }
 
-    /// The authority whose root all clients know. It signs the certificates of the servers.
+    /// The CA whose root all clients know. It signs the certificates of the servers.
     ///
     /// # Errors
     /// [`Refusal::NoCa`] before genesis, or the ledger's error.

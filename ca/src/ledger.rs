@@ -9,7 +9,7 @@
 //! - A refused command changes nothing, not even the ledger's time.
 //! - The ledger's time never goes back. One entry advances it by at most [`JUMP_MAX`].
 //! - A token is used up by the entry that issues its certificate, and by no other.
-//! - One authority issues at a time: see [`trusted_cas`].
+//! - One CA issues at a time: see [`trusted_cas`].
 //! - An entry determines every byte of the certificate to be signed: see [`issuance`].
 
 mod command;
@@ -68,20 +68,20 @@ const SPACE: Space = Space::new("ledger");
 
 /// The most that one entry advances the ledger's time. It limits the effect of a leader whose clock is ahead.
 pub(crate) const JUMP_MAX: Duration = Duration::from_hours(1);
-/// Longest certificate of an authority, bytes of DER.
+/// Longest certificate of a CA, bytes of DER.
 const CA_BYTES_MAX: usize = 4096;
 
 /// The result of a command.
 pub type Outcome = Result<LedgerResponse, Refusal>;
 
-/// The answer to an accepted command.
+/// The response to an accepted command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LedgerResponse {
     /// The command is recorded in this entry.
     Recorded(EntryNumber),
     /// The certificate is recorded in this entry and can be signed. A repeated request gets the entry of the first.
     Issued(EntryNumber),
-    /// The invitation's bearer is admitted as this member. A repeated request gets the same answer.
+    /// The invitation's bearer is admitted as this member. A repeated request gets the same response.
     Admitted(u64),
     /// The command has revoked so many valid certificates and unused join tokens.
     Revoked {
@@ -111,7 +111,7 @@ pub struct Ledger {
     head: Head,
     genesis: Option<Genesis>,
     view: LedgerView,
-    /// Whether the current batch changes authorities or revocations.
+    /// Whether the current batch changes CAs or revocations.
     trust_changed: bool,
 }
 
@@ -138,7 +138,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Whether the cluster has a certificate authority, and thus a trust domain.
+    /// Whether the cluster has a CA, and thus a trust domain.
     pub fn has_ca(&self) -> bool {
         self.genesis.is_some()
     }
@@ -301,7 +301,7 @@ impl Ledger {
 enum Accepted {
     /// Record the command, with this ledger time.
     Record(Time),
-    /// The command repeats an earlier one, which had this answer.
+    /// The command repeats an earlier one, which had this response.
     Repeat(LedgerResponse),
 }
 

@@ -1,4 +1,4 @@
-//! The certificate authority: issues short-lived certificates to workloads that have proven their identity.
+//! The CA: issues short-lived certificates to workloads that have proven their identity.
 //!
 //! Owns: the ledger of issued certificates (a deterministic state machine on the replicated log), the signing keys, and
 //! the gRPC services that take requests.
@@ -12,7 +12,7 @@
 //! - The identity comes from the caller's proof. Of the signing request only the public key is used.
 //! - Private keys and tokens never appear in the ledger, in logs, in errors or in `Debug`.
 //!
-//! - Another authority replaces the active one by itself, or when an administrator asks for it: see `issuer::rotation`.
+//! - Another CA replaces the active one by itself, or when an administrator asks for it: see `issuer::rotation`.
 //!
 //! - A revocation is a ledger entry, too. Proxies learn it as a revocation list that each member signs: see [`Issuer::trust`].
 //!

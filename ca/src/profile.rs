@@ -75,14 +75,14 @@ fn leaf_names(leaf: &Leaf<'_>) -> Vec<u8> {
     der::sequence(&names)
 }
 
-/// The two certificates of an authority.
+/// The two certificates of a CA.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tier {
     Root,
     Issuing,
 }
 
-/// The content of an authority's certificate.
+/// The content of a CA's certificate.
 pub(crate) struct CaCertificate<'a> {
     pub(crate) tier: Tier,
     pub(crate) serial: &'a Serial,
@@ -95,7 +95,7 @@ pub(crate) struct CaCertificate<'a> {
     pub(crate) root_key: &'a KeyId,
 }
 
-/// The bytes to be signed of an authority's certificate.
+/// The bytes to be signed of a CA's certificate.
 pub(crate) fn ca_tbs(certificate: &CaCertificate<'_>) -> Vec<u8> {
     let mut constraints = vec![der::boolean_true()];
     let mut extensions = vec![key_usage(CERTIFICATE_SIGNING)];
@@ -117,7 +117,7 @@ pub(crate) fn ca_tbs(certificate: &CaCertificate<'_>) -> Vec<u8> {
     tbs(certificate.serial, names, validity, certificate.spki, &extensions)
 }
 
-/// An authority's subject name. It contains the key's identifier, so that verifiers find the issuer by name alone.
+/// A CA's subject name. It contains the key's identifier, so that verifiers find the issuer by name alone.
 pub(crate) fn ca_name(tier: Tier, key: &KeyId) -> Vec<u8> {
     let title = match tier {
         Tier::Root => "meshstore root",

@@ -55,7 +55,7 @@ pub enum ProofError {
     },
 }
 
-/// A tree head that the mesh's authority has signed.
+/// A tree head that the mesh's CA has signed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignedTreeHead {
     /// The size of the tree, and its root hash.

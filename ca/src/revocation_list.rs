@@ -11,7 +11,7 @@ use crate::{
 
 const CRL_NUMBER: &[u8] = &[0x55, 0x1d, 0x14];
 
-/// The content of an authority's list.
+/// The content of a CA's list.
 pub(crate) struct RevocationList<'a> {
     /// The issuing key that signs the list.
     pub(crate) issuer_key: &'a KeyId,
@@ -19,7 +19,7 @@ pub(crate) struct RevocationList<'a> {
     pub(crate) number: u64,
     pub(crate) this_update: Time,
     pub(crate) next_update: Time,
-    /// The revoked certificates of all authorities. The list has those of its own.
+    /// The revoked certificates of all CAs. The list has those of its own.
     pub(crate) revoked: &'a [RevokedCertificate],
 }
 

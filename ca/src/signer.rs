@@ -44,7 +44,7 @@ const BACKDATE: Duration = Duration::from_mins(1);
 /// Number of recent certificates that are cached for repeated requests.
 const SIGNED_MAX: usize = 1024;
 
-/// Why the authority's keys cannot be used. The text never contains key material.
+/// Why the CA's keys cannot be used. The text never contains key material.
 #[derive(Debug, thiserror::Error)]
 pub enum CaError {
     /// A file cannot be read or written.
@@ -55,10 +55,10 @@ pub enum CaError {
         /// The system's error.
         source: std::io::Error,
     },
-    /// Other users have access to it, or it is no plain file or folder.
+    /// Other users have access to it, or it is no plain file or directory.
     #[error("{path} must be {expected}, its mode is {mode:03o}")]
     Mode {
-        /// The file or folder.
+        /// The file or directory.
         path: PathBuf,
         /// What it must be, with its mode.
         expected: &'static str,
@@ -79,7 +79,7 @@ pub enum CaError {
     /// The keys belong to another trust domain.
     #[error("{path} holds the keys of trust domain {found}, not of {asked}")]
     TrustDomain {
-        /// The folder of the keys.
+        /// The directory of the keys.
         path: PathBuf,
         /// The trust domain of the keys.
         found: types::TrustDomain,
@@ -158,7 +158,7 @@ impl CaSigner {
         keys.map(|key| TokenKey::derive(&key).map(|key| key.public)).collect()
     }
 
-    /// The key of the authority that issues now.
+    /// The key of the CA that issues now.
     fn active_key(&self) -> Result<Arc<EcdsaKeyPair>, SignError> {
         self.key(&self.ledger.genesis()?.ok_or(SignError::NotOurKey)?.issuer_key)
     }
@@ -182,7 +182,7 @@ impl CaSigner {
 }
 
 impl CaSigner {
-    /// The authority's revocation list, PEM. `number`: greater for later lists. Its content is that of this member's ledger.
+    /// The CA's revocation list, PEM. `number`: greater for later lists. Its content is that of this member's ledger.
     pub(crate) fn revocation_list(
         &self,
         ca: &TrustedCa,

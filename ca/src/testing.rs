@@ -1,4 +1,4 @@
-//! A complete authority for tests: keys on disk, a ledger in memory, and a log of one member.
+//! A complete CA for tests: keys on disk, a ledger in memory, and a log of one member.
 
 use std::sync::Arc;
 
@@ -77,7 +77,7 @@ pub(crate) fn latest(view: &LedgerView, limit: usize) -> Vec<IssuedRecord> {
     page.certificates.into_iter().map(|one| one.record).collect()
 }
 
-/// A new authority.
+/// A new CA.
 pub(crate) struct TestCa {
     pub(crate) dir: TempDir,
     pub(crate) keys: KeyStore,

@@ -1,4 +1,4 @@
-//! Administration of the certificate authority. It needs an administrator's certificate.
+//! Administration of the CA. It needs an administrator's certificate.
 //!
 //! The messages are documented in `meshstore/ca.proto`.
 
@@ -96,7 +96,7 @@ impl Client {
         rpc!(self, Retry::IfUnsent, CertificateAuthorityClient::revoke(request))
     }
 
-    /// Introduces another authority, or takes a step without waiting for proxies or workloads.
+    /// Introduces another CA, or takes a step without waiting for proxies or workloads.
     ///
     /// # Errors
     /// [`ClientError::Denied`] unless the caller is the administrator.
@@ -105,7 +105,7 @@ impl Client {
         rpc!(self, Retry::IfUnsent, CertificateAuthorityClient::rotate_authority(request)).map(drop)
     }
 
-    /// The authorities that the mesh trusts, oldest first.
+    /// The CAs that the mesh trusts, oldest first.
     ///
     /// # Errors
     /// [`ClientError::Denied`] unless the caller is the administrator.

@@ -21,7 +21,7 @@ pub struct Config {
     pub request_timeout: Duration,
     /// Interval of pings on an idle connection. etcd closes connections with less than 5 s. Default: 10 s.
     pub keepalive_interval: Duration,
-    /// Timeout for the answer to a ping, before the connection is closed. Default: 5 s.
+    /// Timeout for the response to a ping, before the connection is closed. Default: 5 s.
     pub keepalive_timeout: Duration,
 }
 

@@ -32,7 +32,7 @@ pub struct Invitation {
     pub token: String,
     /// Expiry as Unix time in seconds.
     pub expires_at: i64,
-    /// The hash of the cluster's certificate authority. A member must only send the secret to a server with this authority.
+    /// The hash of the cluster's CA. A member must only send the secret to a server with this CA.
     pub ca_cert_hash: String,
 }
 

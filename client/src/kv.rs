@@ -394,7 +394,7 @@ impl Client {
     /// Deletes a range. Source: etcd v3 `KV.DeleteRange`.
     ///
     /// # Errors
-    /// See [`ClientError`]. An empty range is no error.
+    /// See [`ClientError`]. An empty range is not an error.
     pub async fn delete(&self, delete: Delete) -> Result<DeleteResponse, ClientError> {
         let request = delete.into_wire();
         DeleteResponse::from_wire(rpc!(self, Retry::IfUnsent, KvClient::delete_range(request))?, None)

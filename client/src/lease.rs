@@ -128,7 +128,7 @@ impl Client {
     /// The remaining time of a lease, and with `keys` its attached keys. Source: etcd v3 `Lease.LeaseTimeToLive`.
     ///
     /// # Errors
-    /// See [`ClientError`]. An unknown lease is no error.
+    /// See [`ClientError`]. An unknown lease is not an error.
     pub async fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Result<TimeToLiveResponse, ClientError> {
         let request = pb::LeaseTimeToLiveRequest { id: id.get(), keys };
         let response = rpc!(self, Retry::Always, LeaseClient::lease_time_to_live(request))?;

@@ -43,7 +43,7 @@ pub enum ProxyError {
     /// The Envoy that runs in place of our data plane has ended.
     #[error("Envoy has exited: {0}")]
     EnvoyExited(ExitStatus),
-    /// A task has failed without which the proxy must not go on.
+    /// A task has failed without which the proxy must not continue.
     #[error(transparent)]
     Task(#[from] TaskFailure),
 }

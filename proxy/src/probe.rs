@@ -115,7 +115,7 @@ async fn exchange<F: Future>(
     }
 }
 
-/// Waits for `answer`, which needs the connection to be polled. The connection's own errors reach the answer, too.
+/// Waits for `answer`, which needs the connection to be polled. The connection's own errors reach the response, too.
 async fn while_connected<T>(connection: impl Future, answer: impl Future<Output = T>) -> T {
     let (mut connection, mut answer) = (pin!(connection), pin!(answer));
     tokio::select! {

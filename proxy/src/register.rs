@@ -96,7 +96,7 @@ impl Registration {
                 return Ok(left_revision);
             }
             let link = self.links.next().await;
-            // A request without an answer may have arrived.
+            // A request without a response may have arrived.
             is_listed = true;
             match self.keep(&link, ready, &mut was_registered, &stop).await {
                 Ok(End::Left(revision)) => (is_listed, left_revision) = (false, revision),

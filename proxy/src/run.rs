@@ -161,7 +161,7 @@ impl DataPlane {
     }
 }
 
-/// Leaves the mesh, and goes on serving until the callers know.
+/// Leaves the mesh, and continues serving until the callers know.
 async fn announce_end(failure: Option<&ProxyError>, agent: &mut Agent, config: &Config) {
     if let Some(error) = failure {
         tracing::error!(%error, "stopping");

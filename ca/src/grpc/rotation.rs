@@ -1,4 +1,4 @@
-//! The rotation of the authority, for administrators.
+//! The rotation of the CA, for administrators.
 
 use proto::ca::{ListAuthoritiesResponse, TrustedCa, rotate_authority_request::Step, trusted_ca::Phase};
 use types::SpiffeId;
@@ -8,7 +8,7 @@ use crate::{
     ledger::{CaPhase, RotationStep},
 };
 
-/// The most names in an answer.
+/// The most names in a response.
 const NAMES_MAX: usize = 20;
 
 /// Takes the step that `administrator` asks for.

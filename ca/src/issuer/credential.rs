@@ -8,7 +8,7 @@ use zeroize::Zeroizing;
 
 use crate::ledger::IssuedRecord;
 
-/// An issued certificate and the authorities above it, DER.
+/// An issued certificate and the CAs above it, DER.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
     /// The ledger's record of it.

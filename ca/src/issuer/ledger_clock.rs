@@ -31,7 +31,7 @@ pub async fn keep_ledger_time(log: Arc<dyn Log>, ledger: LedgerView) {
     }
 }
 
-/// Adds ticks until the ledger's time is near `now`. Does nothing without an authority.
+/// Adds ticks until the ledger's time is near `now`. Does nothing without a CA.
 pub(super) async fn catch_up(log: &dyn Log, ledger: &LedgerView, now: Time) -> Result<(), IssueError> {
     let mut time = ledger.time()?;
     if now.since(time) > JUMP_MAX && ledger.genesis()?.is_some() {

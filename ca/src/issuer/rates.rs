@@ -1,4 +1,4 @@
-//! How many certificates one identity can get, so that it leaves the authority and its ledger to others.
+//! How many certificates one identity can get, so that it leaves the CA and its ledger to others.
 //!
 //! - A refused request reaches neither the log nor a signing thread.
 //! - Each member counts for itself, and forgets at a restart. So an identity can get this many certificates from each.

@@ -1,8 +1,8 @@
-//! Replaces the authority that issues certificates, while the mesh works.
+//! Replaces the CA that issues certificates, while the mesh works.
 //!
-//! - A rotation takes four steps, each an entry in the ledger: the new authority is published, then active; the earlier one drains
-//!   until its certificates are replaced, and is removed.
-//! - It begins when an administrator asks for it, or by itself when the active authority is old.
+//! - A rotation takes four steps, each an entry in the ledger: the new CA is published, then active; the earlier one
+//!   drains until its certificates are replaced, and is removed.
+//! - It begins when an administrator asks for it, or by itself when the active CA is old.
 //! - No step is taken before all connected proxies know the new root. An administrator can overrule that.
 //! - All members do this. The ledger accepts each step once, whoever proposes it first.
 
@@ -36,10 +36,10 @@ const REPORT: Duration = Duration::from_hours(1);
 /// why that cannot be found out now: then nothing happens.
 pub type LaggingProxies = Arc<dyn Fn(u64) -> BoxFuture<'static, Result<Vec<String>, String>> + Send + Sync>;
 
-/// An authority, and what its next step waits for.
+/// A CA, and what its next step waits for.
 #[derive(Clone, Debug)]
 pub struct CaStatus {
-    /// The authority.
+    /// The CA.
     pub ca: TrustedCa,
     /// The proxies that do not know its root, or the identities that use its certificates.
     pub waits_for: Vec<String>,
@@ -103,7 +103,7 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
 }
 
 impl Issuer {
-    /// Introduces the next authority. `asked`: an administrator wants it now; otherwise all workloads first get a new
+    /// Introduces the next CA. `asked`: an administrator wants it now; otherwise all workloads first get a new
     /// certificate, and with it the new root. `reason`: for the ledger.
     ///
     /// # Errors
@@ -117,7 +117,7 @@ impl Issuer {
         Ok(())
     }
 
-    /// Continues with the authority on this member's disk if the ledger has only earlier ones, since it was restored from an
+    /// Continues with the CA on this member's disk if the ledger has only earlier ones, since it was restored from an
     /// older backup: all workloads trust the later one. A call that was interrupted can be repeated.
     ///
     /// # Errors
@@ -144,10 +144,10 @@ impl Issuer {
         Ok(())
     }
 
-    /// Takes the next step of an authority. `reason`: for the ledger.
+    /// Takes the next step of a CA. `reason`: for the ledger.
     ///
     /// # Errors
-    /// [`Refusal::StepTaken`] if the authority is elsewhere; otherwise see [`IssueError`].
+    /// [`Refusal::StepTaken`] if the CA is elsewhere; otherwise see [`IssueError`].
     pub async fn advance_rotation(
         &self,
         issuer_key: [u8; 20],
@@ -164,7 +164,7 @@ impl Issuer {
         Ok(())
     }
 
-    /// All authorities that are trusted, oldest first, and what the next step of each waits for.
+    /// All CAs that are trusted, oldest first, and what the next step of each waits for.
     ///
     /// # Errors
     /// [`IssueError::Ledger`] if the ledger cannot be read.
@@ -189,14 +189,14 @@ impl Issuer {
         Ok(self.compute(move || ca.keep_active(&keys, &trusted)).await??)
     }
 
-    /// Whether the authority may issue now. `known_since`: since when all connected proxies know its root.
+    /// Whether the CA may issue now. `known_since`: since when all connected proxies know its root.
     fn is_known(&self, new: &TrustedCa, known_since: Option<Instant>) -> bool {
         // A workload that is not connected has a new certificate, and the root with it, after the lifetime of its present one.
         let published = Time::now().since(new.since);
         known_since.is_some_and(|since| since.elapsed() >= SETTLE) && (new.asked || published >= self.limits.svid_ttl)
     }
 
-    /// Why the active authority must be replaced now; `None` if it need not.
+    /// Why the active CA must be replaced now; `None` if it need not.
     fn is_due(&self, active: &TrustedCa) -> Option<String> {
         let now = Time::now();
         let (age, left) = (now.since(active.since), active.issuer_not_after.since(now));
@@ -206,7 +206,7 @@ impl Issuer {
         (left <= age).then(|| format!("its certificate expires at {}", active.issuer_not_after.rfc3339()))
     }
 
-    /// The valid certificates that this authority has signed and that were not replaced, but for those of the servers.
+    /// The valid certificates that this CA has signed and that were not replaced, except for those of the servers.
     async fn in_use(&self, issuer_key: [u8; 20]) -> Result<Vec<IssuedRecord>, IssueError> {
         let ledger = self.ledger.clone();
         let search = move || ledger.in_use(issuer_key);

@@ -285,7 +285,7 @@ async fn a_workload_has_the_labels_that_its_token_binds() {
     }
 }
 
-/// Introduces an authority and lets it issue.
+/// Introduces a CA and lets it issue.
 async fn rotate(issuer: &Issuer) {
     issuer.publish_ca(true, "a test".to_owned()).await.unwrap();
     let published = issuer.ledger().trusted_cas().unwrap().pop().unwrap();

@@ -10,7 +10,7 @@ use crate::{ledger::CaPhase, signer::SignError};
 pub struct TrustSnapshot {
     /// The number of ledger entries that this state contains at least. Greater for later states.
     pub version: u64,
-    /// The roots, PEM. The first one is that of the authority that issues.
+    /// The roots, PEM. The first one is that of the CA that issues.
     pub roots: String,
     /// The revocation lists of the issuing keys, PEM. Empty if nothing is revoked.
     pub revocations: String,
@@ -29,12 +29,12 @@ impl Issuer {
         // Read first, so that the rest is at least as new.
         let version = self.ledger.tree_head()?.size;
         let mut trusted_cas = self.ledger.trusted_cas()?;
-        // The first root tells workloads which authority issues, so that they replace the certificates of others.
+        // The first root tells workloads which CA issues, so that they replace the certificates of others.
         trusted_cas.sort_by_key(|one| one.phase != CaPhase::Active);
         let roots = trusted_cas.iter().map(|one| tls::certificate_pem(&one.root)).collect();
         let revoked = self.ledger.revoked()?;
         let mut revocations = String::new();
-        // Envoy accepts no certificate of an authority without a list. So each has one, or none.
+        // Envoy accepts no certificate of a CA without a list. So each has one, or none.
         for ca in trusted_cas.iter().filter(|_| !revoked.is_empty()) {
             match self.ca.revocation_list(ca, version, &revoked) {
                 Ok(list) => revocations += &list,

@@ -27,7 +27,7 @@ pub type Labels = BTreeMap<String, String>;
 /// A command of the ledger, for the replicated log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LedgerCommand {
-    /// Creates the authority. Accepted once.
+    /// Creates the CA. Accepted once.
     Genesis(Genesis),
     /// Creates a join token.
     CreateToken(CreateToken),
@@ -39,9 +39,9 @@ pub enum LedgerCommand {
     Invite(Invite),
     /// Uses an invitation.
     Admit(Admit),
-    /// Introduces the next authority.
+    /// Introduces the next CA.
     PublishCa(PublishCa),
-    /// Lets an authority issue, or ends it.
+    /// Lets a CA issue, or ends it.
     AdvanceRotation(AdvanceRotation),
     /// Gives a value of the label `app` to a service account.
     ClaimApp(ClaimApp),
@@ -84,10 +84,10 @@ pub struct Admit {
     pub member: u64,
 }
 
-/// The public part of the authority.
+/// The public part of the CA.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Genesis {
-    /// When the authority was created. The ledger's time starts here.
+    /// When the CA was created. The ledger's time starts here.
     pub time: Time,
     /// The trust domain that it issues certificates for.
     pub trust_domain: TrustDomain,
@@ -101,7 +101,7 @@ pub struct Genesis {
     pub issuer_not_after: Time,
 }
 
-/// Introduces the next authority, which is trusted from now on. Both keys are encrypted with the members' shared secret.
+/// Introduces the next CA, which is trusted from now on. Both keys are encrypted with the members' shared secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PublishCa {
     /// The proposer's clock.
@@ -116,7 +116,7 @@ pub struct PublishCa {
     pub issuer_not_after: Time,
     /// The issuing key.
     pub sealed_key: Bytes,
-    /// The issuing key of the authority that is active now. Empty if it is lost: see `CaSigner::later_on_disk`.
+    /// The issuing key of the CA that is active now. Empty if it is lost: see `CaSigner::later_on_disk`.
     pub sealed_active_key: Bytes,
     /// Whether an administrator asked for it.
     pub asked: bool,
@@ -124,7 +124,7 @@ pub struct PublishCa {
     pub reason: String,
 }
 
-/// The next step of an authority.
+/// The next step of a CA.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AdvanceRotation {
     /// The proposer's clock.
@@ -137,7 +137,7 @@ pub struct AdvanceRotation {
     pub reason: String,
 }
 
-/// What an authority does next.
+/// What a CA does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RotationStep {
     /// It issues the certificates. The one that did so until now drains.
@@ -269,7 +269,7 @@ impl LedgerCommand {
         }
     }
 
-    /// Whether it changes which certificates are trusted: authorities or revocations.
+    /// Whether it changes which certificates are trusted: CAs or revocations.
     pub(super) fn changes_trust(&self) -> bool {
         matches!(self, Self::Genesis(_) | Self::PublishCa(_) | Self::AdvanceRotation(_) | Self::Revoke(_))
     }

@@ -59,18 +59,18 @@ pub enum Refusal {
     /// The issuing certificate has expired, or is about to.
     #[error("the CA's issuing certificate expires at {}", .0.rfc3339())]
     IssuerExpires(Time),
-    /// The next authority is there already.
+    /// The next CA is there already.
     #[error("a CA rotation is already in progress: 'meshstore identity rotate --status' shows its state")]
     RotationUnderWay,
-    /// Earlier authorities are still trusted.
+    /// Earlier CAs are still trusted.
     #[error(
         "the certificates of several previous CAs are still in use: 'meshstore identity rotate --status' lists them"
     )]
     TooManyCas,
-    /// The authority that issues cannot be removed.
+    /// The CA that issues cannot be removed.
     #[error("this is the active CA: rotate it first, with 'meshstore identity rotate'")]
     CaActive,
-    /// The authority is not at this step: another member has taken it, or the authority was removed.
+    /// The CA is not at this step: another member has taken it, or the CA was removed.
     #[error("the CA has already completed this rotation step, or was removed")]
     StepTaken,
     /// The caller's certificate was revoked. It proves nothing any more.

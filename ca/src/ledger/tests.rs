@@ -390,7 +390,7 @@ fn revoked_secrets_are_unknown_and_certificates_stay() {
     assert_eq!(log.apply_one(by_token(2, START)), Err(Refusal::TokenUsed));
 }
 
-/// The authority with this issuing key.
+/// The CA with this issuing key.
 fn next(key: u8, issuer_not_after: Time) -> PublishCa {
     PublishCa {
         time: time(START),

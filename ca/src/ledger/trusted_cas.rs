@@ -1,7 +1,7 @@
-//! The authorities that the mesh trusts, and the steps by which one replaces another.
+//! The CAs that the mesh trusts, and the steps by which one replaces another.
 //!
 //! - One of them is active: it issues the certificates. [`Genesis`] always describes this one.
-//! - A new authority is published first, so that everybody knows its root before it issues anything. Then it becomes active,
+//! - A new CA is published first, so that everybody knows its root before it issues anything. Then it becomes active,
 //!   and the earlier one drains: it is still trusted, but no longer issues. At last it is removed.
 //! - Each step is an entry. Whether a step is due is decided by those who propose it: see `issuer::rotation`.
 //! - The row has the issuing keys, encrypted with a secret that all members share. So each member can sign, whenever it joined.
@@ -25,14 +25,14 @@ use crate::{
     time::Time,
 };
 
-/// The most authorities at once: one that issues, the next one, and earlier ones whose certificates are in use.
+/// The most CAs at once: one that issues, the next one, and earlier ones whose certificates are in use.
 const CAS_MAX: usize = 8;
 /// Longest encrypted key, bytes.
 const SEALED_BYTES_MAX: usize = 1024;
 /// Longest reason, bytes.
 const REASON_BYTES_MAX: usize = 1024;
 
-/// Where an authority is between its creation and its end.
+/// Where a CA is between its creation and its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CaPhase {
     /// Its root is trusted. It issues nothing yet.
@@ -43,7 +43,7 @@ pub enum CaPhase {
     Draining,
 }
 
-/// An authority that the mesh trusts.
+/// A CA that the mesh trusts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TrustedCa {
     /// The self-signed root, DER.
@@ -62,12 +62,12 @@ pub struct TrustedCa {
     pub entry_number: EntryNumber,
     /// Whether an administrator asked for it. Otherwise it was due.
     pub asked: bool,
-    /// The issuing key, encrypted. Empty for the first authority, until there is a second one: members have it on disk.
+    /// The issuing key, encrypted. Empty for the first CA, until there is a second one: members have it on disk.
     pub(crate) sealed_key: Bytes,
 }
 
 impl TrustedCa {
-    /// Whether no member has its key: the ledger was restored from a backup that is older than the next authority.
+    /// Whether no member has its key: the ledger was restored from a backup that is older than the next CA.
     pub(crate) fn is_lost(&self) -> bool {
         self.phase == CaPhase::Draining && self.sealed_key.is_empty()
     }
@@ -81,7 +81,7 @@ pub(super) struct Signer {
 }
 
 impl LedgerView {
-    /// All authorities that the mesh trusts, oldest first. Empty before genesis.
+    /// All CAs that the mesh trusts, oldest first. Empty before genesis.
     ///
     /// # Errors
     /// [`LedgerError`] if the ledger cannot be read.
@@ -93,7 +93,7 @@ impl LedgerView {
         }
     }
 
-    /// The valid certificates that an authority has signed and that were not renewed, newest first, but for those of the
+    /// The valid certificates that a CA has signed and that were not renewed, newest first, except for those of the
     /// servers: these replace them by themselves. Reads all certificates.
     ///
     /// # Errors
@@ -129,7 +129,7 @@ impl Ledger {
         }
     }
 
-    /// The signer that the order names, if it may sign it. That is the active authority. The servers' own certificates may
+    /// The signer that the order names, if it may sign it. That is the active CA. The servers' own certificates may
     /// come from any that is not new: clients that know only an earlier root have to accept them.
     pub(super) fn signer(&self, issue: &Issue) -> Result<Result<Signer, Refusal>, LedgerError> {
         let Some(genesis) = &self.genesis else { return Ok(Err(Refusal::NoCa)) };
@@ -244,7 +244,7 @@ impl Ledger {
     }
 }
 
-/// The first authority, before there was a second one.
+/// The first CA, before there was a second one.
 fn first(genesis: &Genesis) -> TrustedCa {
     TrustedCa {
         root: genesis.root.clone(),

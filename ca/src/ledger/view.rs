@@ -34,12 +34,12 @@ impl LedgerView {
         self.announce_trust();
     }
 
-    /// Tells the readers that authorities or revocations have changed.
+    /// Tells the readers that CAs or revocations have changed.
     pub(super) fn announce_trust(&self) {
         self.trust_changed.send_replace(());
     }
 
-    /// Changes whenever authorities or revocations may have changed, after the new state can be read.
+    /// Changes whenever CAs or revocations may have changed, after the new state can be read.
     pub fn trust_changes(&self) -> watch::Receiver<()> {
         self.trust_changed.subscribe()
     }
@@ -48,7 +48,7 @@ impl LedgerView {
         Engine::clone(&self.engine.load())
     }
 
-    /// The authority's genesis; `None` if the cluster has no authority.
+    /// The CA's genesis; `None` if the cluster has no CA.
     pub fn genesis(&self) -> Result<Option<Genesis>, LedgerError> {
         genesis(&self.engine())
     }

@@ -88,7 +88,7 @@ async fn a_tree_head_is_signed_by_a_key_of_the_mesh() {
     assert_eq!(signed.verify(&outsider), Err(ProofError::Signer));
     let later = SignedTreeHead { timestamp: signed.timestamp + 1, ..signed.clone() };
     assert_eq!(later.verify(&root), Err(ProofError::Signature));
-    // A workload of the mesh is not its authority.
+    // A workload of the mesh is not its CA.
     let workload = setup.issuer.renew(id("default", "a"), None, csr(), None).await.unwrap();
     let forged = SignedTreeHead { issuing: workload.leaf, ..signed };
     assert_eq!(forged.verify(&root), Err(ProofError::Signer));

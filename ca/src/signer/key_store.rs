@@ -1,11 +1,11 @@
-//! The authority's keys on disk.
+//! The CA's keys on disk.
 //!
-//! Owns: a folder with the root key and the issuing key, both encrypted with AES-256-GCM, and their certificates; and the
-//! file of the key-encryption key, which should be on another disk or in the machine's secret store.
+//! Owns: a directory with the root key and the issuing key, both encrypted with AES-256-GCM, and their certificates;
+//! and the file of the key-encryption key, which should be on another disk or in the machine's secret store.
 //!
-//! - The folder is created atomically: written under another name, synced, and renamed.
-//! - Files are never overwritten. When another authority becomes active, its keys get a folder of their own, and those of earlier
-//!   ones are deleted. Files have mode 0600, folders 0700; other modes are refused.
+//! - The directory is created atomically: written under another name, synced, and renamed.
+//! - Files are never overwritten. When another CA becomes active, its keys get a directory of their own, and those of
+//!   earlier ones are deleted. Files have mode 0600, directories 0700; other modes are refused.
 //! - The root key signs only the issuing certificate, which is valid as long as the root. The key can be moved offline, or deleted.
 
 use std::{
@@ -34,7 +34,8 @@ use crate::{
 };
 
 const DAY: Duration = Duration::from_hours(24);
-/// Lifetime of both certificates. Authorities are replaced much earlier; a cluster that was switched off for years still starts.
+/// Lifetime of both certificates. CAs are replaced much earlier; a cluster that was switched off for years still
+/// starts.
 const LIFE: Duration = DAY.saturating_mul(3650);
 /// The certificates are valid from this long before their creation, for peers whose clocks are behind.
 const BACKDATE: Duration = Duration::from_mins(1);
@@ -43,7 +44,7 @@ const ROOT_KEY: &str = "root.key.sealed";
 const ISSUING_KEY: &str = "issuing.key.sealed";
 /// The secret that all members share.
 const SHARED_SECRET: &str = "shared.key.sealed";
-/// Names the folder of the authority that is active, unless that is the first one.
+/// Names the directory of the CA that is active, unless that is the first one.
 const ACTIVE: &str = "active";
 const ROOT_CERTIFICATE: &str = "root.der";
 const ISSUING_CERTIFICATE: &str = "issuing.der";
@@ -55,9 +56,9 @@ const KEK_BYTES: usize = 32;
 /// Longest file that is read, bytes.
 const FILE_BYTES_MAX: usize = 16 << 10;
 
-/// The issuing key, the authority's certificates and the members' secret, as a new member receives them. The root key is not
-/// included. Send it only over an authenticated and encrypted connection. The secrets are zeroed when this is dropped, and never
-/// printed.
+/// The issuing key, the CA's certificates and the members' secret, as a new member receives them. The root key is not
+/// included. Send it only over an authenticated and encrypted connection. The secrets are zeroed when this is dropped,
+/// and never printed.
 #[derive(Clone)]
 pub struct CaKeys {
     /// The root's certificate, DER.
@@ -76,7 +77,7 @@ impl fmt::Debug for CaKeys {
     }
 }
 
-/// A folder with the encrypted keys of an authority.
+/// A directory with the encrypted keys of a CA.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyStore {
     dir: PathBuf,
@@ -86,12 +87,12 @@ pub struct KeyStore {
 type Kek = Zeroizing<[u8; KEK_BYTES]>;
 
 impl KeyStore {
-    /// `dir`: the folder of the encrypted keys. `kek`: the file of the key-encryption key, 32 random bytes.
+    /// `dir`: the directory of the encrypted keys. `kek`: the file of the key-encryption key, 32 random bytes.
     pub fn new(dir: PathBuf, kek: PathBuf) -> Self {
         Self { dir, kek }
     }
 
-    /// Whether the folder exists.
+    /// Whether the directory exists.
     pub fn exists(&self) -> bool {
         self.dir.symlink_metadata().is_ok()
     }
@@ -118,11 +119,11 @@ impl KeyStore {
         Err(CaError::TrustDomain { path: self.dir.clone(), found, asked })
     }
 
-    /// Stores the key of the authority that issues certificates now, and deletes those of all earlier ones. `pkcs8`: its issuing
-    /// key. Without effect if that has been done.
+    /// Stores the key of the CA that issues certificates now, and deletes those of all earlier ones. `pkcs8`: its
+    /// issuing key. Without effect if that has been done.
     ///
     /// # Errors
-    /// The disk's error. The keys of the earlier authority are still there then.
+    /// The disk's error. The keys of the earlier CA are still there then.
     pub(crate) fn follow(&self, active: &TrustedCa, pkcs8: &[u8]) -> Result<(), CaError> {
         let kek = self.read_kek()?;
         let directory = self.dir.join(const_hex::encode(active.issuer_key));
@@ -151,7 +152,7 @@ impl KeyStore {
         sync_dir(&self.dir)
     }
 
-    /// The folder with the keys of the authority that issues certificates: a later one has its own.
+    /// The directory with the keys of the CA that issues certificates: a later one has its own.
     fn current(&self) -> Result<PathBuf, CaError> {
         check_dir(&self.dir)?;
         let path = self.dir.join(ACTIVE);
@@ -284,7 +285,7 @@ impl IssuerFacts {
     }
 }
 
-/// Creates the folder atomically, with the files that `fill` writes.
+/// Creates the directory atomically, with the files that `fill` writes.
 fn create_dir_atomically(directory: &Path, fill: impl FnOnce(&Path) -> Result<(), CaError>) -> Result<(), CaError> {
     let building = directory.with_extension("new");
     remove_leftover(&building)?;

@@ -1,4 +1,4 @@
-//! The authority for the certificates with which the cluster's members identify each other.
+//! The CA for the certificates with which the cluster's members identify each other.
 //!
 //! Owns: its issuing key in memory.
 //!
@@ -35,7 +35,7 @@ pub struct MemberCa {
 }
 
 impl MemberCa {
-    /// Creates the authority of a cluster, which is named as a trust domain. Opens it if it exists already, as after an
+    /// Creates the CA of a cluster, which is named as a trust domain. Opens it if it exists already, as after an
     /// interrupted bootstrap.
     ///
     /// # Errors
@@ -45,7 +45,7 @@ impl MemberCa {
         Ok(Self { key: keys.issuing_key()?, genesis })
     }
 
-    /// Decrypts the authority's key; `None` if this member has none.
+    /// Decrypts the CA's key; `None` if this member has none.
     pub fn open(keys: &KeyStore) -> Result<Option<Self>, CaError> {
         if !keys.exists() {
             return Ok(None);

@@ -1,4 +1,4 @@
-//! Makes the next authority, and reads the keys of those that the ledger lists.
+//! Makes the next CA, and reads the keys of those that the ledger lists.
 
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair};
 use bytes::Bytes;
@@ -43,7 +43,7 @@ impl CaSigner {
         })
     }
 
-    /// The authority on this member's disk, if it is later than `active`: the ledger was restored from an earlier backup.
+    /// The CA on this member's disk, if it is later than `active`: the ledger was restored from an earlier backup.
     pub(crate) fn later_on_disk(
         &self,
         keys: &KeyStore,
@@ -75,10 +75,10 @@ impl CaSigner {
         }))
     }
 
-    /// Stores the keys of the active authority on this member's disk.
+    /// Stores the keys of the active CA on this member's disk.
     pub(crate) fn keep_active(&self, keys: &KeyStore, trusted: &[TrustedCa]) -> Result<(), CaError> {
         let active = trusted.iter().find(|one| one.phase == CaPhase::Active);
-        // The first authority is on disk already, and never in the ledger alone.
+        // The first CA is on disk already, and never in the ledger alone.
         let Some(active) = active.filter(|one| !one.sealed_key.is_empty()) else { return Ok(()) };
         let key = self.key(&active.issuer_key).map_err(|error| match error {
             SignError::NotOurKey => CaError::Crypto("decrypt the issuing key: another cluster encrypted it"),

@@ -59,7 +59,7 @@ pub enum ConnectorError {
         /// The error of `rustls`.
         source: io::Error,
     },
-    /// The server did not answer in time.
+    /// The server did not respond in time.
     #[error("{endpoint} did not respond within {STEP_TIMEOUT:?}")]
     Timeout {
         /// HOST:PORT.
@@ -95,7 +95,7 @@ pub fn call_error(status: &Status) -> String {
     }
 }
 
-/// Says what an unknown authority usually means; other errors say enough.
+/// Says what an unknown CA usually means; other errors say enough.
 fn explain(error: &io::Error) -> String {
     match handshake_error(error) {
         Some(text) if text == UNKNOWN_AUTHORITY => {

@@ -124,8 +124,8 @@ impl TaskGroup {
         &self.stop
     }
 
-    /// Runs a task without which the process must not go on: its failure is [fatal](Supervisor::fatal). It is dropped when the
-    /// group stops.
+    /// Runs a task without which the process must not continue: its failure is [fatal](Supervisor::fatal). It is
+    /// dropped when the group stops.
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         self.spawn_graceful(name, self.stop.clone().run_until_cancelled_owned(task));
     }
@@ -180,7 +180,7 @@ let Some((_, Some(failure))) = group.stop.run_until_cancelled(run).await else { 
 backoff.reset_if_stable(started.elapsed());
 let delay = backoff.next_delay();
 tracing::error!(task = name, error = %failure, delay_ms = delay.as_millis(), "restarting a failed task");
-// A task that is stopped meanwhile is not down either: other groups may go on for long.
+// A task that is stopped meanwhile is not down either: other groups may continue for long.
 group.stop.run_until_cancelled(tokio::time::sleep(delay)).await;
 group.supervisor.update(name, |status| status.down -= 1);
 }
@@ -310,7 +310,7 @@ mod tests {
             started.try_send(()).unwrap();
             async move { if attempts == 1 { panic!("first attempt") } else { pending().await } }
         });
-        // The runtime has one thread, so the task has failed before this one goes on.
+        // The runtime has one thread, so the task has failed before this one continues.
         starts.recv().await;
         assert_eq!(supervisor.down(), ["export"]);
         starts.recv().await;
@@ -326,7 +326,7 @@ mod tests {
             tokio::task::yield_now().await;
         }
         drop(guard);
-        // The runtime has one thread, so the task ends before this one goes on.
+        // The runtime has one thread, so the task ends before this one continues.
         tokio::task::yield_now().await;
         assert!(supervisor.down().is_empty() && supervisor.fatal().now_or_never().is_none());
     }

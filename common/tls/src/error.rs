@@ -23,7 +23,7 @@ pub enum CredentialsError {
     /// A new certificate could not be saved.
     #[error("cannot write to {path}: {source}")]
     Write {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
         /// The system's error.
         source: io::Error,

@@ -6,7 +6,7 @@ use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
 /// The server speaks no TLS.
 pub const PLAIN_TEXT_SERVER: &str = "the server speaks plain text, not TLS";
-/// The server's certificate is from an unknown authority.
+/// The server's certificate is from an unknown CA.
 pub const UNKNOWN_AUTHORITY: &str = "the server's certificate was issued by an untrusted CA";
 /// The server wants a certificate from us.
 pub const CERTIFICATE_REQUIRED: &str = "the server requires a client certificate";

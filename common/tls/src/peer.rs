@@ -32,7 +32,7 @@ pub enum PeerError {
     /// The URI is not a SPIFFE ID.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The certificate is that of an authority, not of a workload.
+    /// The certificate is that of a CA, not of a workload.
     #[error("the certificate is a CA certificate")]
     CaCertificate,
     /// The key usage does not allow handshakes, or allows signing certificates.
@@ -119,7 +119,7 @@ pub(crate) fn leaf_id(leaf: &X509Certificate<'_>) -> Result<SpiffeId, PeerError>
     Ok(SpiffeId::parse(one_uri(leaf)?)?)
 }
 
-/// The trust domain of an authority's certificate. Its only URI is `spiffe://TRUST_DOMAIN`.
+/// The trust domain of a CA's certificate. Its only URI is `spiffe://TRUST_DOMAIN`.
 pub(crate) fn ca_trust_domain(test_ca: &X509Certificate<'_>) -> Result<TrustDomain, PeerError> {
     let uri = one_uri(test_ca)?;
     let name = uri.strip_prefix("spiffe://").ok_or_else(|| IdentityError::SpiffeId(uri.to_owned()))?;

@@ -1,4 +1,4 @@
-//! TLS for a new member's first contact with its cluster, of which it knows only the hash of the authority's certificate.
+//! TLS for a new member's first contact with its cluster, of which it knows only the hash of the CA's certificate.
 //!
 //! - The server's chain must contain the certificate with that hash, which must have issued the server's certificate.
 //! - The server must have the expected service account.
@@ -20,7 +20,7 @@ use types::{Namespace, ServiceAccount};
 
 use crate::{PeerError, config, peer, provider};
 
-/// The SHA-256 hash of an authority's certificate in DER. Printed in lower-case hexadecimal.
+/// The SHA-256 hash of a CA's certificate in DER. Printed in lower-case hexadecimal.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct CaCertHash([u8; 32]);
 
@@ -48,8 +48,8 @@ impl fmt::Debug for CaCertHash {
     }
 }
 
-/// For a client without a certificate. It accepts only servers with this service account, whose certificate the authority
-/// with this hash has issued. The trust domain is not checked. `alpn`: as for [`crate::client_config`].
+/// For a client without a certificate. It accepts only servers with this service account, whose certificate the CA with
+/// this hash has issued. The trust domain is not checked. `alpn`: as for [`crate::client_config`].
 pub fn pinned_client_config(
     ca_cert_hash: CaCertHash,
     namespace: Namespace,
@@ -111,7 +111,7 @@ mod tests {
         testing::{TestCa, handshake, say_hello},
     };
 
-    /// A server that shows its authority's certificate too, and that certificate's hash.
+    /// A server that shows its CA's certificate too, and that certificate's hash.
     fn server(ca_cert_hash: &TestCa, account: &str) -> (Credentials, CaCertHash) {
         let issued = ca_cert_hash.issue(account, |_| ());
         let svid = Svid::from_pem((issued.chain + &ca_cert_hash.pem()).as_bytes(), issued.key.as_bytes()).unwrap();

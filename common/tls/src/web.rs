@@ -5,7 +5,7 @@
 //! - A server reads its files again when they change, at the next handshake. It keeps the last good certificates while
 //!   the files are unusable.
 //! - A server may have several certificates; the host name that a client asks for chooses one.
-//! - Clients check host names. A server may demand client certificates of a given authority; they prove no SPIFFE ID.
+//! - Clients check host names. A server may demand client certificates of a given CA; they prove no SPIFFE ID.
 
 mod certificates;
 mod client;
@@ -57,7 +57,7 @@ pub fn check_certificate(chain: &[u8], key: &[u8]) -> Result<(), CredentialsErro
     if end < ASN1Time::now() { Err(CredentialsError::Expired(end.to_string())) } else { Ok(()) }
 }
 
-/// The certificates of authorities, from PEM.
+/// The certificates of CAs, from PEM.
 ///
 /// # Errors
 /// There is none, or one cannot be used.

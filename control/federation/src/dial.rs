@@ -37,12 +37,12 @@ pub(crate) async fn inviting(servers: Vec<String>, ca_cert_hash: CaCertHash) -> 
     timeout(COMMAND_TIMEOUT, any(servers, &connector)).await.map_err(|_| excerpt(&silent))?
 }
 
-/// The answer to a call, or the reason for people.
+/// The response to a call, or the reason for people.
 pub(crate) async fn response_of<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, String> {
     in_time(call).await.map_err(|status| reason(&status))
 }
 
-/// The answer to a call.
+/// The response to a call.
 pub(crate) async fn in_time<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Status> {
     timeout(CALL_TIMEOUT, call).await.map_err(|_| Status::deadline_exceeded(""))?.map(Response::into_inner)
 }

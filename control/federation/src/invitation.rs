@@ -1,6 +1,6 @@
 //! Invitations, by which two clusters learn each other's first roots.
 //!
-//! - The invited cluster sends the secret only to a server of the authority that the invitation names.
+//! - The invited cluster sends the secret only to a server of the CA that the invitation names.
 //! - The store has a hash of the secret, with a lease. The caller that deletes the key has used the invitation.
 //! - An invited cluster names its own trust domain. It gets none that means somebody else in this cluster's policies.
 

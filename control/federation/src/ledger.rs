@@ -1,6 +1,7 @@
 //! Checks that the ledger of a peer only grows, and that it contains a certificate.
 //!
-//! - A rewritten ledger is reported until the peer is removed. Traffic goes on, since a restored backup looks the same.
+//! - A rewritten ledger is reported until the peer is removed. Traffic continues, since a restored backup looks the
+//!   same.
 
 use ca::{
     Time, TreeHead,
@@ -65,7 +66,7 @@ pub(crate) fn check_included(
     proof::verify_inclusion(&head, proven.leaf_index, &proven.leaf_input, &hashes(&proven.audit_path)?)
 }
 
-/// The tree head of an answer, if an authority below `roots` has signed it.
+/// The tree head of a response, if a CA below `roots` has signed it.
 fn signed_head(proven: &ProveResponse, roots: &TrustBundle) -> Result<TreeHead, ProofError> {
     let signed = SignedTreeHead {
         head: TreeHead { size: proven.tree_size, root: hash(&proven.sha256_root_hash)? },

@@ -1,4 +1,4 @@
-//! Federation: clusters that share services, each with its own log, certificate authority and trust domain.
+//! Federation: clusters that share services, each with its own log, CA and trust domain.
 //!
 //! Owns: invitations, the stream to and from each peer, and the keys below `/mesh/federation/`.
 //! In:   the configuration's peers and exports; the own ledger; what peers send.
@@ -62,7 +62,7 @@ types::limits! {
         pub peer_written_bytes_max: u64 = 64 << 20,
         /// Calls of one federated cluster in a minute.
         pub peer_calls_max: u64 = 1200,
-        /// A new certificate authority waits this long for federated clusters that have not confirmed its root.
+        /// A new CA waits this long for federated clusters that have not confirmed its root.
         pub peer_rotation_wait: Duration = Duration::from_hours(7 * 24),
     }
 }
@@ -80,7 +80,7 @@ pub struct Config {
     pub configuration: FederationWatch,
     /// The mesh ports of this cluster.
     pub directory: Directory,
-    /// This cluster's certificate authority.
+    /// This cluster's CA.
     pub issuer: Arc<Issuer>,
     /// The server's certificate. The federation adds the roots of the peers.
     pub credentials: Credentials,
@@ -106,7 +106,7 @@ impl Federation {
 
     /// Follows the peers until `tasks` stops. Without peers, it neither writes nor connects.
     pub fn start(&self, tasks: &TaskGroup) {
-        // Without this task, the mesh port would go on accepting a removed or revoked peer.
+        // Without this task, the mesh port would continue accepting a removed or revoked peer.
         tasks.spawn("federation-trust", supervisor::trust_peers(self.0.clone()));
         let config = self.0.clone();
         tasks.spawn_restarting("federation-links", move || supervisor::keep_links(config.clone()));
@@ -132,7 +132,7 @@ impl Federation {
         InvitationsServer::new(invitation::Service(self.0.clone())).max_decoding_message_size(invitation::BYTES_MAX)
     }
 
-    /// Lets a new certificate authority wait for the proxies of the peers, beside the `own` ones.
+    /// Lets a new CA wait for the proxies of the peers, beside the `own` ones.
     pub fn with_lagging_peers(&self, own: LaggingProxies) -> LaggingProxies {
         let config = self.0.clone();
         Arc::new(move |entries| {
@@ -169,7 +169,7 @@ impl Config {
         self.directory.servers().into_values().map(|server| server.address).collect()
     }
 
-    /// Whether the next authority has waited long enough. A lost peer must not let the present one expire.
+    /// Whether the next CA has waited long enough. A lost peer must not let the present one expire.
     fn has_waited_for_peers(&self) -> bool {
         let authorities = self.issuer.ledger().trusted_cas().unwrap_or_default();
         let mut published = authorities.iter().filter(|one| one.phase == CaPhase::Published);

@@ -7,7 +7,7 @@
 //! Out:  the gRPC service `Observe` and the [`Dashboard`], which answer for the whole cluster.
 //!
 //! - A member keeps only what its own proxies report. The member that is asked asks all others.
-//! - A member that does not answer in time is named in the answer.
+//! - A member that does not respond in time is named in the response.
 //! - Memory is bounded: by the number of proxies, of edges, and the length of each text. No service account can take all of
 //!   it.
 
@@ -75,13 +75,13 @@ types::limits! {
         pub history_bytes_max: usize = 64 << 20,
         /// Bytes of a message with requests or spans of a proxy.
         pub telemetry_bytes_max: usize = 4 << 20,
-        /// Bytes that the proxies of one service account send to back ends in a minute, as spans and logged requests.
+        /// Bytes that the proxies of one service account send to backends in a minute, as spans and logged requests.
         pub account_telemetry_bytes_max: u64 = 256 << 20,
         /// People and programs that tap the requests of this member's proxies at the same time.
         pub taps_max: usize = 100,
         /// The most requests in a second that each of them gets.
         pub tap_rate_max: u32 = 10_000,
-        /// A back end for telemetry that is down is tried again after this time at the latest.
+        /// A telemetry backend that is down is tried again after this time at the latest.
         pub backend_backoff_max: Duration = Duration::from_secs(15),
         /// A proxy is taken for dead after this time without a report.
         pub proxy_report_timeout: Duration = Duration::from_secs(5),
@@ -117,7 +117,7 @@ pub struct Config {
     pub description: MeshDescription,
     /// The other clusters of the federation.
     pub peers: federation::Statuses,
-    /// The back ends and objectives of the configuration.
+    /// The backends and SLOs of the configuration.
     pub settings: watch::Receiver<Arc<TelemetrySettings>>,
     /// Counts the streams of proxies.
     pub streams: StreamLimiter,
@@ -125,9 +125,9 @@ pub struct Config {
     pub log_streams: StreamLimiter,
     /// Counts the streams of Envoys' access logs: one for each log and thread.
     pub envoy_streams: StreamLimiter,
-    /// The store and the mesh API, for the objectives.
+    /// The store and the mesh API, for the SLOs.
     pub clients: Clients,
-    /// The folder for files with telemetry.
+    /// The directory for files with telemetry.
     pub telemetry_folder: PathBuf,
     /// The certificate of this member's mesh port. It also proves this member to others.
     pub credentials: Credentials,

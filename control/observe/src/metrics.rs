@@ -1,7 +1,7 @@
 //! Istio's metrics of the whole mesh, without a series for each proxy.
 //!
 //! - The names and labels are those of the proxies' own metrics.
-//! - Each member's counts have a label for it. Only so do they never fall when a member restarts or does not answer.
+//! - Each member's counts have a label for it. Only so do they never fall when a member restarts or does not respond.
 
 use proto::mesh::{Edge, ObservedMember, ProxiesResponse, Responses, Traffic, TrafficPeer, TrafficResponse};
 use types::{
@@ -175,10 +175,10 @@ pub(crate) struct Targets {
     labels: std::collections::BTreeMap<&'static str, String>,
 }
 
-/// The path of the objectives' metrics. One member answers for all.
+/// The path of the SLOs' metrics. One member answers for all.
 pub(crate) const OBJECTIVES: &str = "/v1/prometheus/objectives";
 
-/// The metrics of all proxies, members and objectives.
+/// The metrics of all proxies, members and SLOs.
 pub(crate) fn targets(proxies: &ProxiesResponse) -> Vec<Targets> {
     let member = |member: &ObservedMember, path: &str, job: &str| {
         let url: http::Uri = member.urls.first()?.parse().ok()?;

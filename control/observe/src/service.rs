@@ -120,7 +120,7 @@ impl ObserveService {
         Spans(Arc::clone(&self.0))
     }
 
-    /// Sends telemetry to back ends and evaluates SLOs, until `tasks` stops. Each of the two is restarted on its own.
+    /// Sends telemetry to backends and evaluates SLOs, until `tasks` stops. Each of the two is restarted on its own.
     pub fn start(&self, tasks: &TaskGroup) {
         let shared = Arc::clone(&self.0);
         tasks.spawn_restarting("telemetry-export", move || export(Arc::clone(&shared)));
@@ -128,7 +128,7 @@ impl ObserveService {
         tasks.spawn_restarting("slo-evaluator", move || objectives::run(Arc::clone(&shared)));
     }
 
-    /// Sends what waits for back ends, for at most this time.
+    /// Sends what waits for backends, for at most this time.
     pub async fn flush(&self, limit: Duration) {
         self.0.backends.flush(limit).await;
     }

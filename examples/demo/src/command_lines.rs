@@ -1,4 +1,4 @@
-//! The command lines of the demo's processes, and the folder of their files.
+//! The command lines of the demo's processes, and the directory of their files.
 
 use std::{
     collections::BTreeMap,
@@ -15,15 +15,15 @@ use super::{
     topology::{GATEWAY, GATEWAY_LABELS, NAMESPACE, Pod, Topology, WORKLOADS},
 };
 
-/// The demo's folder: `data/` of the server, `credentials/` of the administrator, `state/` of the proxies, `logs/`, and
-/// `bookinfo/` with the examples.
+/// The demo's directory: `data/` of the server, `credentials/` of the administrator, `state/` of the proxies, `logs/`,
+/// and `bookinfo/` with the examples.
 #[derive(Clone, Debug)]
 pub(crate) struct DemoDir {
     root: PathBuf,
 }
 
 impl DemoDir {
-    /// Creates the folders.
+    /// Creates the directories.
     pub(crate) fn create(root: &Path) -> anyhow::Result<Self> {
         let dir = Self { root: root.to_owned() };
         for directory in [dir.logs(), dir.state()] {

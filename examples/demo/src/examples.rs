@@ -50,7 +50,7 @@ const ROUTES: [Example; 6] = [ALL_V1, REVIEWS_90_10, REVIEWS_JASON_V2, RATINGS_D
 /// The port in `gateway.yaml`.
 const GATEWAY_PORT: &str = "number: 8080";
 
-/// The folder with the written examples.
+/// The directory with the written examples.
 #[derive(Clone, Debug)]
 pub(crate) struct ExamplesDir {
     root: PathBuf,

@@ -60,7 +60,7 @@ pub struct Args {
     /// Do not simulate visitors of the page
     #[arg(long)]
     no_visitors: bool,
-    /// New or empty folder for data, credentials and logs, which is kept [default: a temporary folder]
+    /// New or empty directory for data, credentials and logs, which is kept [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// Shows the dashboard, unless `--no-open` is given.
@@ -211,7 +211,7 @@ fn print_suggestions(bookinfo: &Bookinfo, terminal: Terminal) {
     terminal.line("\n  Press Ctrl-C to stop.");
 }
 
-/// The folder of the demo's files.
+/// The directory of the demo's files.
 #[derive(Debug)]
 enum WorkDir {
     /// Removed when dropped.

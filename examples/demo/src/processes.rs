@@ -19,7 +19,7 @@ pub(crate) struct Processes {
 }
 
 impl Processes {
-    /// `logs`: the folder of the log files.
+    /// `logs`: the directory of the log files.
     pub(crate) fn new(logs: PathBuf) -> Self {
         Self { logs, processes: Vec::new() }
     }

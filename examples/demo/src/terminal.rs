@@ -1,7 +1,7 @@
 //! The demo's output: progress, suggestions and results.
 //!
 //! - It is coloured on a terminal only, and not if `NO_COLOR` is set.
-//! - The demo goes on when its output is closed.
+//! - The demo continues when its output is closed.
 
 use std::{
     env,
@@ -39,7 +39,7 @@ impl Terminal {
     /// Prints a line.
     #[expect(clippy::unused_self, reason = "callers need not know that it is always standard output")]
     pub(crate) fn line(self, text: &str) {
-        // The demo goes on when its output is closed.
+        // The demo continues when its output is closed.
         let _ = writeln!(stdout().lock(), "{text}");
     }
 

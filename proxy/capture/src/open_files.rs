@@ -12,7 +12,7 @@ static INITIAL: OnceLock<Option<u64>> = OnceLock::new();
 pub fn allow_as_many_as_possible() {
     let limit = getrlimit(Resource::Nofile);
     INITIAL.get_or_init(|| limit.current);
-    // If it fails, the old limit goes on.
+    // If it fails, the old limit continues.
     let _unchanged = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
 

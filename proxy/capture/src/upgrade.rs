@@ -3,7 +3,7 @@
 //! The proxy starts its own command line again, and sends its open files to the new process, one message for each name. Both
 //! accept connections until the new one says that it serves.
 //!
-//! - If the new process fails or takes too long, the old one goes on as before.
+//! - If the new process fails or takes too long, the old one continues as before.
 
 use std::{
     env, io,
@@ -125,7 +125,7 @@ async fn start_successor(binary: &Path, handover: &Handover) -> anyhow::Result<u
     successor.0.take().and_then(|process| process.id()).context("the new process has exited")
 }
 
-/// Sends the files, and waits for the answer.
+/// Sends the files, and waits for the response.
 fn hand_over(socket: &OwnedFd, all: &NamedFiles) -> io::Result<String> {
     for (name, files) in all {
         for some in files.chunks(FILES_MAX) {

@@ -1,7 +1,7 @@
 //! The admin server: readiness, metrics, configuration and certificates, for operators and Prometheus.
 //!
 //! - It changes nothing, and shows neither keys nor tokens.
-//! - Web pages get no answer: see [`web_pages`].
+//! - Web pages get no response: see [`web_pages`].
 //! - Idle connections do not keep others waiting.
 
 mod web_pages;

@@ -91,7 +91,7 @@ struct Session {
     node: Option<Node>,
     /// The subscribed names by type URL, for types that are subscribed to by name.
     subscribed: HashMap<&'static str, HashSet<Arc<str>>>,
-    /// Whether a request for hosts is unanswered. Further hosts wait for the answer, and then share one request.
+    /// Whether a request for hosts is unanswered. Further hosts wait for the response, and then share one request.
     awaits_hosts: bool,
 }
 

@@ -1,7 +1,7 @@
 //! The DNS server of a program's network.
 //!
 //! - It answers for the names of the mesh: those that clusters have, and the short names of Services.
-//! - All other questions go unchanged to the host's own DNS servers, and so do the answers.
+//! - All other questions go unchanged to the host's own DNS servers, and so do the responses.
 //! - A question that cannot be answered now is not answered, or fails: the program asks again.
 
 use std::{
@@ -26,7 +26,7 @@ use types::{ClusterDomain, Namespace};
 use super::Captured;
 use crate::{resolve::Resolver, worker::ProxyShared};
 
-/// How long a program may use an answer. A host keeps its address, so it can be long.
+/// How long a program may use a response. A host keeps its address, so it can be long.
 const LIFETIME_SECONDS: u32 = 60;
 /// Questions at once that wait for the host's DNS servers. More are not answered.
 const FORWARDED_MAX: usize = 256;
@@ -120,7 +120,7 @@ impl DnsServer {
         Ok(())
     }
 
-    /// The answer for which a mesh server, or one of the host's DNS servers, has to be asked.
+    /// The response for which a mesh server, or one of the host's DNS servers, has to be asked.
     async fn respond_later(&self, query: &[u8], by_tcp: bool) -> Vec<u8> {
         let name = Message::from_vec(query).ok().and_then(|message| message.queries.first().map(name_of));
         if self.shared.load_host(&name.unwrap_or_default()).await.is_err() {
@@ -132,7 +132,7 @@ impl DnsServer {
         }
     }
 
-    /// The answer about a name of the mesh that is loaded; `None` for all other questions.
+    /// The response about a name of the mesh that is loaded; `None` for all other questions.
     fn respond_to(&self, question: &[u8]) -> Option<Vec<u8>> {
         let message = Message::from_vec(question).ok()?;
         let query = message.queries.first()?.clone();
@@ -168,7 +168,7 @@ impl DnsServer {
         names.into_iter().find(|name| hosts.binary_search(&name.as_str()).is_ok())
     }
 
-    /// The answer of the first of the host's DNS servers that gives one.
+    /// The response of the first of the host's DNS servers that gives one.
     async fn forward(&self, query: &[u8], by_tcp: bool) -> Vec<u8> {
         for server in &self.servers {
             let asked =
@@ -235,7 +235,7 @@ async fn write(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
     stream.write_all(&[&length.to_be_bytes()[..], message].concat()).await
 }
 
-/// The answer that tells the program that no server has answered. Empty for a malformed question.
+/// The response that tells the program that no server has answered. Empty for a malformed question.
 fn failure(query: &[u8]) -> Vec<u8> {
     let Ok(message) = Message::from_vec(query) else { return Vec::new() };
     let mut respond_to = message.into_response();

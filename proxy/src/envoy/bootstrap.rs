@@ -90,7 +90,7 @@ impl Bootstrap<'_> {
         json!({ "id": self.node.id, "cluster": self.node.cluster, "metadata": metadata })
     }
 
-    /// The mesh servers, by mutual TLS. Envoy checks their SPIFFE ID, and goes on with another if one is silent.
+    /// The mesh servers, by mutual TLS. Envoy checks their SPIFFE ID, and continues with another if one is silent.
     fn servers(&self) -> Value {
         let endpoint = |server: &ServerAddress| json!({ "endpoint": { "address": socket(&server.host, server.port) } });
         let endpoints: Vec<_> = self.servers.iter().map(endpoint).collect();

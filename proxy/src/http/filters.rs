@@ -22,7 +22,7 @@ use crate::body::RequestBody;
 /// Shows the request to each filter until one of them answers it. Returns the route, which filters may have changed.
 ///
 /// # Errors
-/// [`Failure::Filter`] with the answer of a filter.
+/// [`Failure::Filter`] with the response of a filter.
 pub(super) async fn run(
     connection: &HttpConnection,
     table: Option<&Arc<RouteTable>>,

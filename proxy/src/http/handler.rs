@@ -50,7 +50,7 @@ struct NormalizedRequest {
 struct Destination<'a> {
     forward: &'a Forward,
     target: &'a Target,
-    /// The status is the answer when there is no such cluster.
+    /// The status is the response when there is no such cluster.
     cluster: Result<Arc<Cluster>, StatusCode>,
 }
 
@@ -106,7 +106,7 @@ fn receive(
     normalize(&mut head, rules).map_err(Failure::Malformed)?;
     let announced = peer_metadata::take(&mut head.headers);
     report.sent_by(connection.downstream.labels_of(announced, &connection.shared.telemetry));
-    // Clients offer HTTP/2 in this way, and go on with HTTP/1.1 if nobody takes the offer.
+    // Clients offer HTTP/2 in this way, and continue with HTTP/1.1 if nobody takes the offer.
     let taken = |protocol: &HeaderValue| !protocol.as_bytes().eq_ignore_ascii_case(b"h2c");
     let upgrade = upgrade(&head.headers).filter(taken).filter(|_| head.version != Version::HTTP_10);
     strip_hop_by_hop(&mut head.headers);

@@ -2,7 +2,7 @@
 //!
 //! - One request at a time: the next one is read after the response was written.
 //! - The task that forwards a request reads its body from the connection. Nothing reads ahead of it.
-//! - A client that sends what cannot be read gets an answer, and time to read it, before the connection closes.
+//! - A client that sends what cannot be read gets a response, and time to read it, before the connection closes.
 
 use std::{
     future::poll_fn,
@@ -77,7 +77,7 @@ pub(crate) async fn serve(connection: Arc<HttpConnection>, wire: Wire) -> io::Re
 enum NextRequest {
     Request(RequestHead),
     Refused(Refused),
-    /// The client began a request, but did not go on.
+    /// The client began a request, but did not continue.
     TimedOut,
     /// The listener has changed or closed.
     Drain,
@@ -194,7 +194,7 @@ impl Server {
         keep_alive: bool,
     ) -> io::Result<AfterResponse> {
         let (head, mut body) = response.into_parts();
-        // The endpoint may go on reading the request while it answers.
+        // The endpoint may continue reading the request while it answers.
         let readable = body.is_streaming() || self.shared.finish_request();
         let keep_alive = keep_alive && readable && !self.connection.drains();
         let length = body.size_hint().exact().map_or(BodyLength::Chunked, BodyLength::Exact);
@@ -218,7 +218,7 @@ impl Server {
         Ok(if read && keep_alive { AfterResponse::Request } else { AfterResponse::Close { sending: !read } })
     }
 
-    /// Writes the response. While the client is slow, the request goes on.
+    /// Writes the response. While the client is slow, the request continues.
     fn poll_send(&mut self, cx: &mut Context<'_>, body: &mut ResponseBody) -> Poll<io::Result<()>> {
         loop {
             if !self.ended && self.outgoing.takes_body() {

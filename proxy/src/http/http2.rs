@@ -65,10 +65,10 @@ pub(super) async fn serve(connection: Arc<HttpConnection>, wire: Wire) -> Result
 
 /// Reads the body of a request that the proxy answers itself, if the client has announced a short one.
 ///
-/// An answer before the request's end resets the stream. RFC 9113 allows that, but curl 7 then drops the answer.
+/// A response before the request's end resets the stream. RFC 9113 allows that, but curl 7 then drops the response.
 pub(super) async fn discard_short_body(body: &mut RequestBody) {
     if body.size_hint().exact().is_some_and(|bytes| (1..=SHORT_BODY_BYTES_MAX).contains(&bytes)) {
-        // The answer is the same if the body is late or broken.
+        // The response is the same if the body is late or broken.
         let _ = timeout(SHORT_BODY_WAIT, async { while let Some(Ok(_)) = body.frame().await {} }).await;
     }
 }

@@ -73,7 +73,7 @@ pub(super) async fn handle_connect(
             }
         });
     } else if head.status.is_success() {
-        // The endpoint has ignored the upgrade. The client would take its answer for an open tunnel.
+        // The endpoint has ignored the upgrade. The client would take its response for an open tunnel.
         head.status = StatusCode::BAD_GATEWAY;
     }
     Response::from_parts(head, body)

@@ -94,7 +94,7 @@ pub(crate) fn take_request(
     read_request(&head, limits).map(Some).map_err(|why| Refused { why, head })
 }
 
-/// Whether the first bytes of a head cannot become a request, so that the client need not wait for an answer.
+/// Whether the first bytes of a head cannot become a request, so that the client need not wait for a response.
 fn begins_wrong(input: &[u8]) -> bool {
     const CHECKED_MAX: usize = 1 << 10;
     let mut slots = [const { MaybeUninit::uninit() }; 32];

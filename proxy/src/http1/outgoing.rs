@@ -82,7 +82,7 @@ impl Outgoing {
         if head.status == StatusCode::SWITCHING_PROTOCOLS {
             self.header(&CONNECTION, b"upgrade");
         } else if to.method == Method::CONNECT && head.status.is_success() {
-            // The connection goes on as a tunnel.
+            // The connection continues as a tunnel.
         } else if !keep_alive {
             self.header(&CONNECTION, b"close");
         } else if to.version == Version::HTTP_10 {
@@ -229,7 +229,7 @@ thread_local!(static DATE_LINE: RefCell<DateLine> = const { RefCell::new(DateLin
 impl DateLine {
     fn now(&mut self) -> &[u8] {
         let now = SystemTime::now();
-        // Also when the clock was set back.
+        // Also when the clock was rolled back.
         if self.until.duration_since(now).is_ok_and(|left| left <= Duration::from_secs(1)) {
             return &self.line;
         }

@@ -53,7 +53,7 @@ const FIRST_KEY_FILE: &str = "first.key";
 const WAIT_MAX: Duration = Duration::from_mins(1);
 /// The waits between attempts.
 pub(crate) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), WAIT_MAX);
-/// Within this time, all workloads replace the certificates of an earlier authority.
+/// Within this time, all workloads replace the certificates of an earlier CA.
 const REPLACEMENT: Duration = Duration::from_secs(10);
 
 /// Why the proxy cannot get a certificate.
@@ -125,7 +125,7 @@ pub enum IdentityError {
     /// The token has characters that no token has.
     #[error("the join token is malformed")]
     Token,
-    /// The authority issued a certificate for another identity.
+    /// The CA issued a certificate for another identity.
     #[error("the CA issued a certificate for {issued}, not for {expected}")]
     OtherIdentity {
         /// The identity in the certificate.
@@ -133,7 +133,7 @@ pub enum IdentityError {
         /// The proxy's identity.
         expected: Box<SpiffeId>,
     },
-    /// The authority's response holds no certificate chain.
+    /// The CA's response holds no certificate chain.
     #[error("the CA's response holds no certificate chain")]
     Empty,
 }
@@ -221,7 +221,7 @@ impl Identity {
         Ok(key)
     }
 
-    /// Renews the certificate at half of its lifetime, and when another authority issues.
+    /// Renews the certificate at half of its lifetime, and when another CA issues.
     ///
     /// # Errors
     /// [`IdentityError`] if the certificate was revoked, and the join token brings no other.
@@ -268,8 +268,8 @@ impl Identity {
         self.credentials.svid().map(|svid| svid.validity()).ok_or(IdentityError::Revoked)
     }
 
-    /// Waits until another authority issues than that of this certificate, and then for a random time, so that not all workloads
-    /// ask at once. `known`: the root for which this has happened already.
+    /// Waits until another CA issues than that of this certificate, and then for a random time, so that not all
+    /// workloads ask at once. `known`: the root for which this has happened already.
     async fn other_ca(&self, known: Option<&CertificateDer<'static>>) -> CertificateDer<'static> {
         let mut replacements = self.credentials.replacements();
         loop {
@@ -302,7 +302,7 @@ impl Identity {
         self.ensure(servers, gauges).await
     }
 
-    /// The root of the authority that issues now, if another one has issued this certificate. The mesh sends this root first.
+    /// The root of the CA that issues now, if another one has issued this certificate. The mesh sends this root first.
     fn newer_ca(&self) -> Option<CertificateDer<'static>> {
         let (bundle, svid) = (self.credentials.bundle(), self.credentials.svid()?);
         bundle.roots().first().filter(|root| !svid.is_issued_under(root)).cloned()

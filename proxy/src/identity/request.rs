@@ -15,11 +15,11 @@ pub(crate) struct Issued {
     pub(crate) svid: Svid,
     /// Key and chain, PEM. Secret.
     pub(super) pem: String,
-    /// The authority's root, PEM.
+    /// The CA's root, PEM.
     pub(super) root: String,
 }
 
-/// Why the authority should issue a certificate.
+/// Why the CA should issue a certificate.
 #[derive(Clone, Copy)]
 pub(crate) enum Proof<'a> {
     /// The proxy has a join token for the identity.

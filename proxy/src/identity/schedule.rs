@@ -46,7 +46,7 @@ impl Schedule {
         Self { due: due(validity, now), arrived: Some(arrived), pause }
     }
 
-    /// Whether this host's clock is ahead of the certificate authority's.
+    /// Whether this host's clock is ahead of the CA's.
     pub(super) fn is_clock_ahead(&self) -> bool {
         !self.pause.is_zero()
     }

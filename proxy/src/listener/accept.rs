@@ -168,7 +168,7 @@ impl Accept {
         let acceptor = generation.tls.get(context).ok_or(Rejected::NoChain)?;
         let handshake = timeout(self.shared.limits.tls_handshake_timeout, acceptor.accept(stream)).await;
         let stream = handshake.map_err(|_| Rejected::TlsTimeout)??;
-        // Certificates of other authorities prove no identity in the mesh.
+        // Certificates of other CAs prove no identity in the mesh.
         let is_of_mesh = context.peers().is_some();
         let shown = stream.get_ref().1.peer_certificates().filter(|_| is_of_mesh);
         let identity = shown.map(tls::peer_id).transpose()?;

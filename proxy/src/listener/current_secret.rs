@@ -19,7 +19,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The largest file. The configuration may name any path.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
-/// A certificate, or the authorities of clients.
+/// A certificate, or the CAs of clients.
 pub(super) enum CurrentSecret {
     Named(Arc<str>, Arc<ProxyShared>),
     Files(SecretFiles, Mutex<Loaded>),

@@ -13,7 +13,7 @@ const TLS_HANDSHAKE: u8 = 0x16;
 const START_BYTES_MAX: usize = 16 << 10;
 /// The first and the longest pause before the rest of a client's start is looked for.
 const PAUSE: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(200));
-/// Time for the rest of a request line. A client of another protocol may be waiting for an answer.
+/// Time for the rest of a request line. A client of another protocol may be waiting for a response.
 const LINE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Finds out what the listener's filter chains depend on. `limit`: the time for it, if the listener has no own.

@@ -1,6 +1,7 @@
 //! Serves an admitted connection, through all changes of its listener.
 //!
-//! - After a change, the connection is matched and admitted again. It goes on if the new configuration would accept it.
+//! - After a change, the connection is matched and admitted again. It continues if the new configuration would accept
+//!   it.
 //! - An HTTP/1.1 client cannot be asked to leave between two requests. When its listener closes, it gets a moment for one
 //!   more request, whose response tells it.
 

@@ -49,7 +49,7 @@ fn edge_config(context: &EdgeTls, shared: &Arc<ProxyShared>) -> ServerConfig {
     let mut config = builder.with_cert_resolver(Arc::new(Certificates(certificates.collect())));
     config.alpn_protocols.clone_from(&context.alpn);
     if context.clients.is_some() {
-        // A resumed session would not be checked against the current authorities.
+        // A resumed session would not be checked against the current CAs.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
     }
@@ -93,7 +93,7 @@ impl ClientCertVerifier for Clients {
         self.rules.is_required
     }
 
-    /// Clients are not told the authorities, since these can change.
+    /// Clients are not told the CAs, since these can change.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

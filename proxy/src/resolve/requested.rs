@@ -1,8 +1,8 @@
 //! Hosts outside of the mesh, which requests name.
 //!
 //! - Each host has a cluster of its own, with the settings of the xDS cluster that its requests were routed to.
-//! - The first request for a host waits for DNS. When the answer's time to live is over, the next request looks the host up
-//!   again, and the others use the known addresses meanwhile.
+//! - The first request for a host waits for DNS. When the response's time to live is over, the next request looks the
+//!   host up again, and the others use the known addresses meanwhile.
 //! - The number of hosts is bounded. A new one evicts one that is rarely used.
 
 use std::{
@@ -22,7 +22,7 @@ use crate::upstream::{Cluster, ClusterBuilder};
 /// The port of a host without one.
 const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
-/// The shortest and the longest time that an answer is used.
+/// The shortest and the longest time that a response is used.
 const LIFETIME: (Duration, Duration) = (Duration::from_secs(5), Duration::from_mins(5));
 /// Hosts that telemetry tells apart. More have the name of the xDS cluster.
 const NAMED_MAX: usize = 100;

@@ -1,7 +1,7 @@
 //! The connection that all streams of the proxy share.
 //!
-//! - The member sends the list of all members on this connection. If that stream ends, the member is gone or delivers no
-//!   changes, and the proxy goes on with another one.
+//! - The member sends the list of all members on this connection. If that stream ends, the member is gone or delivers
+//!   no changes, and the proxy continues with another one.
 //! - After a connection that lasted, the next member is tried at once. Only repeated failures wait, and not for long: the
 //!   proxy is back soon after an absence of the whole cluster.
 

@@ -5,7 +5,7 @@
 //! Out:  [`Servers::connect`] for single requests, and [`Links`] for streams.
 //!
 //! - One address is enough to find all members.
-//! - If a member does not answer at once, the next one is tried at the same time. The first answer counts.
+//! - If a member does not answer at once, the next one is tried at the same time. The first response counts.
 //! - The member whose connection failed last is tried last.
 //! - A host name is resolved again for each attempt.
 

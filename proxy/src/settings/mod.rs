@@ -297,7 +297,7 @@ types::limits! {
         pub head_timeout: Duration = Duration::from_secs(10),
         /// Longest pause in a request's body before the response begins. gRPC may pause for longer.
         pub body_timeout: Duration = Duration::from_mins(1),
-        /// After an answer to a request that was not read completely, the rest is discarded for this time before the
+        /// After a response to a request that was not read completely, the rest is discarded for this time before the
         /// connection closes.
         pub lingering_close_timeout: Duration = Duration::from_secs(10),
         /// Time for a TLS handshake.
@@ -328,7 +328,7 @@ types::limits! {
         pub mirrored_bytes_max: usize = 32 << 20,
         /// How long a copy may take if its route has no timeout.
         pub mirror_timeout: Duration = Duration::from_mins(1),
-        /// Bytes of the answer of a service that decides about requests.
+        /// Bytes of the response of a service that decides about requests.
         pub ext_authz_response_bytes_max: usize = 1 << 20,
         /// Bytes of one xDS message.
         pub xds_message_bytes_max: usize = 64 << 20,

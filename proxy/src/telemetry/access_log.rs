@@ -187,7 +187,7 @@ fn append_to(path: &Path) -> io::Result<std::fs::File> {
 
 /// The queue to the thread that writes a file. Dropping it ends the thread after the last line.
 struct Writer {
-    /// Dropped before the queue, so that the end of the thread is no failure.
+    /// Dropped before the queue, so that the end of the thread is not a failure.
     _stop: DropGuard,
     lines: SyncSender<Vec<u8>>,
     dropped: Arc<Counter>,

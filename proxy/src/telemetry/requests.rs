@@ -1,4 +1,4 @@
-//! Sends single requests to the member: those that a log sends to a back end, and those that somebody watches.
+//! Sends single requests to the member: those that a log sends to a backend, and those that somebody watches.
 
 use std::{
     sync::Arc,
@@ -54,7 +54,7 @@ impl Telemetry {
         Ok(())
     }
 
-    /// Queues a request for those back ends, and for those who watch it.
+    /// Queues a request for those backends, and for those who watch it.
     pub(super) fn send(&self, record: &Record, backends: Vec<String>) {
         let mut request = logged(record);
         let is_tapped = self.taps.is_active().then(|| self.taps.takes(&request)).flatten();

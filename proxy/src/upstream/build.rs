@@ -276,7 +276,7 @@ impl ClusterBuilder {
     }
 }
 
-/// The health checks of an endpoint. Those of its slot `before` go on if nothing has changed.
+/// The health checks of an endpoint. Those of its slot `before` continue if nothing has changed.
 fn checker(
     config: &ClusterConfig,
     endpoint: &Arc<Endpoint>,

@@ -1,7 +1,7 @@
 //! An HTTP/1.1 connection to an endpoint.
 //!
 //! - The request's body is sent while the response is awaited and read, by whoever polls the response.
-//! - An endpoint may answer and close before it has read the request. Its answer is still read.
+//! - An endpoint may answer and close before it has read the request. Its response is still read.
 //! - An endpoint may close an idle connection just when a request leaves. The request is returned if nothing of it was
 //!   written, or if its method allows to repeat it. If the endpoint announces its timeout, the connection ends before.
 
@@ -155,7 +155,7 @@ impl Client {
         }
     }
 
-    /// Sends what it can of the request. An endpoint that reads no more is no error, because it may still answer.
+    /// Sends what it can of the request. An endpoint that reads no more is not an error, because it may still answer.
     fn poll_upload(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BodyError>> {
         loop {
             let Some(body) = &mut self.upload else {
@@ -199,7 +199,7 @@ impl Client {
         Ok(())
     }
 
-    /// Reads the next part of the response's body, and goes on sending the request's.
+    /// Reads the next part of the response's body, and continues sending the request's.
     pub(crate) fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         self.poll_progress(cx)?;
         loop {

@@ -30,7 +30,7 @@ use crate::{body::RequestBody, http1::Wire, telemetry::PeerLabelsId};
 
 /// A proxy of the mesh is pinged this often while it processes requests over HTTP/2.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
-/// Without an answer to a ping for this time, the connection ends.
+/// Without a response to a ping for this time, the connection ends.
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Idle and shared connections.
@@ -290,8 +290,8 @@ impl Endpoint {
     }
 }
 
-/// Runs an attempt that other requests wait for. It is a task of the worker, so that it goes on if its own request is cancelled:
-/// otherwise each waiter would start over with a whole connect timeout. Envoy's pools do the same.
+/// Runs an attempt that other requests wait for. It is a task of the worker, so that it continues if its own request is
+/// cancelled: otherwise each waiter would start over with a whole connect timeout. Envoy's pools do the same.
 async fn open_shared(
     opening: impl Future<Output = Result<Checkout, ConnectFailure>> + Send + 'static,
     mut turn: OwnedMutexGuard<Option<FailedAttempt>>,

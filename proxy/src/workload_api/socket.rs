@@ -51,7 +51,7 @@ impl Socket {
         Ok(Self { listener, path: path.to_owned(), handover: handover.clone(), open: OpenByUser::default() })
     }
 
-    /// Creates the socket, and its folder if necessary. Replaces the file that a killed proxy left.
+    /// Creates the socket, and its directory if necessary. Replaces the file that a killed proxy left.
     fn create(path: &Path) -> io::Result<BlockingListener> {
         if let Some(directory) = path.parent().filter(|directory| !directory.as_os_str().is_empty()) {
             DirBuilder::new().recursive(true).mode(0o755).create(directory)?;

@@ -22,7 +22,7 @@ use crate::{
     routing::Fixture,
 };
 
-/// An endpoint that records each request and gives the same answer to all.
+/// An endpoint that records each request and gives the same response to all.
 struct Endpoint {
     address: SocketAddr,
     /// First line, framing headers and body of each request.
@@ -52,7 +52,7 @@ impl Endpoint {
                     while let Some(request) = read_request(&mut stream).await {
                         record.lock().unwrap().push(request);
                         stream.get_mut().write_all(answer.as_bytes()).await.unwrap();
-                        // Without a length, only the end of the connection ends the answer.
+                        // Without a length, only the end of the connection ends the response.
                         if !answer.contains("content-length")
                             && !answer.contains("chunked")
                             && !answer.contains(" 204 ")
@@ -217,7 +217,7 @@ async fn a_response_means_the_same_before_the_proxy() {
     for (answer, expected) in RESPONSES {
         let endpoint = Endpoint::start(answer).await;
         point_to(&fixture, &endpoint).await;
-        // Twice, because what is left over of one answer must not begin the next one.
+        // Twice, because what is left over of one response must not begin the next one.
         for _ in 0..2 {
             let answer_to_client = talk(fixture.port, "GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").await;
             let (head, body) = answer_to_client.split_once("\r\n\r\n").unwrap();
@@ -238,7 +238,7 @@ async fn a_response_means_the_same_before_the_proxy() {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_request_gets_an_answer_that_arrives() {
     let (fixture, endpoint) = fixture("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await;
-    // More than the sockets hold: the client can read the answer only if the proxy goes on reading.
+    // More than the sockets hold: the client can read the response only if the proxy continues reading.
     let long = "x".repeat(8 << 20);
     let answers = talk(fixture.port, &format!("GET / HTTP/1.1\r\nhost: a\r\nx: {long}\r\n\r\n")).await;
     assert_eq!(statuses(&answers), [431]);

@@ -67,7 +67,7 @@ const ORDER: [&str; 5] = [
 /// By type and name: version, the proxy that gets the resource (`None` is all), and content.
 type Stored = BTreeMap<String, BTreeMap<String, (u64, Option<String>, Any)>>;
 
-/// The certificate authority and the state of the server.
+/// The CA and the state of the server.
 pub(crate) struct State {
     issuer: CertifiedIssuer<'static, KeyPair>,
     lifetime: Duration,

@@ -2,9 +2,9 @@
 //!
 //! - Until the preface has arrived, nobody knows whether a connection speaks HTTP/1.1 or HTTP/2. This module limits that
 //!   time; later timeouts are the protocol's.
-//! - When an HTTP/2 connection begins, h2 asks whether the socket supports vectored writes. If not, it copies frames of up
-//!   to 1,024 bytes into one buffer instead of 256, which saves writes. So the answer is "no" until the first write. After
-//!   that it is the truth, so that larger frames are written without a copy.
+//! - When an HTTP/2 connection begins, h2 asks whether the socket supports vectored writes. If not, it copies frames of
+//!   up to 1,024 bytes into one buffer instead of 256, which saves writes. So the response is "no" until the first
+//!   write. After that it is the truth, so that larger frames are written without a copy.
 
 use std::{
     future::Future,

@@ -23,7 +23,7 @@ use crate::{CredentialsError, config, pem, provider};
 /// How a client outside the mesh checks a server's certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ServerVerification {
-    /// By this PEM file: the certificate is in it, or was issued by an authority in it. The host name must match.
+    /// By this PEM file: the certificate is in it, or was issued by a CA in it. The host name must match.
     File(PathBuf),
     /// As [`Self::File`], by PEM text.
     Pem {
@@ -32,7 +32,7 @@ pub enum ServerVerification {
         /// Revocation lists. If there are any, one must be of the issuer of the server's certificate.
         revocations: Vec<u8>,
     },
-    /// By the authorities that this machine trusts. The host name must match.
+    /// By the CAs that this machine trusts. The host name must match.
     System,
     /// Not at all. Anybody on the network path can read and change the traffic.
     SkipVerification,
@@ -98,7 +98,7 @@ fn trusted(
     Ok(Trusted::new(certificates, authorities))
 }
 
-/// Checks by the authorities that this machine trusts. Unreadable ones are skipped, unless all are.
+/// Checks by the CAs that this machine trusts. Unreadable ones are skipped, unless all are.
 fn system() -> Result<Arc<WebPkiServerVerifier>, CredentialsError> {
     let found = rustls_native_certs::load_native_certs();
     let mut roots = RootCertStore::empty();

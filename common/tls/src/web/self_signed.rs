@@ -1,8 +1,8 @@
-//! Self-signed certificates, for servers that shall speak TLS without an authority.
+//! Self-signed certificates, for servers that shall speak TLS without a CA.
 //!
 //! - Clients must trust the certificate's file, or skip the check.
-//! - The certificate is kept, so that clients can go on trusting its file. It is replaced in its last month, or when the
-//!   server has a host name that it does not cover.
+//! - The certificate is kept, so that clients can continue trusting its file. It is replaced in its last month, or when
+//!   the server has a host name that it does not cover.
 //! - The key is written before the certificate: a certificate without its key is made anew.
 
 use std::{

@@ -38,9 +38,9 @@ pub struct ServerFiles {
     /// The server's certificates, at least one. The first that is valid for the host name a client asks for is shown,
     /// else the first of all.
     pub certificates: Vec<CertificateFiles>,
-    /// The authorities of clients. If given, a client must show a certificate that one of them issued.
+    /// The CAs of clients. If given, a client must show a certificate that one of them issued.
     pub client_ca: Option<PathBuf>,
-    /// The list of revoked client certificates, signed by their authorities.
+    /// The list of revoked client certificates, signed by their CAs.
     pub client_crl: Option<PathBuf>,
     /// A client's certificate must be valid for one of these host names or addresses; empty: any is accepted.
     pub client_hosts: Vec<String>,
@@ -101,7 +101,7 @@ fn clients_of(ca: &Path, crl: Option<&Path>) -> Result<Arc<dyn ClientCertVerifie
     let builder = WebPkiClientVerifier::builder_with_provider(roots(ca)?, provider());
     let builder = match crl {
         None => builder,
-        // As in etcd: the list is checked for the clients' own certificates only, and need not cover every authority.
+        // As in etcd: the list is checked for the clients' own certificates only, and need not cover every CA.
         Some(crl) => builder
             .with_crls(pem::revocation_file(crl)?)
             .only_check_end_entity_revocation()

@@ -1,8 +1,8 @@
 //! The check of a server's certificate by a file of trusted certificates.
 //!
-//! - A certificate is trusted if an authority in the file issued it.
-//! - It is also trusted if it is in the file itself. `openssl req -x509` makes self-signed certificates that are marked as
-//!   an authority's; webpki refuses those as a server's own.
+//! - A certificate is trusted if a CA in the file issued it.
+//! - It is also trusted if it is in the file itself. `openssl req -x509` makes self-signed certificates that are marked
+//!   as a CA's; webpki refuses those as a server's own.
 
 use std::sync::Arc;
 

@@ -105,7 +105,7 @@ pub(crate) struct KnownWorkload {
     pub(crate) version: String,
     /// Seconds since its proxy has vanished.
     pub(crate) gone: Option<u64>,
-    /// What its proxy cannot do, for example because the application does not answer.
+    /// What its proxy cannot do, for example because the application does not respond.
     pub(crate) problem: Option<String>,
 }
 

@@ -165,7 +165,7 @@ pub(super) async fn prometheus_metrics(State(shared): State<Arc<ObserveState>>, 
     shared.response_cache.documents.respond_with(api_query, write).await
 }
 
-/// The metrics of the objectives.
+/// The metrics of the SLOs.
 pub(super) async fn prometheus_objectives(
     State(shared): State<Arc<ObserveState>>,
     api_query: ApiQuery,

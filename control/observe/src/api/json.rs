@@ -44,7 +44,7 @@ impl Document {
     }
 }
 
-/// What a client asks for, and how it takes the answer.
+/// What a client asks for, and how it takes the response.
 pub(super) struct ApiQuery {
     /// The path, and the query unless the path is public.
     key: String,
@@ -79,7 +79,7 @@ impl DocumentCache {
         Self { signed_in: ResponseCache::new(max), public: ResponseCache::new(usize::MAX) }
     }
 
-    /// The answer to a question as JSON. Within a second, it is the same for everybody.
+    /// The response to a question as JSON. Within a second, it is the same for everybody.
     pub(super) async fn respond<T: Serialize>(
         &self,
         api_query: ApiQuery,

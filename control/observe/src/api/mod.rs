@@ -4,7 +4,7 @@
 //! In:   HTTP requests of the client port.
 //! Out:  the files of the crate `dashboard`, and JSON as [`types`] describes it.
 //!
-//! - An answer covers the whole mesh, and is used for a second, however many browsers ask.
+//! - A response covers the whole mesh, and is used for a second, however many browsers ask.
 //! - Everything but the files and the metrics needs a session: see [`access`].
 
 mod access;
@@ -53,7 +53,7 @@ pub(crate) use {
     graph::{Selection, draw},
 };
 
-/// The answers of the last second.
+/// The responses of the last second.
 #[derive(Debug)]
 pub(crate) struct ResponseCaches {
     views: ResponseCache<Time, Result<Arc<MeshView>, Status>>,

@@ -1,6 +1,6 @@
 //! Answers of the last second, for everybody who asks the same.
 //!
-//! - While an answer is computed, others wait for it. If the first one goes away, the next one continues.
+//! - While a response is computed, others wait for it. If the first one goes away, the next one continues.
 
 use std::{
     collections::HashMap,
@@ -12,7 +12,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
-/// How long an answer is used.
+/// How long a response is used.
 const AGE_MAX: Duration = Duration::from_secs(1);
 
 /// Answers by question.
@@ -42,7 +42,7 @@ impl<Q: Eq + Hash, A: Clone> ResponseCache<Q, A> {
         Self { max, known: Mutex::default() }
     }
 
-    /// The answer, which `compute` finds if there is none. `None` if there are too many different questions.
+    /// The response, which `compute` finds if there is none. `None` if there are too many different questions.
     pub(crate) async fn get(&self, query: Q, compute: impl Future<Output = A>) -> Option<A> {
         let cell = {
             let mut known = self.known.lock();

@@ -1,18 +1,18 @@
-//! The state of back ends and objectives.
+//! The state of backends and SLOs.
 
 use proto::mesh::{BackendState, ObjectiveState};
 
 use super::types::{Backend, BurnRate, Objective};
 use crate::ObserveState;
 
-/// A back end at one member.
+/// A backend at one member.
 pub(super) fn backend(state: &BackendState) -> Backend {
     let BackendState { name, member, state, error, queued, queue_max, sent, dropped } = state.clone();
     let error = Some(error).filter(|error| !error.is_empty());
     Backend { name, member, state, error, queued, queue_max, sent, dropped }
 }
 
-/// All objectives, or those of the service with this host name.
+/// All SLOs, or those of the service with this host name.
 pub(super) async fn objectives(shared: &ObserveState, host: Option<&str>) -> Vec<Objective> {
     let all = shared.objectives().await.into_iter();
     all.filter(|state| host.is_none_or(|host| state.service == host)).map(objective).collect()

@@ -53,7 +53,7 @@ impl Health {
 #[cfg_attr(test, derive(ts_rs::TS))]
 pub(crate) struct MemberProblem {
     pub(crate) name: String,
-    /// Why the answer of this member is missing or out of date.
+    /// Why the response of this member is missing or out of date.
     pub(crate) problem: String,
 }
 
@@ -336,7 +336,7 @@ pub(crate) struct ProxyStatus {
     pub(crate) certificate_ends: Option<i64>,
 }
 
-/// A back end for telemetry, at one member.
+/// A telemetry backend, at one member.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]

@@ -1,7 +1,7 @@
-//! Empties the queue of a back end.
+//! Empties the queue of a backend.
 //!
 //! - After a failure, the same batch is sent again, after a wait that grows.
-//! - After several failures, the back end is paused: it is tried again only now and then.
+//! - After several failures, the backend is paused: it is tried again only now and then.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,7 +19,7 @@ use super::{
 const GATHER: Duration = Duration::from_millis(200);
 /// The wait after the first failure. It doubles with each further one.
 const WAIT_MIN: Duration = Duration::from_millis(200);
-/// Failures in a row from which the back end is paused.
+/// Failures in a row from which the backend is paused.
 const PAUSED_FROM: u32 = 5;
 
 /// How the last deliveries went.
@@ -70,7 +70,7 @@ pub(super) async fn run(backend: Arc<Backend>, pause_max: Duration) {
     }
 }
 
-/// Sends one batch. Returns whether the back end has answered.
+/// Sends one batch. Returns whether the backend has answered.
 async fn deliver(backend: &Backend, exporter: &dyn Exporter, failures: u32) -> bool {
     let Some(batch) = backend.queue.take(exporter.batch_bytes()) else { return true };
     let limit = backend.settings.timeout;

@@ -1,4 +1,4 @@
-//! What a back end has to do.
+//! What a backend has to do.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -6,7 +6,7 @@ use proto::opentelemetry::collector::{logs::v1::ExportLogsServiceRequest, trace:
 
 use super::metrics::Metrics;
 
-/// A kind of data. Back ends take each on its own.
+/// A kind of data. Backends take each on its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Signal {
     Traces,
@@ -14,7 +14,7 @@ pub(super) enum Signal {
     Logs,
 }
 
-/// Data for a back end.
+/// Data for a backend.
 pub(super) enum Data<'a> {
     Traces(&'a ExportTraceServiceRequest),
     Metrics(&'a Metrics),
@@ -45,7 +45,7 @@ impl Data<'_> {
     }
 }
 
-/// Why a back end did not take a batch.
+/// Why a backend did not take a batch.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ExportError {
     /// It may take it later.
@@ -56,7 +56,7 @@ pub(super) enum ExportError {
     Refused(String),
 }
 
-/// A back end has taken a batch.
+/// A backend has taken a batch.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct ExportAck {
     /// The number of spans, metrics or log entries that it did not want.
@@ -65,9 +65,9 @@ pub(super) struct ExportAck {
     pub(super) reason: String,
 }
 
-/// Writes data in the form of a back end, and sends it.
+/// Writes data in the form of a backend, and sends it.
 pub(super) trait Exporter: Send + Sync {
-    /// Writes data. A batch is the concatenation of what this returns. `None` if the back end takes no such data.
+    /// Writes data. A batch is the concatenation of what this returns. `None` if the backend takes no such data.
     fn encode(&self, data: &Data<'_>) -> Option<Bytes>;
 
     /// Bytes of a batch, unless a single part has more. With 0, each part is sent alone.

@@ -1,4 +1,4 @@
-//! The metrics of this member's proxies, for back ends.
+//! The metrics of this member's proxies, for backends.
 
 use std::{
     sync::Arc,
@@ -33,7 +33,7 @@ pub(super) struct Metrics {
     pub(super) series: Vec<Series>,
 }
 
-/// Puts the metrics into the queue of a back end, at its interval, until dropped.
+/// Puts the metrics into the queue of a backend, at its interval, until dropped.
 pub(super) async fn run(backend: Arc<Backend>, source: MetricsSource) {
     let since = SystemTime::now();
     let mut ticks = interval(backend.settings.metrics_interval.max(INTERVAL_MIN));
@@ -49,7 +49,7 @@ pub(super) async fn run(backend: Arc<Backend>, source: MetricsSource) {
 }
 
 impl ObserveState {
-    /// The metrics that this member sends to back ends.
+    /// The metrics that this member sends to backends.
     pub(crate) fn own_series(&self) -> Vec<Series> {
         self.series().into_iter().chain(self.objectives.own_series()).collect()
     }

@@ -1,15 +1,15 @@
-//! Back ends for telemetry: where members send spans, access logs and metrics.
+//! Telemetry backends: where members send spans, access logs and metrics.
 //!
-//! Owns: the queue of each back end, and the task that empties it.
+//! Owns: the queue of each backend, and the task that empties it.
 //! In:   the settings of the configuration; spans and requests from `requests`; the metrics of this member's proxies.
-//! Out:  the back ends, and their state for people.
+//! Out:  the backends, and their state for people.
 //!
-//! - Each back end has a queue of its own, so a dead one slows nothing.
-//! - Nothing is lost that fits the queue: a batch leaves it only after the back end has taken it.
+//! - Each backend has a queue of its own, so a dead one slows nothing.
+//! - Nothing is lost that fits the queue: a batch leaves it only after the backend has taken it.
 //! - The values of headers are secrets. They appear in no log, error or answer.
 //!
-//! **A new kind of back end** is one file here that implements [`Exporter`], a variant of `resources::kinds::telemetry_backend::BackendTarget` and a line in
-//! [`exporter`].
+//! **A new kind of backend** is one file here that implements [`Exporter`], a variant of
+//! `resources::kinds::telemetry_backend::BackendTarget` and a line in [`exporter`].
 
 mod delivery;
 mod exporter;
@@ -50,21 +50,21 @@ use self::{
     secrets::Secrets,
 };
 
-/// How long a back end that was removed still gets what waits for it.
+/// How long a backend that was removed still gets what waits for it.
 const LEAVING_MAX: Duration = Duration::from_mins(1);
 
-/// What is the same for all back ends of a member.
+/// What is the same for all backends of a member.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     /// The name of the member.
     pub(crate) member: String,
-    /// The folder for the files of back ends.
+    /// The directory for the files of backends.
     pub(crate) directory: PathBuf,
-    /// The longest time until a back end that is down is tried again.
+    /// The longest time until a backend that is down is tried again.
     pub(crate) pause_max: Duration,
 }
 
-/// A back end, as the configuration has it now.
+/// A backend, as the configuration has it now.
 struct Backend {
     name: String,
     settings: BackendSettings,
@@ -75,7 +75,7 @@ struct Backend {
     health: Health,
 }
 
-/// The back ends of one member.
+/// The backends of one member.
 pub(crate) struct Backends {
     settings: Settings,
     current: RwLock<Arc<BTreeMap<String, Arc<Backend>>>>,
@@ -90,7 +90,7 @@ impl Backends {
         Arc::clone(&self.current.read())
     }
 
-    /// Sends spans to these back ends, or to all that take traces.
+    /// Sends spans to these backends, or to all that take traces.
     pub(crate) fn trace(&self, names: Option<&[String]>, spans: &ExportTraceServiceRequest) {
         for (name, backend) in &*self.current() {
             if backend.settings.traces && names.is_none_or(|names| names.contains(name)) {
@@ -99,7 +99,7 @@ impl Backends {
         }
     }
 
-    /// Sends requests to the back ends that they name.
+    /// Sends requests to the backends that they name.
     pub(crate) fn log(&self, requests: &[LoggedRequest]) {
         for (name, backend) in self.current().iter().filter(|(_, backend)| backend.settings.logs) {
             let named = requests.iter().filter(|request| request.providers.contains(name));
@@ -110,7 +110,7 @@ impl Backends {
         }
     }
 
-    /// The state of each back end.
+    /// The state of each backend.
     pub(crate) fn states(&self) -> Vec<BackendState> {
         self.current().values().map(|backend| backend.state(&self.settings.member)).collect()
     }
@@ -132,7 +132,7 @@ impl Backends {
         }
     }
 
-    /// Starts, replaces and stops back ends. What waits for a removed one is still sent, by `leaving`.
+    /// Starts, replaces and stops backends. What waits for a removed one is still sent, by `leaving`.
     fn change(
         &self,
         mut before: BTreeMap<String, Running>,
@@ -190,7 +190,7 @@ impl Backends {
     }
 }
 
-/// A back end with its tasks.
+/// A backend with its tasks.
 struct Running {
     backend: Arc<Backend>,
     delivery: AbortOnDropHandle<()>,
@@ -212,7 +212,7 @@ impl Running {
 }
 
 impl Backend {
-    /// Puts data into the queue, if the back end takes such data.
+    /// Puts data into the queue, if the backend takes such data.
     fn push(&self, data: &Data<'_>) {
         if let Some(bytes) = self.exporter.as_ref().and_then(|exporter| exporter.encode(data)) {
             self.queue.push(data.signal(), data.count(), bytes);

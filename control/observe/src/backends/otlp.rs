@@ -80,7 +80,7 @@ fn error(status: &Status) -> ExportError {
     }
 }
 
-/// Sends messages that are encoded already. The answers for all signals have the same form.
+/// Sends messages that are encoded already. The responses for all signals have the same form.
 #[derive(Clone, Copy, Debug, Default)]
 struct EncodedCodec;
 

@@ -1,4 +1,4 @@
-//! What waits for a back end.
+//! What waits for a backend.
 //!
 //! - The bytes are bounded. If there are more, the oldest are dropped.
 //! - A batch that was not delivered returns to the front.
@@ -156,12 +156,12 @@ impl Batch {
         body.freeze()
     }
 
-    /// The back end has taken all but `rejected` spans, metrics or log entries.
+    /// The backend has taken all but `rejected` spans, metrics or log entries.
     pub(super) fn taken(self, rejected: u64) {
         self.end(rejected);
     }
 
-    /// The back end will never take it.
+    /// The backend will never take it.
     pub(super) fn refused(self) {
         self.end(u64::MAX);
     }

@@ -1,4 +1,4 @@
-//! Keeps the credentials for back ends out of texts.
+//! Keeps the credentials for backends out of texts.
 
 use std::collections::BTreeMap;
 

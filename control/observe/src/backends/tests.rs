@@ -1,4 +1,4 @@
-//! Back ends that are down, change and answer again. They are real services on local ports.
+//! Backends that are down, change and answer again. They are real services on local ports.
 
 use std::net::SocketAddr;
 
@@ -66,7 +66,7 @@ fn span(name: &str) -> ExportTraceServiceRequest {
     ExportTraceServiceRequest { resource_spans: vec![ResourceSpans { scope_spans, ..ResourceSpans::default() }] }
 }
 
-/// Back ends that follow `settings`.
+/// Backends that follow `settings`.
 struct Running {
     backends: Arc<Backends>,
     settings: watch::Sender<Arc<TelemetrySettings>>,

@@ -28,7 +28,7 @@ struct BurnWindows {
     state: &'static str,
 }
 
-/// The state of an objective that spends its budget far too fast.
+/// The state of an SLO that spends its budget far too fast.
 pub(super) const FAST: &str = "fast burn";
 
 const PAIRS: [BurnWindows; 3] = [
@@ -37,7 +37,7 @@ const PAIRS: [BurnWindows; 3] = [
     BurnWindows { long: HOUR.saturating_mul(72), short: HOUR.saturating_mul(6), limit: 1.0, state: "slow burn" },
 ];
 
-/// The state of an objective at a minute of Unix time.
+/// The state of an SLO at a minute of Unix time.
 pub(super) fn state(name: &(String, String), settings: &ObjectiveSettings, sums: &Sums, minute: u64) -> ObjectiveState {
     let whole = sums.within(minute, settings.window);
     // A target of 100 % leaves no budget. One failed request spends it.
@@ -104,7 +104,7 @@ mod tests {
 
     const NOW: u64 = 30_000_000;
 
-    /// The state of an objective of 99 %, if these shares of a hundred requests a minute fail: in the last 40 minutes, the
+    /// The state of an SLO of 99 %, if these shares of a hundred requests a minute fail: in the last 40 minutes, the
     /// hour before that, and earlier.
     fn with_bad(bad: [u64; 3]) -> ObjectiveState {
         let settings = ObjectiveSettings {

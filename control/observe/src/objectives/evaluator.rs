@@ -1,4 +1,4 @@
-//! Computes all objectives, at one member.
+//! Computes all SLOs, at one member.
 
 use std::{
     collections::BTreeMap,
@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{ObserveState, report::unix_time};
 
-/// The lock of the member that computes the objectives.
+/// The lock of the member that computes the SLOs.
 const LOCK: &str = "/mesh/objectives-member";
 /// After this time, another member takes over.
 const LOCK_TTL: Duration = Duration::from_secs(10);
@@ -38,7 +38,7 @@ const RECOUNTED: u64 = 3;
 /// Namespace and name.
 type Id = (String, String);
 
-/// Computes the objectives while there are any and this member is their leader. Runs until dropped.
+/// Computes the SLOs while there are any and this member is their leader. Runs until dropped.
 pub(crate) async fn run(shared: Arc<ObserveState>) {
     let needed = || async {
         let is_stopping =
@@ -60,13 +60,13 @@ struct SloEvaluator<'a> {
 }
 
 impl Drop for SloEvaluator<'_> {
-    /// A deposed or failed evaluator must not go on showing its last states.
+    /// A deposed or failed evaluator must not continue showing its last states.
     fn drop(&mut self) {
         self.shared.objectives.set(None);
     }
 }
 
-/// An objective with its counts.
+/// An SLO with its counts.
 struct TrackedSlo {
     record: Record,
     sums: Sums,
@@ -76,7 +76,7 @@ struct TrackedSlo {
 }
 
 impl SloEvaluator<'_> {
-    /// Computes the objectives until there are none, or the store does not answer.
+    /// Computes the SLOs until there are none, or the store does not respond.
     async fn run(mut self) -> Result<(), ClientError> {
         let mut settings = self.shared.settings.clone();
         let mut known = None;

@@ -1,10 +1,10 @@
-//! Objectives: the share of good requests that a service should have, and how fast its error budget is spent.
+//! SLOs: the share of good requests that a service should have, and how fast its error budget is spent.
 //!
-//! Owns: the counts of each objective by hour, in the store under `/mesh/objectives/`.
-//! In:   the objectives of the configuration, and the traffic of the whole mesh.
-//! Out:  the state of each objective; a `VirtualService` that is set back.
+//! Owns: the counts of each SLO by hour, in the store under `/mesh/objectives/`.
+//! In:   the SLOs of the configuration, and the traffic of the whole mesh.
+//! Out:  the state of each SLO; a `VirtualService` that is rolled back.
 //!
-//! - One member computes all objectives. It is elected, and another one takes over within seconds.
+//! - One member computes all SLOs. It is elected, and another one takes over within seconds.
 //! - The counts of whole hours survive restarts of all members. Windows of up to six hours are counted from memory.
 
 mod burn;
@@ -26,7 +26,7 @@ use crate::{
     series::{Sample, Series},
 };
 
-/// What the member that computes the objectives needs.
+/// What the member that computes the SLOs needs.
 #[derive(Clone, Debug)]
 pub struct Clients {
     /// The store. It may write `/mesh/objectives/`.
@@ -35,7 +35,7 @@ pub struct Clients {
     pub editor: control::Editor,
 }
 
-/// The states of all objectives, if this member computes them.
+/// The states of all SLOs, if this member computes them.
 #[derive(Default)]
 pub(crate) struct Objectives(Mutex<Option<Arc<Vec<ObjectiveState>>>>);
 
@@ -49,14 +49,14 @@ impl Objectives {
         self.0.lock().clone()
     }
 
-    /// The metrics of the objectives that this member computes.
+    /// The metrics of the SLOs that this member computes.
     pub(crate) fn own_series(&self) -> Vec<Series> {
         self.own().map(|states| series(&states)).unwrap_or_default()
     }
 }
 
 impl ObserveState {
-    /// The states of all objectives, from whichever member computes them.
+    /// The states of all SLOs, from whichever member computes them.
     pub(crate) async fn objectives(&self) -> Vec<ObjectiveState> {
         if let Some(own) = self.objectives.own() {
             return own.to_vec();
@@ -73,7 +73,7 @@ impl ObserveState {
     }
 }
 
-/// The metrics of objectives. Series with the same name follow each other.
+/// The metrics of SLOs. Series with the same name follow each other.
 pub(crate) fn series(states: &[ObjectiveState]) -> Vec<Series> {
     let mut all: Vec<_> = states.iter().flat_map(state_series).collect();
     all.sort_by_key(|series| series.name);

@@ -1,4 +1,4 @@
-//! What the store keeps of an objective.
+//! What the store keeps of an SLO.
 //!
 //! - `/mesh/objectives/NAMESPACE/NAME/hours/HOUR`: the requests of an hour of Unix time.
 //! - `/mesh/objectives/NAMESPACE/NAME/state`: what a [`Record`] has.
@@ -16,7 +16,7 @@ const PREFIX: &str = "/mesh/objectives/";
 /// The most operations in one transaction.
 const TXN_OPS_MAX: usize = 100;
 
-/// The state of an objective, beside its counts.
+/// The state of an SLO, beside its counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Record {
@@ -25,7 +25,7 @@ pub(super) struct Record {
     pub(super) state: String,
     /// When the state began, in seconds of Unix time.
     pub(super) since: u64,
-    /// The revision of the `VirtualService` that may be set back, and when it was first seen.
+    /// The revision of the `VirtualService` that may be rolled back, and when it was first seen.
     pub(super) route_revision: i64,
     pub(super) route_changed: u64,
     /// The last revision for which a rollback was decided.
@@ -59,7 +59,7 @@ fn hour_key(id: &(String, String), hour: u64) -> String {
     format!("{}hours/{hour:010}", prefix(id))
 }
 
-/// Reads what is stored of an objective.
+/// Reads what is stored of an SLO.
 pub(super) async fn read(
     store: &Client,
     fence: &Comparison,
@@ -109,7 +109,7 @@ pub(super) async fn write(
     Ok(())
 }
 
-/// Deletes what is stored of all objectives but `kept`.
+/// Deletes what is stored of all SLOs but `kept`.
 pub(super) async fn delete_others(
     store: &Client,
     fence: &Comparison,
@@ -121,7 +121,7 @@ pub(super) async fn delete_others(
     Ok(())
 }
 
-/// The gaps between the keys of `kept`. Deleting them needs no list of the keys, of which each objective has hundreds.
+/// The gaps between the keys of `kept`. Deleting them needs no list of the keys, of which each SLO has hundreds.
 fn ranges_of_others(kept: &[(String, String)]) -> Vec<KeyRange> {
     // In ASCII, 0 follows the slash.
     let end_of = |prefix: &str| format!("{}0", &prefix[..prefix.len() - 1]);

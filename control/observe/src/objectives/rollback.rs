@@ -1,4 +1,4 @@
-//! Sets a `VirtualService` back, if a change of it burns the error budget of an objective.
+//! Sets a `VirtualService` back, if a change of it burns the error budget of an SLO.
 //!
 //! - A change counts if the fast burn began after it, within an hour.
 //! - A rollback that fails is tried again at each evaluation, as long as the change is to blame.

@@ -1,6 +1,6 @@
 //! Envoy's access log service. Source: `envoy.service.accesslog.v3.AccessLogService`.
 //!
-//! - The log `meshstore` is for taps, and counts as traffic. The name of every other log is that of a back end.
+//! - The log `meshstore` is for taps, and counts as traffic. The name of every other log is that of a backend.
 //! - An Envoy opens a stream for each log and each of its threads.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};

@@ -24,7 +24,7 @@ pub(crate) fn log_requests(
 ) -> Result<BoxStream<'static, Result<TapConfig, Status>>, Status> {
     let open = shared.requests.log_streams.open(&request)?;
     let mut orders = shared.requests.taps.orders();
-    // The first answer comes at once.
+    // The first response comes at once.
     orders.mark_changed();
     let state = Stream { shared: Arc::clone(shared), open, requests: request.into_inner(), orders };
     Ok(Box::pin(stream::unfold(Some(state), |state| async {
@@ -66,7 +66,7 @@ impl Stream {
 }
 
 impl ObserveState {
-    /// Passes requests on to those who tap, and to the back ends that they name.
+    /// Passes requests on to those who tap, and to the backends that they name.
     pub(super) fn receive_requests(&self, account: &SpiffeId, requests: Vec<LoggedRequest>) {
         self.requests.taps.publish(&requests);
         let logged: Vec<_> = requests.into_iter().filter(|request| !request.providers.is_empty()).collect();

@@ -2,9 +2,9 @@
 //!
 //! Owns: the readers of requests ("taps"), and the services that proxies send requests and spans to.
 //! In:   logged requests of our proxies, Envoy's access log service, and OTLP's trace service.
-//! Out:  requests to whoever taps; requests and spans to the back ends that they name.
+//! Out:  requests to whoever taps; requests and spans to the backends that they name.
 //!
-//! - While nobody taps, proxies send only requests for back ends.
+//! - While nobody taps, proxies send only requests for backends.
 //! - A slow reader loses requests, and learns how many.
 //! - What a proxy says about its own side is replaced by what its certificate says.
 
@@ -41,7 +41,7 @@ pub(crate) struct Requests {
     taps: Arc<Taps>,
     /// The accounts whose traffic is known from Envoys.
     pub(crate) envoys: EnvoyAccounts,
-    /// Bytes for back ends, by account.
+    /// Bytes for backends, by account.
     rates: Mutex<RateLimiter<SpiffeId>>,
 }
 
@@ -57,7 +57,7 @@ impl Requests {
         }
     }
 
-    /// Whether the proxies of an account may send this much to back ends now.
+    /// Whether the proxies of an account may send this much to backends now.
     fn allows(&self, account: &SpiffeId, bytes: usize) -> bool {
         self.rates.lock().take(account, bytes as u64, Instant::now()).is_ok()
     }

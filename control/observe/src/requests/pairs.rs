@@ -1,7 +1,7 @@
 //! Joins what the proxies of caller and callee say about one request.
 //!
 //! - Only the callee's proxy knows why it refused a request; only the caller's knows the whole duration.
-//! - A request waits for the other proxy for a short time, and then goes on alone.
+//! - A request waits for the other proxy for a short time, and then continues alone.
 
 use std::{
     collections::VecDeque,
@@ -12,7 +12,7 @@ use proto::mesh::{LoggedRequest, TrafficPeer};
 
 /// Proxies send requests every 100 ms.
 const WAIT: Duration = Duration::from_millis(700);
-/// Requests that wait at the same time. More go on alone.
+/// Requests that wait at the same time. More continue alone.
 const WAITING_MAX: usize = 10_000;
 
 /// Requests of which one side is known.

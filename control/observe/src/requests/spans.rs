@@ -1,6 +1,6 @@
 //! OTLP's trace service, for the spans of proxies and Envoys.
 //!
-//! - The metadata `x-meshstore-backend` names the back ends. Without it, all that take traces get the spans.
+//! - The metadata `x-meshstore-backend` names the backends. Without it, all that take traces get the spans.
 //! - The caller's SPIFFE ID is added to the spans' resource, as it is in the certificate.
 
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status, metadata::MetadataMap};
 
 use crate::ObserveState;
 
-/// Names of back ends, separated by commas.
+/// Names of backends, separated by commas.
 const BACKEND: &str = "x-meshstore-backend";
 /// The attribute of a resource with the SPIFFE ID of the proxy that sent the spans.
 const SENDER: &str = "meshstore.spiffe_id";

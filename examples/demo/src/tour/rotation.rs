@@ -1,4 +1,4 @@
-//! Replaces the certificate authority under traffic.
+//! Replaces the CA under traffic.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,8 @@ use super::{
 };
 use crate::bookinfo::Bookinfo;
 
-/// All workloads get certificates of another authority, and then the earlier root is trusted no more. No visit may fail meanwhile.
+/// All workloads get certificates of another CA, and then the earlier root is trusted no more. No visit may fail
+/// meanwhile.
 pub(super) async fn under_traffic(bookinfo: &mut Bookinfo, visitors: &Visitors) -> anyhow::Result<Row> {
     let (visits, (printed, took)) = during(visitors, async |mut visited| {
         visited.more().await?;

@@ -1,4 +1,4 @@
-//! Visitors that go on while something happens to the mesh.
+//! Visitors that continue while something happens to the mesh.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -29,7 +29,7 @@ use crate::fd_passing::{receive, send};
 pub(super) const PORT: u16 = 15001;
 /// Sockets that the proxy gets at a time, for connections to the program.
 const SOCKETS: usize = 16;
-/// Where administrators' programs are. Users may not have these folders in their PATH.
+/// Where administrators' programs are. Users may not have these directories in their PATH.
 pub(crate) const PROGRAMS: &str = "/usr/local/sbin:/usr/sbin:/sbin:/usr/local/bin:/usr/bin:/bin";
 /// Programs connect from this address, if they connect to others than themselves.
 const SOURCE: &str = "169.254.99.1/32";
@@ -85,7 +85,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Sets up the network. Returns the listeners, the two sockets for DNS, and a folder for the proxy's files.
+/// Sets up the network. Returns the listeners, the two sockets for DNS, and a directory for the proxy's files.
 fn prepare(args: &Args) -> anyhow::Result<Vec<OwnedFd>> {
     feed("ip", &["-batch", "-"], &format!("link set lo up\naddress add {SOURCE} dev lo\nroute add default dev lo\n"))?;
     if args.ipv6 {
@@ -127,7 +127,7 @@ pub(crate) fn feed(program: &str, arguments: &[&str], input: &str) -> anyhow::Re
     Ok(())
 }
 
-/// A folder in memory that has no path. The system removes it when the last process that uses it has ended.
+/// A directory in memory that has no path. The system removes it when the last process that uses it has ended.
 fn directory() -> io::Result<OwnedFd> {
     let system = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
     fsconfig_create(&system)?;

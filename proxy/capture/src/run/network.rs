@@ -77,7 +77,7 @@ impl Network {
         }
         let binary = std::env::current_exe().context("cannot find the path of this binary")?;
         command.args(["--net", "--mount", "--"]).arg(binary).args(["internal", "namespace-holder"]);
-        // The last files of the message are those for DNS and the folder.
+        // The last files of the message are those for DNS and the directory.
         command.args(["--cluster-domain", domain.as_str()]);
         command.args(["--namespace", namespace.as_str(), "--listeners", &workers.clamp(1, FILES_MAX - 4).to_string()]);
         if reaches_ipv6() {
@@ -120,7 +120,7 @@ impl Network {
     /// The port in the network where the proxy gets the program's connections.
     pub const PORT: u16 = namespace_holder::PORT;
 
-    /// A folder in memory, which only this process has. It ends with the process.
+    /// A directory in memory, which only this process has. It ends with the process.
     pub fn directory(&self) -> PathBuf {
         PathBuf::from(format!("/proc/self/fd/{}/proxy", self.directory.as_raw_fd()))
     }

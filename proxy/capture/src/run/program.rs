@@ -1,4 +1,4 @@
-//! Starts the program with the environment, folder, user and streams of this process.
+//! Starts the program with the environment, directory, user and streams of this process.
 
 use std::{ffi::OsString, io, os::unix::process::CommandExt, path::PathBuf, process::Command as StdCommand};
 
@@ -12,7 +12,7 @@ use crate::open_files;
 /// Becomes the program, in the network where this process is.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The program's folder
+    /// The program's directory
     #[arg(long)]
     directory: Option<PathBuf>,
     /// How many files it may open

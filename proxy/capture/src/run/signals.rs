@@ -28,7 +28,7 @@ impl Signals {
         })
     }
 
-    /// The next signal for the program. What a person types, such as Ctrl-C, has reached it already.
+    /// The next signal for the program. What a user types, such as Ctrl-C, has reached it already.
     pub(super) async fn next(&mut self) -> Signal {
         loop {
             let [first, second] = &mut self.user;

@@ -45,7 +45,7 @@ struct Candidate<'a> {
 }
 
 impl Plan {
-    /// Round robin goes on where it was in the plan `before`.
+    /// Round robin continues where it was in the plan `before`.
     pub(super) fn new(settings: &Balancing, slots: &[Slot], changes: u64, now: Instant, before: Option<&Self>) -> Self {
         let age = |slot: &Slot| slot.healthy_since(now).map(|since| now.saturating_duration_since(since));
         let candidates: Vec<_> =
