@@ -71,7 +71,7 @@ pub(super) async fn run(client: &mut Client, link: &Link, stop: &CancellationTok
             }
         };
         match client.apply_while(next, stop).await {
-            Some(Some(response)) => session.respond_to(client, response?.ok_or(SessionEnd::Closed)?)?,
+            Some(Some(response)) => session.acknowledge(client, response?.ok_or(SessionEnd::Closed)?)?,
             Some(None) => session.subscribe_to_hosts(client)?,
             None => return Ok(()),
         }
@@ -137,7 +137,7 @@ impl Session {
     }
 
     /// Applies a response, and acknowledges or rejects it.
-    fn respond_to(&mut self, client: &mut Client, response: DeltaDiscoveryResponse) -> Result<(), SessionEnd> {
+    fn acknowledge(&mut self, client: &mut Client, response: DeltaDiscoveryResponse) -> Result<(), SessionEnd> {
         let (type_url, nonce) = (response.type_url.clone(), response.nonce.clone());
         self.awaits_hosts &= type_url != RouteConfiguration::type_url();
         client.builder.unanswered.remove(type_url.as_str());

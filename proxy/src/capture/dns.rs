@@ -80,14 +80,14 @@ impl DnsServer {
                 received = udp.recv_from(&mut query) => {
                     let Ok((length, client)) = received else { continue };
                     let query = &query[..length];
-                    if let Some(respond_to) = this.respond_to(query) {
+                    if let Some(response) = this.respond_to(query) {
                         // If it is lost, the program asks again.
-                        let _lost = udp.send_to(&respond_to, client).await;
+                        let _lost = udp.send_to(&response, client).await;
                     } else if let Ok(slot) = slots.clone().try_acquire_owned() {
                         let (this, udp, query) = (this.clone(), udp.clone(), query.to_vec());
                         tasks.spawn(async move {
-                            let respond_to = this.respond_later(&query, false).await;
-                            let _lost = udp.send_to(&respond_to, client).await;
+                            let response = this.respond_later(&query, false).await;
+                            let _lost = udp.send_to(&response, client).await;
                             drop(slot);
                         });
                     }
@@ -111,11 +111,11 @@ impl DnsServer {
     /// Answers the questions of one TCP connection.
     async fn serve(&self, mut stream: TcpStream) -> io::Result<()> {
         while let Ok(Ok(query)) = timeout(IDLE_TIMEOUT, read(&mut stream)).await {
-            let respond_to = match self.respond_to(&query) {
-                Some(respond_to) => respond_to,
+            let response = match self.respond_to(&query) {
+                Some(response) => response,
                 None => self.respond_later(&query, true).await,
             };
-            write(&mut stream, &respond_to).await?;
+            write(&mut stream, &response).await?;
         }
         Ok(())
     }
@@ -127,7 +127,7 @@ impl DnsServer {
             return failure(query);
         }
         match self.respond_to(query) {
-            Some(respond_to) => respond_to,
+            Some(response) => response,
             None => self.forward(query, by_tcp).await,
         }
     }
@@ -144,19 +144,19 @@ impl DnsServer {
         if host.is_none() && !is_below(&name, self.domain.as_str()) {
             return None;
         }
-        let mut respond_to = message.into_response();
-        (respond_to.metadata.authoritative, respond_to.metadata.recursion_available) = (true, true);
-        respond_to.additionals.clear();
+        let mut response = message.into_response();
+        (response.metadata.authoritative, response.metadata.recursion_available) = (true, true);
+        response.additionals.clear();
         match host {
-            None => respond_to.metadata.response_code = ResponseCode::NXDomain,
+            None => response.metadata.response_code = ResponseCode::NXDomain,
             Some(host) if query.query_type() == RecordType::A => {
                 let address = RData::A(self.network.addresses.of(&host).into());
-                respond_to.add_answer(Record::from_rdata(query.name().clone(), LIFETIME_SECONDS, address));
+                response.add_answer(Record::from_rdata(query.name().clone(), LIFETIME_SECONDS, address));
             }
             // It has no other records, such as IPv6 addresses.
             Some(_) => {}
         }
-        respond_to.to_vec().ok()
+        response.to_vec().ok()
     }
 
     /// The host of the mesh that a name means for this program.
@@ -174,7 +174,7 @@ impl DnsServer {
             let asked =
                 async { if by_tcp { query_tcp(*server, query).await } else { query_udp(*server, query).await } };
             match timeout(SERVER_TIMEOUT, asked).await {
-                Ok(Ok(respond_to)) => return respond_to,
+                Ok(Ok(response)) => return response,
                 Ok(Err(error)) => tracing::debug!(%server, %error, "cannot query a DNS server"),
                 Err(_) => tracing::debug!(%server, "a DNS server does not respond"),
             }
@@ -206,13 +206,13 @@ async fn query_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let socket = UdpSocket::bind(SocketAddr::new(any, 0)).await?;
     socket.connect(server).await?;
     socket.send(query).await?;
-    let mut respond_to = vec![0; MESSAGE_BYTES_MAX];
+    let mut response = vec![0; MESSAGE_BYTES_MAX];
     loop {
-        let length = socket.recv(&mut respond_to).await?;
+        let length = socket.recv(&mut response).await?;
         // The first two bytes are the question's number.
-        if length >= 2 && query.get(..2) == respond_to.get(..2) {
-            respond_to.truncate(length);
-            return Ok(respond_to);
+        if length >= 2 && query.get(..2) == response.get(..2) {
+            response.truncate(length);
+            return Ok(response);
         }
     }
 }
@@ -238,9 +238,9 @@ async fn write(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
 /// The response that tells the program that no server has answered. Empty for a malformed question.
 fn failure(query: &[u8]) -> Vec<u8> {
     let Ok(message) = Message::from_vec(query) else { return Vec::new() };
-    let mut respond_to = message.into_response();
-    respond_to.metadata.response_code = ResponseCode::ServFail;
-    respond_to.to_vec().unwrap_or_default()
+    let mut response = message.into_response();
+    response.metadata.response_code = ResponseCode::ServFail;
+    response.to_vec().unwrap_or_default()
 }
 
 #[cfg(test)]

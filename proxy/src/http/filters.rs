@@ -40,7 +40,7 @@ pub(super) async fn run(
         loop {
             decision = match decision {
                 Decision::Continue => break,
-                Decision::LocalReply(respond_to) => return Err(Failure::Filter(Box::new(respond_to))),
+                Decision::LocalReply(local_reply) => return Err(Failure::Filter(Box::new(local_reply))),
                 Decision::Delay(time, next) => {
                     report.flag(Flags::DELAYED);
                     tokio::time::sleep(time).await;

@@ -63,7 +63,7 @@ pub(crate) async fn handle(connection: Arc<HttpConnection>, request: Request<Cli
         Ok(received) => serve(&connection, received, grpc, &mut report).await,
         Err(failure) => reply(&failure, grpc, &mut report),
     };
-    respond_to(response, report)
+    finish_response(response, report)
 }
 
 /// Answers a request whose head could not be read. `line` is what could be read of its method and target.
@@ -77,10 +77,10 @@ pub(crate) fn refuse(
     let mut report = Report::begin(connection, &Request::new(()), active);
     report.unreadable(line);
     report.flag(Flags::PROTOCOL);
-    respond_to(plain(status, format!("bad request: {why}").into()), report)
+    finish_response(plain(status, format!("bad request: {why}").into()), report)
 }
 
-fn respond_to(response: Response<ResponseBody>, mut report: Report) -> Response<ResponseBody> {
+fn finish_response(response: Response<ResponseBody>, mut report: Report) -> Response<ResponseBody> {
     report.answered(response.status(), response.headers());
     if response.body().is_end_stream() {
         report.complete();

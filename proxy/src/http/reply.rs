@@ -54,14 +54,14 @@ impl Failure {
             Self::Unsent | Self::Reset => Flags::TERMINATED,
             Self::RefusedStream => Flags::REFUSED_STREAM,
             Self::Timeout | Self::TryTimeout => Flags::TIMEOUT,
-            Self::Filter(respond_to) => respond_to.flags,
+            Self::Filter(local_reply) => local_reply.flags,
         }
     }
 
     /// What the access log says besides the flags.
     pub(crate) fn details(&self) -> Option<&str> {
         match self {
-            Self::Filter(respond_to) => respond_to.details.as_deref(),
+            Self::Filter(local_reply) => local_reply.details.as_deref(),
             _ => None,
         }
     }
@@ -92,7 +92,7 @@ impl Failure {
             Self::Timeout | Self::TryTimeout => {
                 (StatusCode::GATEWAY_TIMEOUT, Bytes::from_static(b"upstream request timeout"))
             }
-            Self::Filter(respond_to) => (respond_to.status, respond_to.body.clone()),
+            Self::Filter(local_reply) => (local_reply.status, local_reply.body.clone()),
             Self::UpgradeRefused => (StatusCode::FORBIDDEN, Bytes::new()),
             Self::Body(fault) => (fault.status(), Bytes::from_static(fault.text().as_bytes())),
             Self::BadResponse => (StatusCode::BAD_GATEWAY, Bytes::from(format!("{RESET}protocol error"))),
@@ -104,7 +104,7 @@ impl Failure {
     pub(crate) fn reply(&self, grpc_client: bool) -> Response<ResponseBody> {
         let (status, text) = self.status_and_text();
         let grpc = match self {
-            Self::Filter(respond_to) if respond_to.grpc_status.is_some() => respond_to.grpc_status,
+            Self::Filter(local_reply) if local_reply.grpc_status.is_some() => local_reply.grpc_status,
             _ => grpc_client.then(|| grpc_status(status)),
         };
         let mut response = match grpc {
@@ -115,7 +115,7 @@ impl Failure {
             Self::Connect(failure) if matches!(**failure, ConnectFailure::ClosedHere(_)) => {
                 response.headers_mut().insert(WORKLOAD_CLOSED, HeaderValue::from_static("1"));
             }
-            Self::Filter(respond_to) => replace(response.headers_mut(), &respond_to.headers, grpc.is_some()),
+            Self::Filter(local_reply) => replace(response.headers_mut(), &local_reply.headers, grpc.is_some()),
             _ => {}
         }
         response

@@ -123,7 +123,7 @@ impl<P: Protocol> Session<P> {
 
     /// Reads a request, and returns the names of the secrets that answer it.
     fn read(&mut self, request: &P::Request) -> Result<BTreeSet<String>, Status> {
-        let (nonce, error) = P::respond_to(request);
+        let (nonce, error) = P::acknowledgement(request);
         let is_last = nonce == self.nonce.to_string();
         if let Some(error) = error.filter(|_| is_last) {
             tracing::warn!(error, "a program rejected its certificate or its roots");

@@ -39,7 +39,7 @@ impl Traced<'_> {
         attributes.add("client.address", http.client.unwrap_or(record.connection.peer_address.ip()).to_string());
         attributes.add("network.peer.address", record.connection.peer_address.ip().to_string());
         attributes.add("network.peer.port", i64::from(record.connection.peer_address.port()));
-        attributes.respond_to(http.status);
+        attributes.response_status(http.status);
         Span {
             name: self.name(false),
             kind: SpanKind::Server.into(),
@@ -62,7 +62,7 @@ impl Traced<'_> {
         let end = attempt.ended.filter(|_| !is_last).unwrap_or(end);
         let status = match &attempt.outcome {
             Ok(status) => {
-                attributes.respond_to(*status);
+                attributes.response_status(*status);
                 self.status(*status, 400)
             }
             Err(reason) => {
@@ -84,7 +84,7 @@ impl Traced<'_> {
     fn unsent(&self) -> Span {
         let (record, http) = (self.record, self.http);
         let mut attributes = self.attributes();
-        attributes.respond_to(http.status);
+        attributes.response_status(http.status);
         Span {
             name: self.name(true),
             kind: SpanKind::Client.into(),
@@ -204,7 +204,7 @@ impl Attributes {
         }
     }
 
-    fn respond_to(&mut self, status: u16) {
+    fn response_status(&mut self, status: u16) {
         if status != 0 {
             self.add("http.response.status_code", i64::from(status));
         }

@@ -19,7 +19,7 @@ pub(super) trait Protocol: 'static {
     type Response: Send + 'static;
 
     /// The nonce of the response that the request answers, and why the client rejected it.
-    fn respond_to(request: &Self::Request) -> (&str, Option<&str>);
+    fn acknowledgement(request: &Self::Request) -> (&str, Option<&str>);
 
     /// Changes the names that the client wants, and returns those that are to be sent. `is_current`: the request answers the
     /// last response, or none.
@@ -43,7 +43,7 @@ impl Protocol for StateOfTheWorld {
     type Request = DiscoveryRequest;
     type Response = DiscoveryResponse;
 
-    fn respond_to(request: &DiscoveryRequest) -> (&str, Option<&str>) {
+    fn acknowledgement(request: &DiscoveryRequest) -> (&str, Option<&str>) {
         (&request.response_nonce, reason(request.error_detail.as_ref()))
     }
 
@@ -72,7 +72,7 @@ impl Protocol for Delta {
     type Request = DeltaDiscoveryRequest;
     type Response = DeltaDiscoveryResponse;
 
-    fn respond_to(request: &DeltaDiscoveryRequest) -> (&str, Option<&str>) {
+    fn acknowledgement(request: &DeltaDiscoveryRequest) -> (&str, Option<&str>) {
         (&request.response_nonce, reason(request.error_detail.as_ref()))
     }
 
