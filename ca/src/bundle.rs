@@ -1,4 +1,4 @@
-//! The bundle of a trust domain: what others need to verify its certificates and tokens.
+//! The SPIFFE trust bundle of a trust domain, which verifies its X.509-SVIDs and JWT-SVIDs.
 //! Source: `SPIFFE_Trust_Domain_and_Bundle.md`, section 4.
 
 use base64::{Engine, engine::general_purpose::STANDARD, prelude::BASE64_URL_SAFE_NO_PAD};
@@ -6,7 +6,7 @@ use jsonwebtoken::jwk::Jwk;
 use serde_json::{Value, json};
 use x509_parser::{certificate::X509Certificate, prelude::FromDer};
 
-/// Seconds after which others should read the bundle again.
+/// Seconds after which consumers should refresh the bundle.
 const REFRESH_HINT: u64 = 300;
 
 /// `sequence`: grows with each change.
@@ -16,7 +16,7 @@ pub(crate) fn write(roots: &[impl AsRef<[u8]>], tokens: &[Jwk], sequence: u64) -
     json!({ "keys": keys, "spiffe_sequence": sequence, "spiffe_refresh_hint": REFRESH_HINT }).to_string()
 }
 
-/// A root as a key. All our roots have keys on the curve P-256.
+/// A root as a JWK. All our roots have keys on the curve P-256.
 fn certificate_key(root: &[u8]) -> Option<Value> {
     let (_, certificate) = X509Certificate::from_der(root).ok()?;
     let point = &certificate.public_key().subject_public_key.data;

@@ -20,7 +20,7 @@ use crate::der;
 /// Longest accepted request, bytes of PEM.
 pub(crate) const CSR_BYTES_MAX: usize = 16 << 10;
 
-/// Why a certificate signing request is refused.
+/// Why a certificate signing request is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CsrError {
     /// Too long.

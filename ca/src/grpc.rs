@@ -47,7 +47,7 @@ use crate::{
     token::JoinToken,
 };
 
-/// Longest accepted message: a certificate signing request, and room for Istio's metadata.
+/// Longest accepted message: a certificate signing request, and space for Istio's metadata.
 const MESSAGE_BYTES_MAX: usize = 2 * CSR_BYTES_MAX;
 
 /// Istio's certificate service: issues certificates for join tokens, and renews them. `policy`: which proxies get

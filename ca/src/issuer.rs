@@ -2,11 +2,11 @@
 //!
 //! Owns: the time and the random numbers in ledger commands, and the limits on concurrent requests.
 //!
-//! - A request is answered only after this member has applied its ledger entry.
+//! - A request gets its response only after this member has applied its ledger entry.
 //! - A request with an unknown token is refused without a log entry.
-//! - One identity gets so many certificates in a time; see [`rates`].
-//! - When too many requests are under way, further ones are refused at once. Signing runs outside the async workers, on at
-//!   most as many threads as there are cores.
+//! - Each identity is rate limited; see [`rates`].
+//! - When too many requests are in flight, further ones are refused at once. Signing runs outside the async workers, on
+//!   at most as many threads as there are cores.
 
 mod admin;
 mod credential;
@@ -59,28 +59,28 @@ types::limits! {
     /// Limits of issuing.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct Limits {
-        /// Lifetime of workloads' certificates; a request may ask for less.
+        /// Lifetime of workload certificates (X.509-SVIDs). A request may ask for less.
         pub svid_ttl: Duration = Duration::from_hours(24),
-        /// The shortest lifetime that a request can ask for.
+        /// Shortest certificate lifetime that a request may ask for.
         pub svid_ttl_min: Duration = Duration::from_mins(1),
-        /// Lifetime of tokens (JWT-SVIDs).
+        /// Lifetime of JWT-SVIDs.
         pub jwt_svid_ttl: Duration = Duration::from_mins(5),
         /// Lifetime of administrators' certificates.
         pub admin_ttl: Duration = Duration::from_hours(365 * 24),
         /// Lifetime of hosts' certificates. A host that runs no program for this long has to join again.
         pub host_ttl: Duration = Duration::from_hours(30 * 24),
-        /// For how long a CA issues certificates, before another one replaces it.
+        /// How long a CA issues certificates before it is rotated automatically.
         pub ca_ttl: Duration = Duration::from_hours(365 * 24),
         /// Default lifetime of join tokens.
         pub token_ttl: Duration = Duration::from_hours(1),
-        /// The longest lifetime of a join token.
+        /// Maximum lifetime of a join token.
         pub token_ttl_max: Duration = Duration::from_hours(7 * 24),
-        /// Certificates that are being issued at once; more requests are refused.
+        /// Concurrent certificate requests; further requests are rejected.
         pub certificate_requests_max: usize = 256,
         /// Certificates that one service account, or one address with join tokens, can request from a server within a minute.
         pub certificates_per_minute: u64 = 1000,
-        /// Certificates with the full lifetime that one service account can renew from a server until the first of them
-        /// expires. The ledger keeps each for an hour longer.
+        /// Unexpired full-lifetime certificates that one service account can renew from a server. The ledger keeps each
+        /// for an hour after it expires.
         pub account_certificates_max: u64 = 10_000,
         /// Values of the label `app` that one service account can claim within a day, besides those that its join tokens allow.
         pub apps_per_day: u64 = 100,
@@ -93,7 +93,7 @@ pub enum IssueError {
     /// The certificate signing request is unusable. Do not repeat it.
     #[error(transparent)]
     Csr(#[from] CsrError),
-    /// The caller has sent something that is no join token.
+    /// The caller's credential is not a join token.
     #[error("this is not a join token: send the text that 'meshstore cluster token create' printed")]
     Unauthenticated,
     /// The join token is for another identity than the request names. The token can still be used.
@@ -113,20 +113,20 @@ pub enum IssueError {
     /// The ledger does not have what the request names.
     #[error("{0}")]
     NotFound(String),
-    /// The caller has used up a limit. Try later.
+    /// The caller has reached a rate limit. Retry later.
     #[error("{what}: try again in {seconds}s, or start the server with a greater --limit {limit}")]
     TooMany {
-        /// Who asks for too much of what.
+        /// The caller, and what it requested too often.
         what: String,
         /// How long to wait.
         seconds: u64,
         /// The limit's name.
         limit: &'static str,
     },
-    /// Too many requests are under way. Try later.
+    /// Too many requests are in flight. Try later.
     #[error("the server is overloaded: too many certificate requests are in flight")]
     Busy,
-    /// There is no leader now. Try again; a repeated request is answered with the same certificate.
+    /// There is no leader now. Try again; a repeated request returns the same certificate.
     #[error(transparent)]
     Log(#[from] LogError),
     /// The certificate is recorded in the ledger, but this member could not sign it.
@@ -244,7 +244,8 @@ impl Issuer {
         self.sign_csr(caller, id, csr, ttl).await
     }
 
-    /// Issues a certificate to another administrator, for whom the administrator `by` vouches. `name`: a DNS label; `csr`: PEM.
+    /// Issues a certificate to another administrator, at the request of the administrator `by`. `name`: a DNS label;
+    /// `csr`: PEM.
     pub async fn create_admin(&self, by: SpiffeId, name: &str, csr: String) -> Result<Certificate, IssueError> {
         let _request = self.request()?;
         let account = ServiceAccount::parse(&format!("admin-{name}")).map_err(|_| {
@@ -326,7 +327,7 @@ impl Issuer {
         asked.map_or(longest, |asked| asked.clamp(self.limits.svid_ttl_min.min(longest), longest))
     }
 
-    /// Records the order in the ledger, then signs the entry.
+    /// Records the request in the ledger, then signs the entry.
     async fn order(&self, order: IssueRequest) -> Result<Certificate, IssueError> {
         let entry_number = self.commit(order).await?;
         let ca = self.ca.clone();

@@ -83,7 +83,7 @@ pub enum LedgerResponse {
     Issued(EntryNumber),
     /// The invitation's bearer is admitted as this member. A repeated request gets the same response.
     Admitted(u64),
-    /// The command has revoked so many valid certificates and unused join tokens.
+    /// The command has revoked this many valid certificates and unused join tokens.
     Revoked {
         /// Certificates.
         certificates: u32,
@@ -326,7 +326,7 @@ fn is_system(id: &SpiffeId) -> bool {
     id.account().is_some_and(|(namespace, _)| namespace.as_str() == SYSTEM_NAMESPACE)
 }
 
-/// The identity that all members show to proxies and administrators.
+/// The identity that all members present to proxies and administrators.
 pub(crate) fn is_server(id: &SpiffeId) -> bool {
     *id == SpiffeId::server(id.trust_domain().clone())
 }

@@ -1,4 +1,4 @@
-//! The CA: issues short-lived certificates to workloads that have proven their identity.
+//! The certificate authority (CA): issues short-lived certificates to workloads that have proven their identity.
 //!
 //! Owns: the ledger of issued certificates (a deterministic state machine on the replicated log), the signing keys, and
 //! the gRPC services that take requests.
@@ -6,13 +6,14 @@
 //! Out:  certificates.
 //!
 //! - A certificate is recorded in the log before it is signed: [`CaSigner::sign`] takes the number of a ledger entry,
-//!   not bytes. So no certificate exists that the log does not have, but for a [`recovery_credential`] of some minutes.
+//!   not bytes. So no certificate exists that the log does not have, except for a [`recovery_credential`] that is valid
+//!   for minutes.
 //! - [`Ledger::apply`] is pure: time, serial number and public key arrive in the command. It reads no clock, no random
 //!   numbers and no private key.
 //! - The identity comes from the caller's proof. Of the signing request only the public key is used.
 //! - Private keys and tokens never appear in the ledger, in logs, in errors or in `Debug`.
 //!
-//! - Another CA replaces the active one by itself, or when an administrator asks for it: see `issuer::rotation`.
+//! - The CA is rotated automatically, or when an administrator asks for it: see `issuer::rotation`.
 //!
 //! - A revocation is a ledger entry, too. Proxies learn it as a revocation list that each member signs: see [`Issuer::trust`].
 //!

@@ -26,7 +26,7 @@ pub trait Log: Send + Sync + 'static {
 /// Why the outcome of a proposal is not known.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LogError {
-    /// Too many proposals are under way. Nothing was appended; try later.
+    /// Too many proposals are in flight. Nothing was appended; try later.
     #[error("the server is overloaded: too many proposals are waiting")]
     Busy,
     /// No leader is known, or this member is stopping. The command may or may not be applied. Requests for certificates

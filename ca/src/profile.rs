@@ -135,7 +135,7 @@ pub(crate) fn certificate(tbs: &[u8], signature: &[u8]) -> Vec<u8> {
     der::sequence(&[tbs.to_vec(), algorithm(), der::bit_string(0, signature)])
 }
 
-/// The key's identifier; `None` if `spki` is no public key in DER.
+/// The key's identifier; `None` if `spki` is not a public key in DER.
 pub(crate) fn key_id(spki: &[u8]) -> Option<KeyId> {
     let digest = Sha256::digest(der::public_key_bits(spki)?);
     Some(digest[..20].try_into().expect("SHA-256 has 32 bytes"))

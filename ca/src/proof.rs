@@ -30,7 +30,7 @@ const ECDSA_SHA256: &[u8] = &[4, 3];
 /// Why a proof does not hold.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProofError {
-    /// A certificate is no X.509 in DER.
+    /// A certificate is not X.509 in DER.
     #[error("the {0} is malformed")]
     Malformed(&'static str),
     /// None of the roots has signed the issuing certificate, or it was not valid then.

@@ -11,8 +11,8 @@ type EntryLookup = dyn Fn(&SpiffeId, &SpiffeId, &[String]) -> Option<String> + S
 pub struct RegistrationPolicy(Arc<EntryLookup>);
 
 impl RegistrationPolicy {
-    /// `allowing`: gets the proxy's identity, that of the program, and what the kernel says of the program. Returns the name
-    /// of the entry that allows it.
+    /// `allowing`: gets the proxy's identity, that of the program, and the program's selectors. Returns the name of the
+    /// entry that allows it.
     pub fn new(allowing: impl Fn(&SpiffeId, &SpiffeId, &[String]) -> Option<String> + Send + Sync + 'static) -> Self {
         Self(Arc::new(allowing))
     }

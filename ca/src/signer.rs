@@ -55,7 +55,7 @@ pub enum CaError {
         /// The system's error.
         source: std::io::Error,
     },
-    /// Other users have access to it, or it is no plain file or directory.
+    /// Other users have access to it, or it is not a regular file or directory.
     #[error("{path} must be {expected}, its mode is {mode:03o}")]
     Mode {
         /// The file or directory.
@@ -143,13 +143,13 @@ impl CaSigner {
         Ok(key)
     }
 
-    /// The key that signs tokens.
+    /// The key that signs JWT-SVIDs.
     pub(crate) fn token_key(&self) -> Result<TokenKey, CaError> {
         let active = self.active_key().map_err(|_| CaError::Crypto("read the issuing key"))?;
         TokenKey::derive(&active)
     }
 
-    /// The public keys of all valid tokens.
+    /// The public keys of all valid JWT-SVIDs.
     pub(crate) fn token_keys(&self) -> Result<Vec<Jwk>, CaError> {
         let unreadable = |_| CaError::Crypto("read the issuing keys");
         let trusted = self.ledger.trusted_cas().map_err(unreadable)?;
@@ -189,7 +189,8 @@ impl CaSigner {
         number: u64,
         revoked: &[RevokedCertificate],
     ) -> Result<String, SignError> {
-        // A list is valid from the beginning of the mesh on, so that a host whose clock is behind does not refuse everybody.
+        // A list is valid from the beginning of the mesh on, so that a host whose clock is behind does not reject every
+        // peer.
         let this_update = self.ledger.genesis()?.map_or(ca.since, |genesis| genesis.time).minus(BACKDATE);
         let list = RevocationList {
             issuer_key: &ca.issuer_key,

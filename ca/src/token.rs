@@ -43,7 +43,7 @@ impl JoinToken {
         &self.0
     }
 
-    /// Its name, which is no secret.
+    /// Its ID, which is not secret.
     pub fn id(&self) -> TokenId {
         TokenId::of(&self.hash())
     }

@@ -290,7 +290,7 @@ impl Cursor {
         sleep(self.backoff.next_delay()).await;
     }
 
-    /// Opens the watch on any endpoint, with retries until `deadline` or for ever. Returns its first revision.
+    /// Opens the watch on any endpoint, with retries until `deadline` or forever. Returns its first revision.
     async fn connect(&mut self, deadline: Option<Instant>) -> Result<(Connection, Revision), ClientError> {
         let mut renewed = false;
         loop {

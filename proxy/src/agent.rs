@@ -2,7 +2,7 @@
 //!
 //! Owns: the tasks that renew the certificate, keep the connection to the control plane, serve the Workload API, check the
 //!       workload's health and register it.
-//! Out:  the first failure of any task that ends the proxy.
+//! Out:  the first failure of any task that makes the proxy exit.
 
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
 
@@ -42,8 +42,8 @@ pub(crate) struct Agent {
 }
 
 impl Agent {
-    /// Gets the first certificate, unless `stop` comes first, and keeps it valid until `tasks` stop. After `stop` the workload
-    /// leaves the mesh.
+    /// Gets the first certificate, unless `stop` comes first, and keeps it valid until `tasks` stop. After `stop` the
+    /// workload is deregistered.
     pub(crate) async fn start(
         config: &Config,
         dir: &StateDir,
@@ -119,7 +119,8 @@ impl Agent {
         self.serving.stop_token().cancel();
     }
 
-    /// Leaves the mesh, and waits until no other proxy sends requests here any more. Without a server, the entry expires.
+    /// Deregisters the workload, and waits until no other proxy sends requests here any more. Without a server, the
+    /// entry expires.
     pub(crate) async fn leave(&mut self) {
         self.serving.stop_token().cancel();
         let Some(mut registration) = self.registration.take() else { return };

@@ -9,7 +9,7 @@ use tokio::{
 
 use crate::settings::{Capture, SocketRequest};
 
-/// The network where the workload listens on 127.0.0.1: that of this process, or one of its own.
+/// The network namespace in which the workload listens on 127.0.0.1: that of this process, or one of its own.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AppNetwork(Option<mpsc::Sender<SocketRequest>>);
 
@@ -24,7 +24,7 @@ impl AppNetwork {
         let gone = || io::Error::new(io::ErrorKind::NotConnected, "the program's network namespace is gone");
         let (answer, socket) = oneshot::channel();
         sockets.send(answer).await.map_err(|_| gone())?;
-        // A socket belongs to the network in which it was made.
+        // A socket belongs to the network namespace in which it was created.
         let socket = socket.await.map_err(|_| gone())?;
         TcpSocket::from_std_stream(socket.into()).connect(address).await
     }

@@ -17,7 +17,7 @@ pub(crate) struct Downstream {
     pub(crate) labels: PeerLabelsId,
     /// The workload that the client's sidecar announced last, and its labels.
     pub(crate) announced: Arc<Mutex<Option<(HeaderValue, PeerLabelsId)>>>,
-    /// Where the client wanted to connect, if the proxy took over the connection.
+    /// The original destination, if the connection was captured.
     pub(crate) destination: Option<Destination>,
 }
 
@@ -37,7 +37,7 @@ impl Downstream {
     }
 }
 
-/// Where a captured connection was going.
+/// The original destination of a captured connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Destination {
     /// A port of a host that the mesh knows.

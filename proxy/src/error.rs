@@ -40,7 +40,7 @@ pub enum ProxyError {
     /// The server does not register the workload, and another attempt cannot succeed.
     #[error("the server refused to register the workload: {}", .0.message())]
     Registration(Box<Status>),
-    /// The Envoy that runs in place of our data plane has ended.
+    /// The Envoy that runs in place of our data plane has exited.
     #[error("Envoy has exited: {0}")]
     EnvoyExited(ExitStatus),
     /// A task has failed without which the proxy must not continue.

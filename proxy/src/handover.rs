@@ -15,7 +15,7 @@ pub type NamedFiles = BTreeMap<String, Vec<OwnedFd>>;
 #[derive(Clone, Debug, Default)]
 pub struct Handover {
     files: Option<Arc<Mutex<NamedFiles>>>,
-    /// The proxy's caller cancels it when a successor serves. The proxy then finishes its connections and ends.
+    /// The proxy's caller cancels it when a successor serves. The proxy then finishes its connections and exits.
     pub replaced: CancellationToken,
 }
 

@@ -30,7 +30,7 @@ use crate::{
 
 /// Least time between two checks.
 const PAUSE: Duration = Duration::from_millis(50);
-/// A program that the proxy's caller starts is checked without a longer pause for this time, until it answers.
+/// A program that the proxy's caller starts is checked without a longer pause for this time, until it is healthy.
 const START: Duration = Duration::from_secs(30);
 
 /// Why a check failed.
@@ -79,7 +79,7 @@ impl HealthChecker {
         self.healthy.subscribe()
     }
 
-    /// Checks for ever. `refused` announces that a request found a port closed.
+    /// Checks forever. `refused` announces that a request found a port closed.
     pub(crate) async fn run(self, refused: &Notify) {
         if self.check == HealthCheck::None {
             return std::future::pending().await;

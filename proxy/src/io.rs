@@ -35,7 +35,7 @@ impl Io {
         }
     }
 
-    /// The certificates that the peer has shown.
+    /// The certificates that the peer has presented.
     pub(crate) fn peer_certificates(&self) -> &[CertificateDer<'static>] {
         match self {
             Self::Plain(_) => &[],

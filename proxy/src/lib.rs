@@ -1,17 +1,18 @@
 //! The data plane: a proxy that is configured by xDS, as Envoy is.
 //!
 //! Owns: listeners, connection pools, and the proxy's own identity, saved configuration and telemetry.
-//! In:   Envoy resources by delta ADS, certificates from the mesh's authority, connections from workloads and peers.
+//! In:   Envoy resources by delta ADS, certificates from the mesh's CA, connections from workloads and peers.
 //! Out:  connections to endpoints, metrics, access logs, traces.
 //!
 //! - A request uses one configuration snapshot, which it reads without a lock. Workers do share some short locks, such as those
 //!   of the connection table, the label tables, retry budgets and the queues of logs and spans.
-//! - A resource with a setting that the proxy does not support is refused by name. The other resources apply.
+//! - A resource with a setting that the proxy does not support is rejected (NACK) by name. The other resources apply.
 //! - The last accepted configuration and the proxy's certificate are on disk. Traffic continues while the server is
 //!   unreachable, and after a restart.
 //! - Each core has one thread and one runtime. Sockets, pools and counters stay on the core that accepted the
 //!   connection.
-//! - Each long-running task and thread has a name, and a supervisor. One that fails is restarted or ends the proxy.
+//! - Each long-running task and thread has a name, and a supervisor. One that fails is restarted or makes the proxy
+//!   exit.
 //!
 //! A module imports only what comes after it on a request's way: `listener` accepts a connection, `http` or `tcp` routes it by
 //! the `snapshot` that all `worker`s share, `upstream` sends it to an endpoint, and `telemetry` counts it.
@@ -22,8 +23,8 @@
 //! Beside it, `agent` keeps the proxy's `identity`, its connection to the `servers`, its registration and the `workload_api`.
 //! `envoy` runs an Envoy with the same agent in place of our data plane.
 //!
-//! `capture` takes over the connections of an unchanged program, `resolve` looks up DNS names, and `handover` keeps the sockets
-//! for a successor.
+//! `capture` handles the redirected connections of an unmodified program, `resolve` looks up DNS names, and `handover`
+//! keeps the sockets for a successor.
 
 mod admin;
 mod ads;

@@ -1,4 +1,4 @@
-//! What the proxy tells the server about itself, by Istio's names.
+//! The xDS node that identifies the proxy to the control plane, with Istio's metadata keys.
 
 use std::net::IpAddr;
 

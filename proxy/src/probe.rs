@@ -15,7 +15,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse, health_check_res
 use xds::{CheckMethod, HttpCheck, grpc};
 
 const USER_AGENT: HeaderValue = HeaderValue::from_static("meshstore-health-check");
-/// The longest answer that is read.
+/// The longest response that is read.
 const RESPONSE_BYTES_MAX: u16 = 16 << 10;
 
 /// Why a check failed. Each text follows the name of what was checked.
@@ -42,7 +42,7 @@ pub(crate) enum Failure {
 pub(crate) struct ResultStreak(u32);
 
 impl ResultStreak {
-    /// Notes a result. Returns true if it is the one that reaches `threshold`, so that the health changes.
+    /// Records a result. Returns true if it is the one that reaches `threshold`, so that the health changes.
     pub(crate) fn reaches(&mut self, threshold: u32, contradicts: bool) -> bool {
         let is_reached = contradicts && self.0 + 1 >= threshold;
         self.0 = if contradicts && !is_reached { self.0 + 1 } else { 0 };

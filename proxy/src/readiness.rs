@@ -27,7 +27,7 @@ use crate::{
     telemetry::{Part, Problems},
 };
 
-/// The wait before the same member is asked again.
+/// The wait before the same member is tried again.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// The readiness of one workload.
@@ -40,7 +40,7 @@ pub(crate) struct Readiness {
 }
 
 impl Readiness {
-    /// Follows the server's probes and runs them, for ever.
+    /// Follows the server's probes and runs them, forever.
     pub(crate) async fn run(self, links: Links) -> Infallible {
         let (publish, mut probes) = watch::channel(None);
         let start = Instant::now();
@@ -62,7 +62,7 @@ impl Readiness {
             let link = links.next().await;
             let on_link = async {
                 match self.receive(&link, publish).await.map_err(|status| status.code()) {
-                    // Labels that are refused here make the registration fail, too.
+                    // Labels that are rejected here make the registration fail, too.
                     Err(Code::InvalidArgument) => {
                         publish.send_replace(None);
                         std::future::pending::<()>().await;
@@ -83,7 +83,7 @@ impl Readiness {
         Ok(())
     }
 
-    /// Runs one probe again and again. The initial delay counts from `start`.
+    /// Runs one probe repeatedly. The initial delay counts from `start`.
     async fn repeat(&self, probe: Option<Probe>, start: Instant) -> Infallible {
         let Some(probe) = probe else {
             self.ready.send_replace(true);

@@ -6,8 +6,9 @@
 //!
 //! - The workload is registered while it serves: its inbound listeners are open, it is healthy, and its group's probe passes.
 //! - The registration belongs to the workload. It moves to another member without a gap.
-//! - A workload that stops serving leaves at once. Its entry does not have to expire.
-//! - A gateway registers too, so that a Service can select it. If the server refuses that, the gateway serves all the same.
+//! - A workload that stops serving is deregistered at once. Its entry does not have to expire.
+//! - A gateway registers too, so that a Service can select it. If the server rejects that, the gateway serves all the
+//!   same.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -36,9 +37,9 @@ use crate::{
     telemetry::{Part, Problems},
 };
 
-/// First and longest wait after a refused registration.
+/// First and longest wait after a rejected registration.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(10));
-/// A new workload waits this long for the name of one that is gone. Then the name is in use, and the proxy ends.
+/// A new workload waits this long for the name of one that is gone. Then the name is in use, and the proxy exits.
 const NAME_WAIT: Duration = Duration::from_secs(30);
 /// Keep-alive messages within the registration's time to live.
 const KEEP_ALIVES: u32 = 3;
@@ -64,8 +65,8 @@ enum End {
 }
 
 impl Registration {
-    /// Keeps the workload registered while it serves. After `stop`, returns when the workload has left: the revision of
-    /// the store since when it has no entry, or 0.
+    /// Keeps the workload registered while it serves. After `stop`, returns when the workload is deregistered: the
+    /// revision of the store since when it has no entry, or 0.
     ///
     /// # Errors
     /// The server's refusal, if the workload was never registered and its settings or its token have to change.
@@ -181,7 +182,7 @@ impl Registration {
         }
         send(Request::Leave(Leave {})).await?;
         let revision = loop {
-            // Responses to keep-alives may still be on their way.
+            // Responses to keep-alives may still be in flight.
             let response = next(&mut responses).await?;
             if response.ttl_seconds == 0 {
                 break response.left_revision;

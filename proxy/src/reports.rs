@@ -25,10 +25,10 @@ use crate::{
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Edges in one message. More are sent in further messages.
 const EDGES_MAX: usize = 1_000;
-/// Avoided endpoints in a report; more are left out.
+/// Maximum number of unhealthy endpoints in a report.
 const UNHEALTHY_MAX: usize = 100;
 
-/// Sends the reports of a proxy, its spans, and the requests that are logged or watched at the server.
+/// Sends the reports of a proxy, its spans, and the requests that are logged or tapped.
 pub(crate) struct Reporter {
     pub(crate) config: Config,
     pub(crate) shared: Arc<ProxyShared>,
@@ -89,7 +89,7 @@ impl Reporter {
     }
 }
 
-/// What a proxy says of itself in each report to the same server.
+/// The fields that are the same in each report to the same server.
 #[derive(Clone)]
 struct ReportHeader {
     /// The ID of its xDS node.

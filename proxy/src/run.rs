@@ -36,21 +36,21 @@ use crate::{
 
 /// How often idle upstream connections are closed, and those that the endpoint has closed.
 const SWEEP: Duration = Duration::from_secs(1);
-/// A proxy that nobody calls stops after this time, in which its last report leaves.
+/// A proxy without inbound ports stops after this time, in which its last report leaves.
 const LAST_REPORT: Duration = Duration::from_millis(100);
 
 /// Runs a proxy until `stop` or until it is replaced, then drains connections for the time that [`Limits`](crate::Limits) allow.
 ///
 /// # Errors
-/// [`ProxyError`] if the proxy cannot start, if the control plane refuses its identity or its workload for good, or if one of its
-/// tasks fails. Other failures are logged and counted, and the proxy tries again.
+/// [`ProxyError`] if the proxy cannot start, if the control plane rejects its identity or its workload permanently, or
+/// if one of its tasks fails. Other failures are logged and counted, and the proxy tries again.
 pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyError> {
     if let Some(program) = config.envoy.clone() {
         return Box::pin(envoy::run(config, &program, stop)).await;
     }
     let dir = StateDir::open(&config.state_dir, &config.handover).map_err(cannot("open the state directory"))?;
     let identity = Identity::load(&config, dir.clone())?;
-    // These tasks stop last, since leaving the mesh and the last connections need them.
+    // These tasks stop last, since deregistration and the last connections need them.
     let tasks = config.supervisor.group(CancellationToken::new());
     let _stopped = tasks.stop_token().clone().drop_guard();
     let DataPlane { shared, workers, mut client, ready } = DataPlane::start(&config, &identity, &tasks)?;
@@ -161,14 +161,14 @@ impl DataPlane {
     }
 }
 
-/// Leaves the mesh, and continues serving until the callers know.
+/// Deregisters the workload, and continues serving until the callers know.
 async fn announce_end(failure: Option<&ProxyError>, agent: &mut Agent, config: &Config) {
     if let Some(error) = failure {
         tracing::error!(%error, "stopping");
     }
     match failure {
         None | Some(ProxyError::Task(_)) => agent.leave().await,
-        // The control plane has refused the proxy, so it would not accept that the workload leaves either.
+        // The control plane has rejected the proxy, so it would not accept a deregistration either.
         Some(_) => agent.abandon(),
     }
     tracing::info!("draining");
@@ -190,7 +190,7 @@ fn bind_admin(config: &Config) -> Result<Option<(Admin, SocketAddr)>, ProxyError
     Ok(Some((admin, bound)))
 }
 
-/// Waits for the open connections, and for the end of the program that the caller runs. Returns how many were cut.
+/// Waits for the open connections, and for the caller's program to exit. Returns how many were cut.
 async fn drain(workers: Arc<Workers>, config: &Config) -> usize {
     let Some(workers) = Arc::into_inner(workers) else { return 0 };
     let cut = workers.finish(config.limits.drain_timeout).await;

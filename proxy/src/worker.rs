@@ -29,7 +29,7 @@ pub(crate) struct ProxyShared {
     pub(crate) connections: Arc<net::ConnectionTable>,
     pub(crate) limits: Limits,
     pub(crate) mirrors: MirrorBudget,
-    /// Hosts outside of the mesh.
+    /// Hosts outside the mesh.
     pub(crate) requested_hosts: RequestedHosts,
     /// This proxy's SPIFFE ID.
     pub(crate) own_id: String,
@@ -40,7 +40,7 @@ impl ProxyShared {
     /// The first call of a host waits for the server.
     ///
     /// # Errors
-    /// The host may be of the mesh, and no server has answered in time.
+    /// The host may belong to the mesh, and no server has responded in time.
     pub(crate) async fn load_host(&self, authority: &str) -> Result<Arc<Snapshot>, HostFailure> {
         let snapshot = self.snapshot.load_full();
         if !snapshot.lacks(authority) {

@@ -1,5 +1,4 @@
-//! The requests of `meshstore identity`: lists what the ledger has, proves it, and issues certificates that an administrator
-//! vouches for.
+//! The RPCs behind `meshstore identity`: listing the ledger, proofs, and certificates that an administrator requests.
 
 use std::sync::Arc;
 
@@ -142,7 +141,7 @@ pub(super) async fn prove(issuer: &Arc<Issuer>, request: ProveRequest) -> Result
     })
 }
 
-/// An empty text is no serial number.
+/// An empty string means no serial number.
 fn parse_serial(text: &str) -> Result<Option<[u8; 16]>, Status> {
     let invalid = || IssueError::Invalid(format!("{text:?} is not a serial number: give 32 hexadecimal digits"));
     if text.is_empty() { Ok(None) } else { unhex(text).map(Some).ok_or_else(|| status(invalid())) }

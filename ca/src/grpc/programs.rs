@@ -1,7 +1,7 @@
-//! Requests of proxies for programs of their hosts.
+//! Certificate requests that a proxy makes for Workload API clients on its host.
 //!
-//! - Istio's field `ImpersonatedIdentity` names the identity of the program. Our field `Selectors` holds what the kernel of
-//!   the proxy's host says of it.
+//! - Istio's field `ImpersonatedIdentity` names the identity of the program. Our field `Selectors` holds the result of
+//!   the proxy's workload attestation.
 
 use prost_types::{Struct, Value, value::Kind};
 use tonic::Status;
@@ -22,7 +22,7 @@ pub(super) struct ProgramRequest {
     selectors: Vec<String>,
 }
 
-/// The program in the metadata of a request for a certificate. `None` if the caller asks for itself.
+/// The program in the metadata of a request for a certificate. `None` if the caller requests its own identity.
 pub(super) fn asked(metadata: &Struct) -> Option<Result<ProgramRequest, Status>> {
     let identity = text(metadata.fields.get(IDENTITY)?);
     let selectors = match metadata.fields.get(SELECTORS).and_then(|value| value.kind.as_ref()) {

@@ -11,7 +11,8 @@ use tonic::{Request, Response, Status};
 use super::{MESSAGE_BYTES_MAX, identities};
 use crate::issuer::Issuer;
 
-/// Signs tree heads, and proves entries whose serial numbers the caller knows. The listener decides who may call it.
+/// Signs tree heads, and proves entries whose serial numbers the caller knows. The listener decides which clients may
+/// call it.
 pub fn proof_service(issuer: Arc<Issuer>) -> ProofsServer<impl Proofs> {
     ProofsServer::new(ProofService(issuer)).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }

@@ -58,7 +58,7 @@ fn identity(issuer: &Issuer, text: &str) -> Result<SpiffeId, Status> {
     Ok(SpiffeId::new(trust_domain, namespace.map_err(invalid)?, account.map_err(invalid)?))
 }
 
-/// Who revoked a certificate, and why.
+/// The administrator who revoked a certificate, and the reason.
 pub(super) fn note(revocation: &Revocation) -> String {
     let Revocation { administrator, reason, .. } = revocation;
     let id = SpiffeId::parse(administrator).ok();

@@ -1,4 +1,4 @@
-//! What administrators do for others: certificates for programs that have no proxy, and the deletion of join tokens.
+//! Administrative operations: certificates for programs that have no proxy, and the deletion of join tokens.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ use crate::{
 };
 
 impl Issuer {
-    /// Issues a certificate to a program that the administrator `by` vouches for. `csr`: PEM; `ttl`: that of workloads if
-    /// `None`, and at most that of administrators.
+    /// Issues a certificate to a program at the request of the administrator `by`. `csr`: PEM; `ttl`: that of workloads
+    /// if `None`, and at most that of administrators.
     ///
     /// # Errors
     /// See [`IssueError`]. The identities of servers and administrators are refused.

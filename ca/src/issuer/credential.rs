@@ -59,7 +59,7 @@ impl Credential {
         tls::private_key_pem(&self.pkcs8)
     }
 
-    /// The roots to trust and the certificate to show, for TLS in this process.
+    /// The roots to trust and the certificate to present, for TLS in this process.
     pub fn for_tls(&self) -> Result<(TrustBundle, Svid), CredentialsError> {
         let bundle = TrustBundle::from_pem(self.certificate.roots_pem().as_bytes())?;
         let svid = Svid::from_pem(self.certificate.shown_pem().as_bytes(), self.key_pem().as_bytes())?;

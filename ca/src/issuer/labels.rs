@@ -1,4 +1,4 @@
-//! Which labels a workload may have: the decision of the ledger, and the claim of values that belong to nobody.
+//! Checks a workload's labels against the ledger, and claims unowned values of the `app` label.
 
 use types::SpiffeId;
 
@@ -9,9 +9,9 @@ use crate::{
 };
 
 impl Issuer {
-    /// Checks the labels of a workload that proved the identity `id` by the certificate `serial`. If its value of the label
-    /// `app` belongs to nobody, it belongs to the workload's account from now on. The ledger must be up to date, since the
-    /// certificate may be new.
+    /// Checks the labels of a workload that proved the identity `id` by the certificate `serial`. If its value of the
+    /// label `app` has no owner, it belongs to the workload's account from now on. The ledger must be up to date, since
+    /// the certificate may be new.
     pub async fn check_labels(
         &self,
         id: &SpiffeId,

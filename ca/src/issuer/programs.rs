@@ -9,7 +9,8 @@ use crate::ledger::{Caller, Program};
 
 impl Issuer {
     /// Issues a certificate to a program on the host of a proxy. The caller has checked that the registration entry in
-    /// `evidence` allows it. The certificate counts for the proxy. `csr`: PEM; `ttl`: the longest allowed if `None`.
+    /// `evidence` allows it. The certificate counts against the proxy's rate limit. `csr`: PEM; `ttl`: the longest
+    /// allowed if `None`.
     pub(crate) async fn issue_to_program(
         &self,
         identity: SpiffeId,

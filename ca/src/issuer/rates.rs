@@ -1,4 +1,4 @@
-//! How many certificates one identity can get, so that it leaves the CA and its ledger to others.
+//! Rate limits per identity, so that one caller cannot exhaust the CA or fill its ledger.
 //!
 //! - A refused request reaches neither the log nor a signing thread.
 //! - Each member counts for itself, and forgets at a restart. So an identity can get this many certificates from each.
@@ -14,7 +14,7 @@ use types::{RateLimiter, SpiffeId, host_network};
 use super::{IssueError, Limits};
 use crate::ledger::RECORD_GRACE;
 
-/// Most callers that are told apart at once.
+/// Maximum number of callers that are tracked at once.
 const CALLERS_MAX: usize = 10_000;
 const MINUTE: Duration = Duration::from_mins(1);
 const DAY: Duration = Duration::from_hours(24);
@@ -27,7 +27,7 @@ enum Requester {
     Address(IpAddr),
 }
 
-/// What each caller has left.
+/// The token buckets of all callers.
 pub(super) struct IssueRateLimits {
     requests: Mutex<RateLimiter<Requester>>,
     /// Seconds for which the ledger keeps records.
@@ -69,7 +69,7 @@ impl IssueRateLimits {
         taken.map_err(|wait| too_many(format!("{id} has too many certificates"), wait, "account-certificates-max"))
     }
 
-    /// Admits a claim of a value of the label `app`. The ledger keeps it for ever.
+    /// Admits a claim of a value of the label `app`. The ledger keeps it forever.
     pub(super) fn admit_app(&self, id: &SpiffeId) -> Result<(), IssueError> {
         let taken = self.apps.lock().take(id, 1, Instant::now());
         taken.map_err(|wait| too_many(format!("{id} uses too many values of the app label"), wait, "apps-per-day"))

@@ -9,7 +9,7 @@ use crate::{
     time::Time,
 };
 
-/// What a revocation has ended.
+/// What a revocation has invalidated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Revoked {
     /// Certificates that were valid.
@@ -19,7 +19,7 @@ pub struct Revoked {
 }
 
 impl Issuer {
-    /// Revokes what `target` names. `administrator`: who asks for it.
+    /// Revokes what `target` names. `administrator`: the requester.
     ///
     /// # Errors
     /// [`crate::Refusal::NothingToRevoke`] if it names no valid certificate and no unused token.

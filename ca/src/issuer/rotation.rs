@@ -1,10 +1,12 @@
-//! Replaces the CA that issues certificates, while the mesh works.
+//! CA rotation: replaces the CA that issues certificates, without interrupting traffic.
 //!
-//! - A rotation takes four steps, each an entry in the ledger: the new CA is published, then active; the earlier one
+//! - A rotation takes four steps, each an entry in the ledger: the new CA is published, then active; the previous one
 //!   drains until its certificates are replaced, and is removed.
-//! - It begins when an administrator asks for it, or by itself when the active CA is old.
-//! - No step is taken before all connected proxies know the new root. An administrator can overrule that.
-//! - All members do this. The ledger accepts each step once, whoever proposes it first.
+//! - It begins when an administrator asks for it, or automatically when the active CA reaches the limit `ca-ttl`.
+//! - The new CA issues nothing until all connected proxies have acknowledged its root: a proxy without the root would
+//!   reject every peer with a new certificate. An administrator can force the step.
+//! - Every member runs this loop, so a rotation survives a change of leader. The ledger accepts only the first proposal
+//!   of each step.
 
 use std::{
     sync::Arc,
@@ -24,16 +26,17 @@ use crate::{
 
 /// How often the next step is considered.
 const PERIOD: Duration = Duration::from_secs(1);
-/// For how long all connected proxies must have known a root before it signs anything: one that changes its server is not
-/// connected for a moment.
+/// How long all connected proxies must have acknowledged a root before it signs anything. A proxy that fails over to
+/// another member is briefly connected to none, and a single check would miss it.
 const SETTLE: Duration = Duration::from_secs(3);
-/// Looking for certificates in use reads the whole ledger: it may take this share of the time.
+/// Looking for certificates in use reads the whole ledger: after a search, the next one waits this many times its
+/// duration.
 const SEARCH_SHARE: u32 = 50;
 /// How often a rotation that does not advance is reported.
 const REPORT: Duration = Duration::from_hours(1);
 
-/// Names the connected proxies, of all members, that do not have the roots of a ledger with so many entries yet. The error says
-/// why that cannot be found out now: then nothing happens.
+/// Lists the connected proxies, of all members, that have not acknowledged the trust bundle at a given ledger size. On
+/// an error the rotation waits, because an unreachable member may have lagging proxies.
 pub type LaggingProxies = Arc<dyn Fn(u64) -> BoxFuture<'static, Result<Vec<String>, String>> + Send + Sync>;
 
 /// A CA, and what its next step waits for.
@@ -41,7 +44,7 @@ pub type LaggingProxies = Arc<dyn Fn(u64) -> BoxFuture<'static, Result<Vec<Strin
 pub struct CaStatus {
     /// The CA.
     pub ca: TrustedCa,
-    /// The proxies that do not know its root, or the identities that use its certificates.
+    /// The proxies that have not acknowledged its root, or the identities that use its certificates.
     pub waits_for: Vec<String>,
 }
 
@@ -55,13 +58,16 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
         ticks.tick().await;
         let step = async {
             let trusted = issuer.ledger.trusted_cas()?;
+            // Any member may have activated a CA, and each keeps the active key on its own disk.
             if trusted != stored {
                 issuer.store_keys(&keys, trusted.clone()).await?;
                 stored.clone_from(&trusted);
             }
             let Some(latest) = trusted.last() else { return Ok(None) };
             if latest.phase == CaPhase::Published {
+                // A bundle's version is a ledger size, so the first one with this root is the entry's number plus one.
                 let lagging = proxies(latest.entry_number.get() + 1).await.map_err(IssueError::Invalid)?;
+                // One lagging proxy restarts the settling time.
                 let since = known_since.take().filter(|_| lagging.is_empty()).unwrap_or_else(Instant::now);
                 known_since = lagging.is_empty().then_some(since);
                 if issuer.is_known(latest, known_since) {
@@ -74,6 +80,7 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
             if let Some(reason) = issuer.is_due(latest) {
                 issuer.publish_ca(false, reason).await?;
             }
+            // Removing a root while one of its certificates is in use would cut that workload off.
             let draining = trusted.iter().find(|one| one.phase == CaPhase::Draining);
             if let Some(draining) = draining.filter(|_| next_search <= Instant::now()) {
                 let begun = Instant::now();
@@ -103,8 +110,8 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
 }
 
 impl Issuer {
-    /// Introduces the next CA. `asked`: an administrator wants it now; otherwise all workloads first get a new
-    /// certificate, and with it the new root. `reason`: for the ledger.
+    /// Publishes the next CA. `asked`: an administrator requested it, so it is activated as soon as possible; otherwise
+    /// all workloads first get a new certificate, and with it the new root. `reason`: for the ledger.
     ///
     /// # Errors
     /// [`Refusal::RotationUnderWay`] if there is one already; otherwise see [`IssueError`].
@@ -147,7 +154,7 @@ impl Issuer {
     /// Takes the next step of a CA. `reason`: for the ledger.
     ///
     /// # Errors
-    /// [`Refusal::StepTaken`] if the CA is elsewhere; otherwise see [`IssueError`].
+    /// [`Refusal::StepTaken`] if the CA is in another phase; otherwise see [`IssueError`].
     pub async fn advance_rotation(
         &self,
         issuer_key: [u8; 20],
@@ -189,20 +196,22 @@ impl Issuer {
         Ok(self.compute(move || ca.keep_active(&keys, &trusted)).await??)
     }
 
-    /// Whether the CA may issue now. `known_since`: since when all connected proxies know its root.
+    /// Whether the CA may issue now. `known_since`: since when all connected proxies have acknowledged its root.
     fn is_known(&self, new: &TrustedCa, known_since: Option<Instant>) -> bool {
-        // A workload that is not connected has a new certificate, and the root with it, after the lifetime of its present one.
+        // A disconnected workload cannot acknowledge the root, but receives it with its next certificate. So an
+        // automatic rotation waits for one certificate lifetime.
         let published = Time::now().since(new.since);
         known_since.is_some_and(|since| since.elapsed() >= SETTLE) && (new.asked || published >= self.limits.svid_ttl)
     }
 
-    /// Why the active CA must be replaced now; `None` if it need not.
+    /// Why the active CA must be rotated now; `None` if it need not.
     fn is_due(&self, active: &TrustedCa) -> Option<String> {
         let now = Time::now();
         let (age, left) = (now.since(active.since), active.issuer_not_after.since(now));
         if age >= self.limits.ca_ttl {
             return Some("it is old".to_owned());
         }
+        // Rotate once half of the remaining validity is used, so that the other half is left for draining.
         (left <= age).then(|| format!("its certificate expires at {}", active.issuer_not_after.rfc3339()))
     }
 

@@ -1,4 +1,4 @@
-//! The certificate that a server shows to proxies and administrators.
+//! The certificate that a server presents to proxies and administrators.
 //!
 //! - It is renewed after half of its lifetime, when it is revoked, and when the CA that signed it was removed.
 
@@ -106,7 +106,8 @@ impl ServerIdentity {
         Ok(self.issuer.issue_own(id, names, addresses.into_iter().collect(), TTL).await?.for_tls()?)
     }
 
-    /// Whether the CA that all clients know has signed the certificate. Invited members check it by the hash of that.
+    /// Whether the CA that all clients know has signed the certificate. Invited members check it against
+    /// `--ca-cert-hash`.
     fn shows_issuing(&self, credentials: &Credentials) -> bool {
         let Ok(ca) = self.issuer.oldest_ca() else { return true };
         credentials.svid().is_some_and(|svid| svid.chain().iter().any(|shown| **shown == *ca.issuing))

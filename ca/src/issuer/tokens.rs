@@ -1,6 +1,6 @@
-//! Tokens for workloads (JWT-SVIDs), and the trust domain's bundle, by which others verify tokens and certificates.
+//! JWT-SVIDs for workloads, and the trust bundle that verifies them and the X.509-SVIDs.
 //!
-//! - Tokens live for minutes and are not in the ledger. Each is logged.
+//! - JWT-SVIDs are valid for minutes and are not in the ledger. Each is logged.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -12,7 +12,7 @@ use types::SpiffeId;
 use super::{IssueError, Issuer};
 use crate::{bundle, signer::CaError};
 
-/// Most audiences of a token, and the longest one.
+/// Maximum number of audiences of a JWT-SVID, and the maximum length of one.
 const AUDIENCES_MAX: usize = 16;
 const AUDIENCE_BYTES_MAX: usize = 2048;
 
@@ -26,7 +26,7 @@ struct Claims<'a> {
 }
 
 impl Issuer {
-    /// Issues a token for `identity` to the proxy. The caller has checked that the proxy may have it. `entry`: the
+    /// Issues a JWT-SVID for `identity` to the proxy. The caller has checked that the proxy may have it. `entry`: the
     /// registration entry that allows it, unless it is the proxy's own identity.
     pub(crate) async fn issue_token(
         &self,
@@ -52,7 +52,7 @@ impl Issuer {
         Ok(token)
     }
 
-    /// The roots and the keys of tokens, in SPIFFE's format. Blocks: do not call it on an async worker.
+    /// The roots and the JWT signing keys, in SPIFFE's format. Blocks: do not call it on an async worker.
     ///
     /// # Errors
     /// [`IssueError`] before genesis, or if the ledger cannot be read.

@@ -1,4 +1,4 @@
-//! What everybody in the mesh needs to check certificates: the roots, and the revocation lists.
+//! The trust bundle and the certificate revocation lists (CRLs) that every proxy and server verifies peers with.
 
 use tracing::warn;
 
@@ -34,7 +34,8 @@ impl Issuer {
         let roots = trusted_cas.iter().map(|one| tls::certificate_pem(&one.root)).collect();
         let revoked = self.ledger.revoked()?;
         let mut revocations = String::new();
-        // Envoy accepts no certificate of a CA without a list. So each has one, or none.
+        // Once it has any CRL, Envoy rejects the certificates of a CA without one. So either every CA has a CRL, or
+        // none.
         for ca in trusted_cas.iter().filter(|_| !revoked.is_empty()) {
             match self.ca.revocation_list(ca, version, &revoked) {
                 Ok(list) => revocations += &list,

@@ -41,7 +41,7 @@ pub enum LedgerCommand {
     Admit(Admit),
     /// Introduces the next CA.
     PublishCa(PublishCa),
-    /// Lets a CA issue, or ends it.
+    /// Activates a CA, or removes it.
     AdvanceRotation(AdvanceRotation),
     /// Gives a value of the label `app` to a service account.
     ClaimApp(ClaimApp),
@@ -101,12 +101,12 @@ pub struct Genesis {
     pub issuer_not_after: Time,
 }
 
-/// Introduces the next CA, which is trusted from now on. Both keys are encrypted with the members' shared secret.
+/// Publishes the next CA, which is trusted from now on. Both keys are encrypted with the members' shared secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PublishCa {
     /// The proposer's clock.
     pub time: Time,
-    /// The self-signed root, DER. Nobody keeps its key.
+    /// The self-signed root, DER. Its private key is discarded.
     pub root: Bytes,
     /// The issuing certificate, DER, signed by the root.
     pub issuing: Bytes,
@@ -120,7 +120,7 @@ pub struct PublishCa {
     pub sealed_active_key: Bytes,
     /// Whether an administrator asked for it.
     pub asked: bool,
-    /// Who asked for it, or why it was due.
+    /// The administrator who requested it, or why it was due.
     pub reason: String,
 }
 
@@ -133,7 +133,7 @@ pub struct AdvanceRotation {
     pub issuer_key: [u8; 20],
     /// The step.
     pub step: RotationStep,
-    /// Who asked for it, or why it was due.
+    /// The administrator who requested it, or why it was due.
     pub reason: String,
 }
 
@@ -226,7 +226,7 @@ pub enum Caller {
     Certificate(SpiffeId, [u8; 16]),
     /// The first administrator, or the member itself for its own certificate.
     Admin,
-    /// An administrator, authenticated by mTLS, who vouches for a program or for another administrator.
+    /// An administrator, authenticated by mTLS, who requests a certificate for a program or for another administrator.
     Administrator(SpiffeId),
     /// A program on the host of a proxy, which may hand out this identity.
     Program(Program),
@@ -241,7 +241,7 @@ pub struct Program {
     pub serial: [u8; 16],
     /// The registration entry that allows it, `NAMESPACE/NAME`. The proposing member has checked it.
     pub entry: String,
-    /// What the kernel of the proxy's host says of the program.
+    /// The selectors from the proxy's workload attestation.
     pub selectors: Vec<String>,
 }
 

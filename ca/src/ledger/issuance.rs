@@ -1,4 +1,5 @@
-//! The certificates in the ledger: whether an order is accepted, and every byte of the certificate that is signed for it.
+//! The certificates in the ledger: whether a request is accepted, and every byte of the certificate that is signed for
+//! it.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -65,7 +66,7 @@ impl Ledger {
         let allowed = match &issue.caller {
             Caller::Admin => return Ok(()),
             Caller::Certificate(_, serial) if self.is_revoked(serial)? => Err(Refusal::CertificateRevoked),
-            // Without its serial number, nobody can say whether the certificate is revoked.
+            // Without its serial number, the ledger cannot tell whether the certificate is revoked.
             Caller::Svid(_) if self.has_revoked()? => Err(Refusal::CertificateRevoked),
             Caller::Svid(id) | Caller::Certificate(id, _) if *id == issue.spiffe_id => Ok(()),
             Caller::Administrator(by) if may_issue_for(by, &issue.spiffe_id) => Ok(()),

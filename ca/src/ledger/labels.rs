@@ -89,7 +89,7 @@ impl fmt::Display for LabelRefusal {
 pub enum LabelVerdict {
     /// It may.
     Allowed,
-    /// It may if nobody claims this value of the label `app` before: see [`super::ClaimApp`].
+    /// It may, unless another account claims this value of the `app` label first: see [`super::ClaimApp`].
     Unclaimed(String),
     /// It may not.
     Refused(LabelRefusal),
@@ -187,7 +187,7 @@ fn labels_of(engine: &Engine, serial: &Serial) -> Result<Labels, LedgerError> {
     Ok(record.as_deref().map(IssuedRecord::decode).transpose()?.map(|record| record.labels).unwrap_or_default())
 }
 
-/// The first account that a value of the label `app` belongs to; `None` if it belongs to nobody.
+/// The first account that a value of the label `app` belongs to; `None` if it has no owner.
 fn first_holder(engine: &Engine, namespace: &str, app: &str) -> Result<Option<String>, LedgerError> {
     let prefix = key::app(namespace, app, "");
     let mut cursor = engine.cursor(SPACE)?;

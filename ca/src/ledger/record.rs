@@ -71,7 +71,7 @@ pub struct IssuedRecord {
     pub tbs: Bytes,
     /// The labels that a workload with this certificate must have.
     pub labels: Labels,
-    /// The join token that it was issued for, or that a certificate before it was. `None` even if it was issued before
+    /// The join token that it was issued for, or that a certificate before it was. Also `None` if it was issued before
     /// the members agreed on a cluster version.
     pub token: Option<TokenId>,
 }

@@ -1,4 +1,4 @@
-//! Why the ledger refuses a command, in words for the person who sent it.
+//! Why the ledger rejects a command. The messages are shown to the user who sent it.
 
 use types::SpiffeId;
 
@@ -59,7 +59,7 @@ pub enum Refusal {
     /// The issuing certificate has expired, or is about to.
     #[error("the CA's issuing certificate expires at {}", .0.rfc3339())]
     IssuerExpires(Time),
-    /// The next CA is there already.
+    /// A rotation is already in progress.
     #[error("a CA rotation is already in progress: 'meshstore identity rotate --status' shows its state")]
     RotationUnderWay,
     /// Earlier CAs are still trusted.

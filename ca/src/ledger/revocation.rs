@@ -41,7 +41,7 @@ pub struct Revoke {
     pub target: RevocationTarget,
     /// Why, in the administrator's words.
     pub reason: String,
-    /// Who asked for it: the administrator's SPIFFE ID.
+    /// The SPIFFE ID of the administrator who requested it.
     pub administrator: String,
     /// The entries of the certificates that the proposer has found.
     pub found: Vec<EntryNumber>,
@@ -58,7 +58,7 @@ pub enum RevocationTarget {
     Serial([u8; 16]),
     /// Those of a public key, by the SHA-256 hash of its `SubjectPublicKeyInfo`.
     Key([u8; 32]),
-    /// The one that was issued for the join token with this name, and those that have renewed it.
+    /// The one that was issued for the join token with this ID, and those that have renewed it.
     Token(TokenId),
 }
 

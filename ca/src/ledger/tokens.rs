@@ -18,12 +18,12 @@ use crate::{codec::DecodeError, time::Time};
 const PAGE: usize = 1000;
 const ROWS_MAX: usize = 10_000;
 
-/// Names a join token: the first half of the hash of its secret. So it can be shown to anybody.
+/// The ID of a join token: the first half of the hash of its secret. It is not secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TokenId([u8; 16]);
 
 impl TokenId {
-    /// The name of the token with this hash.
+    /// The ID of the token with this hash.
     pub fn of(token_hash: &[u8; 32]) -> Self {
         let [first, _] = token_hash.as_chunks().0 else { unreachable!("32 bytes are two halves") };
         Self(*first)
@@ -63,8 +63,8 @@ pub struct UnusedToken {
 }
 
 impl LedgerView {
-    /// Some of the tokens that can be used at `now`, in the order of their names, and where the next page starts. `after`: the
-    /// end of the previous page.
+    /// Some of the tokens that can be used at `now`, in the order of their IDs, and where the next page starts.
+    /// `after`: the end of the previous page.
     ///
     /// # Errors
     /// [`LedgerError`] if the ledger cannot be read.
@@ -93,7 +93,7 @@ impl LedgerView {
         Ok((found, None))
     }
 
-    /// The hash of the token with this name, and its identity; `None` if there is none.
+    /// The hash of the token with this ID, and its identity; `None` if there is none.
     pub(crate) fn token_named(&self, id: TokenId) -> Result<Option<([u8; 32], SpiffeId)>, LedgerError> {
         let engine = self.engine();
         let mut cursor = engine.cursor(SPACE)?;

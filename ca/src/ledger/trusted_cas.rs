@@ -1,9 +1,10 @@
-//! The CAs that the mesh trusts, and the steps by which one replaces another.
+//! The CAs that the mesh trusts, and the phases of a CA rotation.
 //!
 //! - One of them is active: it issues the certificates. [`Genesis`] always describes this one.
-//! - A new CA is published first, so that everybody knows its root before it issues anything. Then it becomes active,
-//!   and the earlier one drains: it is still trusted, but no longer issues. At last it is removed.
-//! - Each step is an entry. Whether a step is due is decided by those who propose it: see `issuer::rotation`.
+//! - A new CA is published first, so that every peer trusts its root before it issues anything. Then it becomes active,
+//!   and the previous one drains: it is still trusted, but no longer issues. Finally it is removed.
+//! - Each step is an entry. The proposing member decides whether a step is due, because that depends on clocks and on
+//!   connected proxies, which apply must not read: see `issuer::rotation`.
 //! - The row has the issuing keys, encrypted with a secret that all members share. So each member can sign, whenever it joined.
 
 use std::collections::BTreeSet;
@@ -32,7 +33,7 @@ const SEALED_BYTES_MAX: usize = 1024;
 /// Longest reason, bytes.
 const REASON_BYTES_MAX: usize = 1024;
 
-/// Where a CA is between its creation and its end.
+/// The phase of a CA in a rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CaPhase {
     /// Its root is trusted. It issues nothing yet.
@@ -94,7 +95,7 @@ impl LedgerView {
     }
 
     /// The valid certificates that a CA has signed and that were not renewed, newest first, except for those of the
-    /// servers: these replace them by themselves. Reads all certificates.
+    /// servers: servers renew theirs automatically. Reads all certificates.
     ///
     /// # Errors
     /// [`LedgerError`] if the ledger cannot be read.
@@ -129,7 +130,7 @@ impl Ledger {
         }
     }
 
-    /// The signer that the order names, if it may sign it. That is the active CA. The servers' own certificates may
+    /// The signer that the request names, if it may sign it. That is the active CA. The servers' own certificates may
     /// come from any that is not new: clients that know only an earlier root have to accept them.
     pub(super) fn signer(&self, issue: &Issue) -> Result<Result<Signer, Refusal>, LedgerError> {
         let Some(genesis) = &self.genesis else { return Ok(Err(Refusal::NoCa)) };

@@ -1,4 +1,5 @@
-//! Encryption of what all members may read but no client of the store, such as the private keys of gateways and of CAs.
+//! Encryption at rest of values that all members may read but no client of the store, such as the private keys of
+//! gateways and of CAs.
 //!
 //! - The key is derived from a secret that all members share. A ciphertext says from which one.
 

@@ -1,7 +1,7 @@
-//! The keys that sign tokens (JWT-SVIDs).
+//! The keys that sign JWT-SVIDs.
 //!
-//! - Each issuing key has one, which is derived from it. So all members sign with the same key, and the keys of tokens are
-//!   replaced together with those of certificates.
+//! - Each issuing key has one, which is derived from it. So all members sign with the same key, and a CA rotation also
+//!   rotates the JWT signing key.
 
 use aws_lc_rs::{
     agreement::{ECDH_P256, PrivateKey},
@@ -20,7 +20,7 @@ use super::CaError;
 
 /// Separates this use of the issuing key from others.
 const PURPOSE: &[u8] = b"meshstore JWT-SVIDs 1";
-/// Nearly every number of 256 bits is a private key of the curve. Two that are none in a row mean a broken library.
+/// Nearly every 256-bit number is a valid private key of the curve. Two invalid ones in a row mean a broken library.
 const ATTEMPTS: u8 = 8;
 
 /// A key that signs tokens.

@@ -247,7 +247,7 @@ impl KeyStore {
         })
     }
 
-    /// Generates the key-encryption key, unless the operator has provided one.
+    /// Generates the key-encryption key, unless the administrator has provided one.
     fn make_kek(&self) -> Result<Kek, CaError> {
         if self.kek.symlink_metadata().is_err() {
             let kek: Kek = Zeroizing::new(random()?);

@@ -1,4 +1,4 @@
-//! Makes the next CA, and reads the keys of those that the ledger lists.
+//! Generates the next CA of a rotation, and reads the keys of those that the ledger lists.
 
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair};
 use bytes::Bytes;
@@ -16,8 +16,8 @@ use crate::{
 };
 
 impl CaSigner {
-    /// Makes a root and an issuing key for the trust domain of `active`, which issues now. The key of the root is forgotten
-    /// once it has signed. `reason`: who asks for it, or why it is due.
+    /// Generates a root and an issuing key for the trust domain of `active`, which issues now. The key of the root is
+    /// discarded once it has signed. `reason`: the administrator who requested it, or why it is due.
     pub(crate) fn successor(
         &self,
         active: &Genesis,

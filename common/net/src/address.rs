@@ -1,4 +1,4 @@
-//! This host's own address, and the addresses that a URL or a peer must not lead a connection to.
+//! This host's own address, and the filter for addresses that outgoing connections must not reach.
 
 use std::{
     io,
@@ -20,9 +20,9 @@ const METADATA_SERVICES: [IpAddr; 5] = [
 pub enum AddressFilter {
     /// All.
     Any,
-    /// Those that name one certain host, and loopback addresses.
+    /// Unicast addresses, and loopback addresses.
     HostsAndLoopback,
-    /// Those that name one certain host: see [`kind_without_host`].
+    /// Routable unicast addresses: see [`kind_without_host`].
     Hosts,
     /// The same, but none of this host.
     OtherHosts,
@@ -43,7 +43,7 @@ impl AddressFilter {
     }
 }
 
-/// The kind of an address that does not name one certain host.
+/// The kind of an address that is not a routable unicast address.
 pub fn kind_without_host(ip: IpAddr) -> Option<&'static str> {
     let is_link_local = match ip {
         IpAddr::V4(ip) => ip.is_link_local(),

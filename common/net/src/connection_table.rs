@@ -1,4 +1,4 @@
-//! The open connections of a port, and which of them is evicted when there are too many.
+//! The open connections of a port, and the eviction policy at the connection limit.
 //!
 //! - A client with many connections cannot shut out others. At the limit, a new connection evicts an idle one, or one whose
 //!   client has far more connections than the new one's. Without such a connection, the new one is refused.
@@ -17,7 +17,8 @@ use crate::activity::Activity;
 
 /// Connections that are compared for an eviction.
 const CANDIDATES_MAX: usize = 128;
-/// A client keeps the connections that serve a request while it has at most this many times those of another client.
+/// A client's active connections are safe from eviction while it has at most this many times the connections of another
+/// client.
 const SHARE: usize = 2;
 /// After this time without a request, a connection is idle for sure.
 const NEW: Duration = Duration::from_secs(1);
@@ -64,7 +65,7 @@ struct Connection {
     _open: oneshot::Sender<()>,
 }
 
-/// How much is lost with a connection, the least first.
+/// The cost of evicting a connection, lowest first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum EvictionRank {
     Idle,

@@ -111,7 +111,7 @@ fn explain(error: &io::Error) -> String {
 #[derive(Clone)]
 pub struct Connector {
     tls: Option<TlsConnector>,
-    /// Ends connections to servers whose certificates are revoked.
+    /// Closes connections to servers whose certificates are revoked.
     credentials: Option<Credentials>,
     filter: AddressFilter,
 }
@@ -127,7 +127,7 @@ impl Connector {
         Self { tls: Some(TlsConnector::from(config)), ..Self::plain() }
     }
 
-    /// For gRPC servers inside the mesh. Connections end when the server's certificate is revoked.
+    /// For gRPC servers inside the mesh. Connections are closed when the server's certificate is revoked.
     pub fn mesh(credentials: &Credentials, expect: Expect) -> Self {
         Self { credentials: Some(credentials.clone()), ..Self::tls(tls::client_config(credentials, expect, H2)) }
     }

@@ -1,4 +1,4 @@
-//! Connects to whichever of several servers answers first. Source: Happy Eyeballs, RFC 8305, section 5.
+//! Connects to whichever of several servers accepts first. Source: Happy Eyeballs, RFC 8305, section 5.
 
 use std::time::Duration;
 
@@ -8,7 +8,8 @@ use tokio::time::sleep;
 /// The next server is tried after this time, while the attempts before it continue.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// Tries `servers` in their order: the next one after a failure, or after 250 ms. The first success ends all other attempts.
+/// Tries `servers` in their order: the next one after a failure, or after 250 ms. The first success cancels all other
+/// attempts.
 ///
 /// # Errors
 /// The errors of all attempts, in the order in which they failed.

@@ -4,8 +4,9 @@
 //!
 //! - A connection stays on the thread that accepted it. No work moves between cores.
 //! - The thread with the fewest connections accepts the next.
-//! - A connection ends with its client's certificate, so that a stream proves at any time who reads it. The client connects
-//!   again with its renewed certificate. After a revocation, the connection ends at once.
+//! - A connection is closed when its client's certificate expires, so that a long-lived stream never outlives its
+//!   authentication. The client connects again with its renewed certificate. After a revocation, the connection is
+//!   closed at once.
 
 mod preface_timeout;
 mod request_body;
@@ -65,7 +66,7 @@ pub struct Http2Config {
     pub streams_max: u32,
     /// Interval of pings on an idle connection. `None`: no pings.
     pub keepalive_interval: Option<Duration>,
-    /// A connection is closed if a ping is not answered for this long.
+    /// A connection is closed if a ping is not acknowledged for this long.
     pub keepalive_timeout: Duration,
 }
 
@@ -153,7 +154,7 @@ impl HttpServer {
             let listener = listener.try_clone()?;
             let (ended, outcome) = oneshot::channel();
             let work = move || {
-                // The receiver is gone when the process is ending.
+                // The receiver is gone when the process is exiting.
                 drop(ended.send(worker.run(router, listener)));
             };
             thread::Builder::new().name(format!("serve-{number}")).spawn(work)?;
@@ -243,7 +244,7 @@ fn protocols(http2: Http2Config) -> auto::Builder<TokioExecutor> {
     protocols
 }
 
-/// HTTP/2 limits of a connection that has shown no certificate to a port that asks for one.
+/// HTTP/2 limits of a connection that has presented no certificate to a port that asks for one.
 fn unauthenticated_protocols(budget: &Budget) -> auto::Builder<TokioExecutor> {
     let mut protocols =
         protocols(Http2Config { streams_max: budget.unauthenticated_streams_max(), ..Http2Config::default() });
@@ -307,7 +308,7 @@ async fn serve_connection<R: Router>(
     }
 }
 
-/// Waits until a certificate expires; for ever without one.
+/// Waits until a certificate expires; forever without one.
 async fn expiry(not_after: Option<SystemTime>) {
     let Some(not_after) = not_after else { return std::future::pending().await };
     while let Ok(left) = not_after.duration_since(SystemTime::now()) {

@@ -3,9 +3,9 @@
 //! Owns: the listening socket, the current handshakes, and the limits on both.
 //!
 //! - A slow or silent peer, or one that does not speak TLS, does not delay other connections.
-//! - A connection counts as unauthenticated until its client has shown a certificate, if the port asks for one. Those
-//!   connections have a [`ConnectionTable`] of their own, so they never keep an authenticated client out.
-//! - Errors of `accept` never end the listener.
+//! - A connection counts as unauthenticated until its client has presented a certificate, if the port asks for one.
+//!   Those connections have a [`ConnectionTable`] of their own, so they never keep an authenticated client out.
+//! - Errors of `accept` never stop the listener.
 //! - Threads that share a socket are balanced: see [`crate::balance`].
 //! - Dropping the listener closes the socket and aborts its handshakes. Accepted connections stay open.
 
@@ -54,13 +54,13 @@ types::limits! {
     /// Limits of one listener.
     #[derive(Clone, Copy, Debug)]
     pub struct Limits {
-        /// Open connections of a port. When there are more, an idle one is closed, or one of a host or identity with far more
-        /// connections than others.
+        /// Open connections of a port. At the limit, an idle connection is evicted, or one of a host or identity with
+        /// far more connections than others.
         pub connections_max: usize = 10_000,
-        /// Connections of a port that have not shown a certificate it asks for, and TLS handshakes. When there are more, an old
-        /// one of an address with many is closed.
+        /// Connections of a port that have not presented a client certificate yet, including TLS handshakes. At the
+        /// limit, an old one of an address with many is evicted.
         pub unauthenticated_connections_max: usize = 1_000,
-        /// Time for a TLS handshake.
+        /// Timeout for a TLS handshake.
         pub handshake_timeout: Duration = Duration::from_secs(5),
     }
 }

@@ -5,7 +5,7 @@
 //! Out:  connections with their peer's identity.
 //!
 //! - No client can take all connections of a port, or all memory for unfinished requests.
-//! - A connection ends when its peer's certificate is revoked.
+//! - A connection is closed when its peer's certificate is revoked.
 
 mod activity;
 mod address;

@@ -1,4 +1,4 @@
-//! Why a port cannot be opened, in words.
+//! Error messages for a port that cannot be bound.
 
 use std::io::{Error, ErrorKind};
 

@@ -1,4 +1,4 @@
-//! Ends a connection when its peer's certificate is revoked.
+//! Closes a connection when its peer's certificate is revoked.
 
 use std::{
     io,

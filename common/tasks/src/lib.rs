@@ -4,7 +4,7 @@
 //! Out:  the first fatal [`TaskFailure`], the tasks that are down for `/health`, and metrics.
 //!       The state of the whole process goes to [`systemd`].
 //!
-//! - A task that panics or returns early is restarted, or ends the process. It never just disappears.
+//! - A task that panics or returns early is restarted, or makes the process exit. It never just disappears.
 //! - Tasks of one connection or one request are not supervised: their owner closes what they served.
 
 mod backoff;

@@ -1,4 +1,4 @@
-//! What a process tells systemd, if that has started it in a unit of `Type=notify`.
+//! Readiness notifications to systemd (`sd_notify`), for units of `Type=notify`.
 
 pub use sd_notify::NotifyState;
 

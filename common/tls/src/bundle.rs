@@ -1,6 +1,6 @@
-//! The roots that we trust, by trust domain.
+//! Trust bundles: the trusted root certificates, by trust domain.
 //!
-//! - The roots of a trust domain vouch for its own members, and for no other domain's.
+//! - The roots of a trust domain verify its own identities, and no other domain's.
 
 use std::{collections::BTreeMap, fmt, path::Path, sync::Arc};
 
@@ -75,7 +75,7 @@ impl TrustBundle {
         Self::new(trust_domain, roots)
     }
 
-    /// The trust domain whose members the roots vouch for.
+    /// The trust domain whose identities the roots verify.
     pub fn trust_domain(&self) -> &TrustDomain {
         &self.trust_domain
     }

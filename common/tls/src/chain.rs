@@ -1,4 +1,4 @@
-//! Checks certificates outside of handshakes.
+//! Checks certificates outside handshakes.
 
 use std::{
     path::Path,

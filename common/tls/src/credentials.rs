@@ -93,7 +93,7 @@ impl Credentials {
 
     /// Tells of each replacement from now on.
     pub fn replacements(&self) -> Replacements {
-        // The channel has room for one message of its only sender.
+        // The channel has capacity for one message of its only sender.
         let (sender, receiver) = mpsc::channel(0);
         let mut subscribers = self.0.subscribers.lock();
         subscribers.retain(|subscriber| !subscriber.is_closed());
@@ -109,7 +109,7 @@ impl Credentials {
         self.change(|state| State::new(state.bundles.clone(), Some(svid.clone()), state.revocations.clone()))
     }
 
-    /// Shows no certificate from now on.
+    /// Presents no certificate from now on.
     pub fn forget_svid(&self) {
         let forget = |state: &State| State::new(state.bundles.clone(), None, state.revocations.clone());
         self.change(forget).expect("the bundles are the same");
@@ -131,15 +131,16 @@ impl Credentials {
         })
     }
 
-    /// Replaces the revoked certificates. Open connections with them end.
+    /// Replaces the revoked certificates. Open connections that use them are closed.
     pub fn replace_revocations(&self, revocations: &Revocations) {
         let replace = |state: &State| State::new(state.bundles.clone(), state.svid.clone(), revocations.clone());
         self.change(replace).expect("bundles and certificate are the same");
         self.end_refused_peers();
     }
 
-    /// Trusts these other trust domains, and no more. Open connections end if their peers are revoked or not trusted any more.
-    /// A bundle for our own trust domain is ignored. To pass clones of the same bundles again costs nothing.
+    /// Trusts these other trust domains, and no more. Open connections are closed if their peers are revoked or not
+    /// trusted any more. A bundle for our own trust domain is ignored. To pass clones of the same bundles again costs
+    /// nothing.
     pub fn replace_federated(&self, bundles: &[TrustBundle]) {
         if self.0.state.load().bundles.has_others(bundles) {
             return;
@@ -157,8 +158,8 @@ impl Credentials {
         self.0.live.end(|federated, serial| state.refuses(federated, serial));
     }
 
-    /// Tells when a peer's certificate is revoked. `chain`: what the peer has shown. `None` if it shows no certificate of the
-    /// mesh.
+    /// Tells when a peer's certificate is revoked. `chain`: what the peer has presented. `None` if it presents no
+    /// certificate of the mesh.
     pub fn live_peer(&self, chain: &[CertificateDer<'_>]) -> Option<LivePeer> {
         let leaf = peer::parse(chain.first()?).ok()?;
         // Another trust domain chooses its own serial numbers. Its connections must end with it, whatever their length.
@@ -212,7 +213,7 @@ impl Credentials {
         self.svid().map(|svid| svid.id().clone())
     }
 
-    /// The certificate that we show now.
+    /// The certificate that we present now.
     pub fn svid(&self) -> Option<Svid> {
         self.0.state.load().svid.clone()
     }

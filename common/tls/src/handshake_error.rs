@@ -1,4 +1,4 @@
-//! Why a TLS handshake failed, in words, from the side of the client.
+//! Error messages for a failed TLS handshake, from the client's point of view.
 
 use std::{error::Error as StdError, io};
 
@@ -26,13 +26,13 @@ pub fn handshake_error(error: &(dyn StdError + 'static)) -> Option<String> {
     })
 }
 
-/// Whether the server refuses our certificate because it is revoked.
+/// Whether the server rejects our certificate because it is revoked.
 pub fn is_refused_as_revoked(error: &io::Error) -> bool {
     let error = error.get_ref().and_then(|inner| inner.downcast_ref());
     matches!(error, Some(Error::AlertReceived(AlertDescription::CertificateRevoked)))
 }
 
-/// Why the server ended the handshake.
+/// Why the server aborted the handshake.
 fn refusal(alert: AlertDescription) -> &'static str {
     match alert {
         AlertDescription::CertificateRequired => CERTIFICATE_REQUIRED,

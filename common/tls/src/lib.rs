@@ -1,4 +1,4 @@
-//! TLS: shows our certificate, checks the peer's SPIFFE ID, and replaces both live.
+//! TLS: presents our certificate, checks the peer's SPIFFE ID, and rotates credentials without a restart.
 //!
 //! Owns: credentials in memory, and the verification of peers. It has no sockets and no runtime: those are in `net`.
 //! In:   certificates, keys and roots, as PEM or DER.
@@ -7,7 +7,7 @@
 //! - Inside the mesh a peer's identity is the one SPIFFE ID of its certificate; host names mean nothing.
 //! - A peer's certificate is checked by the roots of the trust domain that it names, never by another domain's.
 //! - Credentials are read at each handshake. Replacing them needs no new configuration and no restart.
-//! - A revoked certificate is refused, and connections with it end: see [`Revocations`] and [`LivePeer`].
+//! - A revoked certificate is rejected, and connections that use it are closed: see [`Revocations`] and [`LivePeer`].
 //! - Sessions are never resumed: each connection is checked against the current roots.
 //! - Inside the mesh TLS 1.3 only. The aws-lc provider is passed explicitly; rustls's process-wide default is not used.
 //! - Private keys are never printed: `Debug` shows the identity, and errors name files, not their content.

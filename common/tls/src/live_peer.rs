@@ -39,7 +39,7 @@ impl LivePeer {
         poll_fn(|cx| self.poll_revoked(cx)).await;
     }
 
-    /// Ends the connection. Returns whether it was open.
+    /// Closes the connection. Returns whether it was open.
     pub(crate) fn end(&self) -> bool {
         self.0.end()
     }
@@ -75,7 +75,7 @@ impl LivePeers {
         LivePeer(state)
     }
 
-    /// Ends the connections whose trust domain and serial number `refuses` is true for.
+    /// Closes the connections whose trust domain and serial number `refuses` is true for.
     pub(crate) fn end(&self, refuses: impl Fn(Option<&TrustDomain>, &[u8; 16]) -> bool) {
         let revoked = |peer: &Weak<State>| peer.upgrade().filter(|peer| refuses(peer.federated.as_ref(), &peer.serial));
         let ended: Vec<_> = self.0.lock().iter().filter_map(revoked).collect();

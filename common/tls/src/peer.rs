@@ -68,7 +68,7 @@ pub struct PeerInfo {
 }
 
 impl PeerInfo {
-    /// A peer that has shown no certificate.
+    /// A peer that has presented no certificate.
     pub fn without_certificate(addr: SocketAddr) -> Self {
         Self { addr, spiffe_id: None, serial: None, common_name: None, not_after: None }
     }

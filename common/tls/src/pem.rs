@@ -96,7 +96,7 @@ pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     write(path, content, 0o600)
 }
 
-/// Writes a file that everybody can read. It replaces an older one in one step, after its content is on the disk.
+/// Writes a file that is world-readable. It replaces an older one atomically, after its content is on the disk.
 ///
 /// # Errors
 /// The system's error.

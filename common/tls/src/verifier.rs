@@ -2,7 +2,7 @@
 //!
 //! - [`crate::peer`] reads the identity. It decides whose roots check the certificate: those of its own trust domain.
 //! - webpki checks chain, validity and extended key usage.
-//! - A revoked certificate is refused as such.
+//! - A revoked certificate is rejected with the alert `certificate_revoked`.
 //! - Roots and revocations are those that the credentials hold at the moment of the handshake.
 
 use std::sync::Arc;
@@ -30,7 +30,7 @@ pub enum ClientAuth {
     None,
     /// The server asks for one. Clients without one are served, without an identity.
     Optional,
-    /// Clients without one are refused.
+    /// Clients without one are rejected.
     Required,
 }
 
@@ -75,7 +75,7 @@ impl Verifier {
         Arc::new(Self { credentials: credentials.clone(), expect, client_auth })
     }
 
-    /// The roots that must vouch for `leaf`, if its identity is accepted. Whether they do is for the caller to check.
+    /// The roots that must verify `leaf`, if its identity is accepted. Whether they do is for the caller to check.
     fn roots<'a>(&self, leaf: &CertificateDer<'_>, bundles: &'a TrustBundles) -> Result<&'a TrustBundle, Error> {
         let find = || {
             let id = peer::leaf_id(&peer::parse(leaf)?)?;

@@ -4,7 +4,7 @@
 //!
 //! - A server reads its files again when they change, at the next handshake. It keeps the last good certificates while
 //!   the files are unusable.
-//! - A server may have several certificates; the host name that a client asks for chooses one.
+//! - A server may have several certificates; the client's SNI chooses one.
 //! - Clients check host names. A server may demand client certificates of a given CA; they prove no SPIFFE ID.
 
 mod certificates;
@@ -46,7 +46,7 @@ fn certified(cert: &Path, key: &Path) -> Result<Arc<CertifiedKey>, CredentialsEr
     })
 }
 
-/// Checks that a server can show a certificate. `chain` and `key`: PEM.
+/// Checks that a server can present a certificate. `chain` and `key`: PEM.
 ///
 /// # Errors
 /// They cannot be read, do not belong together, or the certificate has expired.

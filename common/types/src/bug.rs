@@ -10,7 +10,7 @@ pub enum Bug {
     AckBeforeSync,
     /// A vote is not saved before it is sent.
     VoteNotKept,
-    /// A linearizable read is answered without a quorum.
+    /// A linearizable read is served without a quorum.
     ReadWithoutQuorum,
     /// A read does not wait until this member has applied the entries committed before it.
     ReadBeforeApplied,

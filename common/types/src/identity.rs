@@ -1,7 +1,7 @@
 //! SPIFFE IDs, and the names that they are made of.
 //!
-//! - Every valid SPIFFE ID is an identity. The path form `/ns/NAMESPACE/sa/ACCOUNT` is Istio's; our own authority issues
-//!   no other.
+//! - Every valid SPIFFE ID is an identity. The path form `/ns/NAMESPACE/sa/ACCOUNT` is Istio's; our own CA issues no
+//!   other.
 //!
 //! Source: the SPIFFE-ID standard, section 2.
 
@@ -174,7 +174,7 @@ impl SpiffeId {
         Ok(Self { trust_domain, path })
     }
 
-    /// The trust domain whose roots vouch for the identity.
+    /// The trust domain whose roots verify the identity.
     pub fn trust_domain(&self) -> &TrustDomain {
         &self.trust_domain
     }
@@ -192,7 +192,7 @@ impl SpiffeId {
         Self::new(trust_domain, Namespace::system(), ServiceAccount("admin".to_owned()))
     }
 
-    /// The identity that all servers of a mesh show to proxies and administrators.
+    /// The identity that all servers of a mesh present to proxies and administrators.
     pub fn server(trust_domain: TrustDomain) -> Self {
         Self::new(trust_domain, Namespace::system(), ServiceAccount::server())
     }

@@ -1,6 +1,6 @@
 //! The labels of Istio's standard metrics, as each proxy and the metrics of the whole mesh have them.
 
-/// `source` or `destination`: whose proxy has counted.
+/// `source` or `destination`: the side whose proxy reports the metric.
 pub const REPORTER: &str = "reporter";
 /// The caller. The metrics of the whole mesh leave out the last one.
 pub const SOURCE: [&str; 8] = [

@@ -1,5 +1,5 @@
-//! Basic types that all crates share: identities, revisions, leases, key ranges, releases, dates,
-//! limits, regular expressions, metrics, text for people.
+//! Basic types that all crates share: identities, revisions, leases, key ranges, releases, dates, limits, regular
+//! expressions, metrics, text formatting.
 //!
 //! - Every value is valid: only `parse` and `new` create one, so that no other code checks it again.
 //! - Nothing here does IO, reads a clock or uses random numbers.

@@ -1,13 +1,13 @@
-//! Limits that an operator can change by name: `--limit NAME=VALUE`.
+//! Limits that an administrator can change by name: `--limit NAME=VALUE`.
 //!
-//! - [`limits!`](crate::limits!) declares a struct of limits with their defaults. So each limit has a name, a default and a
-//!   text for people by being declared.
+//! - [`limits!`](crate::limits!) declares a struct of limits with their defaults. So each limit has a name, a default
+//!   and a description in the generated reference.
 
 use std::time::Duration;
 
 use crate::duration::{parse_duration, show_duration};
 
-/// A limit, as people see it.
+/// A limit, as users see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limit {
     /// Its name, such as `head-timeout`.
@@ -26,7 +26,7 @@ pub trait Limits {
     /// Changes the limit `name`; `None` if there is none.
     ///
     /// # Errors
-    /// A text for people, if `value` does not fit.
+    /// If `value` cannot be parsed.
     fn set(&mut self, name: &str, value: &str) -> Option<Result<(), String>>;
 }
 
@@ -87,7 +87,7 @@ impl LimitValue for Duration {
     }
 }
 
-/// The name of a field as people write it.
+/// The name of a field on the command line.
 pub fn limit_name(field: &str) -> String {
     field.replace('_', "-")
 }

@@ -5,7 +5,7 @@ use std::fmt;
 
 /// The route table of the outbound HTTP proxy.
 pub const HTTP_PROXY_ROUTES: &str = "http_proxy";
-/// The route for hosts that the mesh does not know, if it lets requests to them pass.
+/// The route for unknown hosts, under `ALLOW_ANY`.
 pub const ALLOW_ANY_ROUTE: &str = "allow_any";
 /// The route for hosts that the mesh does not know, under `REGISTRY_ONLY`.
 pub const BLOCK_ALL_ROUTE: &str = "block_all";

@@ -1,6 +1,6 @@
-//! Limits how much each caller may do in some time.
+//! A rate limiter with a token bucket for each caller.
 //!
-//! - Each key has a token bucket. All of the limit can be used at once; it comes back evenly.
+//! - Each key has a token bucket. The whole limit can be used in a burst; the bucket refills at a constant rate.
 //! - A full bucket takes no memory, and the number of other buckets is bounded.
 
 use std::{
@@ -20,8 +20,8 @@ pub struct RateLimiter<K> {
 }
 
 impl<K: Clone + Eq + Hash> RateLimiter<K> {
-    /// Each key may use `max` at once, and the same amount again within `per`. At most `keys_max` buckets are kept; then the
-    /// one that is full first is forgotten.
+    /// Each key may use `max` at once, and the same amount again within `per`. At most `keys_max` buckets are kept;
+    /// then the one that is full first is evicted.
     pub fn new(max: u64, per: Duration, keys_max: usize) -> Self {
         Self { max: max.max(1), per, keys_max: keys_max.max(1), full_at: HashMap::new() }
     }
@@ -47,7 +47,7 @@ impl<K: Clone + Eq + Hash> RateLimiter<K> {
         Ok(())
     }
 
-    /// The time in which `amount` comes back.
+    /// The time in which `amount` is refilled.
     fn time_for(&self, amount: u64) -> Duration {
         let nanos = self.per.as_nanos() * u128::from(amount) / u128::from(self.max);
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))

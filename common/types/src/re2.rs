@@ -1,8 +1,8 @@
 //! Regular expressions of Envoy and Istio, which are written for the RE2 library.
 //!
-//! - The control plane and the proxy use the same functions. So both accept and refuse the same expressions.
-//! - An expression means what it means in RE2, or it is refused: `\d`, `\w`, `\s` and `\b` know ASCII only, and what only
-//!   the `regex` crate understands is an error.
+//! - The control plane and the proxy use the same functions. So both accept and reject the same expressions.
+//! - An expression means what it means in RE2, or it is rejected: `\d`, `\w`, `\s` and `\b` know ASCII only, and what
+//!   only the `regex` crate understands is an error.
 //! - Matching takes linear time, and the compiled size is limited.
 
 use regex::bytes::{Regex, RegexBuilder};
@@ -21,7 +21,7 @@ const REPEATS_MAX: u32 = 1_000;
 const SCRIPTS: &[&str] =
     &["Arabic", "Cyrillic", "Devanagari", "Greek", "Han", "Hangul", "Hebrew", "Hiragana", "Katakana", "Latin", "Thai"];
 
-/// Why a regular expression is refused.
+/// Why a regular expression is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct RegexError(String);

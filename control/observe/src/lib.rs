@@ -89,7 +89,7 @@ types::limits! {
         pub disconnected_proxy_retention: Duration = Duration::from_mins(10),
         /// How long another member may take to answer.
         pub member_query_timeout: Duration = Duration::from_secs(1),
-        /// Different questions that dashboards ask in a second.
+        /// Different queries that dashboards ask in a second.
         pub dashboard_queries_max: usize = 200,
         /// People who are signed in to the dashboard of this member.
         pub sessions_max: usize = 1000,

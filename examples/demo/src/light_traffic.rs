@@ -15,7 +15,7 @@ const DEADLINE: Duration = Duration::from_secs(10);
 /// One visitor in so many is signed in as jason, whom some of the example routes treat in another way.
 const JASON: usize = 3;
 
-/// Opens the page again and again. Whether that succeeds is for the dashboard to say.
+/// Opens the page repeatedly. Whether that succeeds is for the dashboard to say.
 pub(super) async fn visit(page: SocketAddr) -> anyhow::Result<()> {
     let (client, host, mut next) = (Client::new(), page.to_string(), interval(INTERVAL));
     next.set_missed_tick_behavior(MissedTickBehavior::Skip);

@@ -1,4 +1,4 @@
-//! Messages with open files, between two of our processes on a Unix socket.
+//! Passes file descriptors between two of our processes over a Unix socket (`SCM_RIGHTS`).
 
 use std::{
     io::{IoSlice, IoSliceMut},
@@ -14,7 +14,7 @@ use rustix::{
     },
 };
 
-/// Most files in a message. Linux allows 253.
+/// Maximum number of file descriptors in a message. Linux allows 253.
 pub(crate) const FILES_MAX: usize = 128;
 /// Bytes of a text; longer ones are cut.
 const TEXT_BYTES_MAX: usize = 4_096;
@@ -31,7 +31,7 @@ pub(crate) fn send(socket: impl AsFd, text: &str, files: &[BorrowedFd<'_>]) -> s
     Ok(())
 }
 
-/// Receives a text and files. The text is empty when the other process has gone.
+/// Receives a text and files. The text is empty when the other process has exited.
 pub(crate) fn receive(socket: impl AsFd) -> std::io::Result<(String, Vec<OwnedFd>)> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FILES_MAX))];
     let mut control = RecvAncillaryBuffer::new(&mut space);

@@ -1,8 +1,8 @@
-//! `proxy sidecar --capture`: takes over the connections of a service that runs in the host's own network.
+//! `proxy sidecar --capture`: captures the traffic of a service that runs in the host's network namespace.
 //!
-//! - One table of nftables redirects connections to the service's ports, and those that its user opens, to the proxy.
-//! - The table belongs to an `nft` process that reads a pipe from the proxy. When the last proxy has ended, even by SIGKILL,
-//!   `nft` ends, and the kernel removes the table.
+//! - One nftables table redirects connections to the service's ports, and those that its user opens, to the proxy.
+//! - The table belongs to an `nft` process that reads a pipe from the proxy. When the last proxy has exited, even by
+//!   SIGKILL, `nft` exits, and the kernel removes the table.
 //! - The proxy runs as another user than the service, so its own connections are never redirected.
 
 use std::{
@@ -19,7 +19,7 @@ use tokio::{io::Interest, net::unix::pipe};
 
 use crate::run::{PROGRAMS, feed};
 
-/// The proxy takes the connections to a port this far from it, unless `--inbound` says where.
+/// The proxy listens at this offset from a captured port, unless `--inbound` names another port.
 const PORT_OFFSET: u16 = 10_000;
 /// The port for the service's own connections, unless `--http-outbound` names another.
 const OUTBOUND_PORT: u16 = 15_001;
@@ -32,7 +32,7 @@ struct Outbound {
     dns_tcp: u16,
 }
 
-/// The rules that lead a service's connections to its proxy.
+/// The nftables rules that redirect a service's connections to its proxy.
 pub struct Rules {
     table: String,
     /// A command of `nft`, in one line.
@@ -59,7 +59,7 @@ impl Rules {
     /// connections would bypass the proxy from then on.
     ///
     /// # Errors
-    /// `nft` cannot be run, or refuses the rules.
+    /// `nft` cannot be run, or rejects the rules.
     pub fn enforce(&self, handover: &Handover) -> io::Result<impl Future<Output = io::Error> + use<>> {
         let pipe: ChildStdin = handover.open("capture rules", || self.install())?;
         Ok(reader_exited(pipe::Sender::from_owned_fd(pipe.into())?))
@@ -107,7 +107,7 @@ fn inbound_port(config: &mut Config, app_port: u16) -> u16 {
     own
 }
 
-/// Opens the sockets for the connections and DNS questions of a user.
+/// Opens the sockets for the connections and DNS queries of a user.
 fn open_outbound(config: &mut Config, user: &str) -> anyhow::Result<Outbound> {
     let uid = uid_of(user).with_context(|| format!("--capture-user: this host has no user {user:?}"))?;
     if uid == rustix::process::geteuid().as_raw() {
@@ -135,7 +135,7 @@ fn open_outbound(config: &mut Config, user: &str) -> anyhow::Result<Outbound> {
     Ok(outbound)
 }
 
-/// The number of a user. `id` also knows those of directory services.
+/// The UID of a user. `id` also knows those of directory services.
 fn uid_of(user: &str) -> Option<u32> {
     let named = || String::from_utf8(Command::new("id").args(["-u", "--", user]).output().ok()?.stdout).ok();
     user.parse().ok().or_else(|| named()?.trim().parse().ok())
@@ -150,7 +150,7 @@ fn chains(inbound: &[(u16, u16)], outbound: Option<&Outbound>) -> String {
         [
             format!("{own} udp dport 53 redirect to :{dns_udp}; {own} tcp dport 53 redirect to :{dns_tcp};"),
             format!("meta skuid {uid} meta l4proto tcp redirect to :{port};"),
-            // Other users must not call the mesh in the service's name.
+            // Other users must not call the mesh with the service's identity.
             format!("meta skuid != {uid} fib daddr type local tcp dport {port} ct state new reject with tcp reset;"),
         ]
     });

@@ -1,4 +1,4 @@
-//! Traffic capture: redirects the connections of unchanged programs to the proxy, on Linux.
+//! Traffic capture: redirects the connections of unmodified programs to the proxy, on Linux.
 //!
 //! Owns: network namespaces, nftables rules, and the sockets that pass from one process to another.
 //! In:   the proxy's configuration, and a program or the ports of a running service.

@@ -12,11 +12,11 @@ use std::{
 /// Attempts to find a free port that no other command has just found.
 const ATTEMPTS: usize = 16;
 
-/// A port that the proxy of this process will open. Until the end of the process, no other command takes it.
+/// A port that the proxy of this process will open. Until the process exits, no other command takes it.
 pub struct OwnPort {
     /// The port.
     pub number: u16,
-    /// Its name says so. The system removes it with the process.
+    /// An abstract socket whose name reserves the port. The kernel removes it when the process exits.
     _reservation: UnixListener,
 }
 

@@ -1,4 +1,4 @@
-//! Replaces a running proxy by a new process of the installed binary, on SIGUSR2.
+//! Hot restart: replaces a running proxy by a new process of the installed binary, on SIGUSR2.
 //!
 //! The proxy starts its own command line again, and sends its open files to the new process, one message for each name. Both
 //! accept connections until the new one says that it serves.
@@ -57,7 +57,7 @@ impl Upgrades {
         Ok(Self { handover: Handover::new(inherited), has_predecessor, binary, requests })
     }
 
-    /// Answers each signal with the reason why this proxy cannot be replaced.
+    /// Logs, at each signal, the reason why this proxy cannot be replaced.
     pub async fn refuse(mut self, reason: &str) {
         while self.requests.recv().await.is_some() {
             tracing::error!(reason, "no upgrade: restart the proxy instead");
@@ -102,7 +102,7 @@ struct KillOnDrop(Option<Child>);
 
 impl Drop for KillOnDrop {
     fn drop(&mut self) {
-        // An error means that it has ended.
+        // An error means that it has exited.
         let _ended = self.0.as_mut().map(Child::start_kill);
     }
 }

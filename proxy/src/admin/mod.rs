@@ -1,4 +1,4 @@
-//! The admin server: readiness, metrics, configuration and certificates, for operators and Prometheus.
+//! The admin server: readiness, metrics, configuration and certificates, for administrators and Prometheus.
 //!
 //! - It changes nothing, and shows neither keys nor tokens.
 //! - Web pages get no response: see [`web_pages`].
@@ -32,7 +32,7 @@ use crate::{ads::Resources, handover::Handover, telemetry::SharedFlag, worker::P
 const CONNECTIONS_MAX: usize = 64;
 /// Time for a request's head to arrive, also for the next one on a connection.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// Wait after an accept that failed, for example for want of file descriptors.
+/// Wait after an accept that failed, for example for lack of file descriptors.
 const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
 
 /// The state that the admin server shows.

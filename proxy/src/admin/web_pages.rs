@@ -1,8 +1,9 @@
 //! Recognizes requests of web pages. A page in a browser on this host or in its network can send them to the admin server.
 //!
 //! - For a request to another site, a browser names the page's own site in `Origin`.
-//! - A page can let its own name point to this server (DNS rebinding). Then `Host` has a name of the public DNS. On loopback
-//!   nobody else uses one. Other hosts may use the proxy's name, but not in a browser, which tells the user's language.
+//! - A page can let its own name point to this server (DNS rebinding). Then `Host` has a name of the public DNS. No
+//!   legitimate client uses such a name on loopback. Other hosts may use the proxy's name, but not in a browser, which
+//!   sends `Accept-Language`.
 
 use std::net::IpAddr;
 

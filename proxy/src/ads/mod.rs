@@ -1,11 +1,11 @@
-//! The ADS client: gets the configuration from the server and makes it serve.
+//! The ADS client: receives the configuration from the control plane and applies it.
 //!
 //! Owns: the delta ADS stream, the accepted resources, the current snapshot, and the copy on disk.
 //! In:   resources from the server, or from disk at start.
 //! Out:  a snapshot for `http` and `tcp`, listeners for `listener`, and an ACK or NACK for each response.
 //!
-//! - Resources of one response are accepted one by one: a bad one is refused by name, the good ones serve. Of a route
-//!   table, so are the virtual hosts.
+//! - Resources of one response are accepted one by one: an invalid one is rejected (NACK) by name, and the valid ones
+//!   apply. The same holds for the virtual hosts of a route table.
 //! - A resource that arrives again unchanged changes nothing; connections stay open.
 //! - Without the server, the last accepted configuration serves, also after a restart.
 
@@ -150,7 +150,7 @@ impl Client {
             }
         }
         if refused.is_some() {
-            // Without a version, the next session gets the resource again, and refuses its parts again.
+            // Without a version, the next session gets the resource again, and rejects its parts again.
             resource.version.clear();
         }
         self.resources.insert(resource);
@@ -162,7 +162,7 @@ impl Client {
         self.resources.remove(resource_type, name);
     }
 
-    /// Makes the accepted resources serve.
+    /// Applies the accepted resources.
     fn apply(&mut self) {
         let built = self.builder.build(Instant::now());
         let federated = built.snapshot.secrets.values().filter_map(|secret| secret.federated().cloned());

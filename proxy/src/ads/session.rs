@@ -91,7 +91,7 @@ struct Session {
     node: Option<Node>,
     /// The subscribed names by type URL, for types that are subscribed to by name.
     subscribed: HashMap<&'static str, HashSet<Arc<str>>>,
-    /// Whether a request for hosts is unanswered. Further hosts wait for the response, and then share one request.
+    /// Whether a request for hosts is pending. Further hosts wait for the response, and then share one request.
     awaits_hosts: bool,
 }
 
@@ -115,7 +115,7 @@ impl Session {
             })?;
             self.subscribe(client, false)?;
         }
-        // The server answers the first request for clusters, listeners and routes even if nothing has changed.
+        // The server responds to the first request for clusters, listeners and routes even if nothing has changed.
         let routes =
             self.subscribed.iter().filter(|(url, names)| **url == RouteConfiguration::type_url() && !names.is_empty());
         let wildcards = RESOURCE_TYPES.iter().filter(|known| known.names.is_none()).map(|known| known.type_url);
@@ -203,14 +203,14 @@ impl Session {
     }
 }
 
-/// Accepts the resources of a response one by one. Returns the refused ones with the reason.
+/// Accepts the resources of a response one by one. Returns the rejected ones with the reason.
 fn accept(client: &mut Client, resource_type: &'static ResourceType, response: DeltaDiscoveryResponse) -> Vec<String> {
     let mut refused = Vec::new();
     let gauges = &client.shared.telemetry.clone().gauges;
     for wire in response.resources {
         // A resource without content is a heartbeat.
         let Some(any) = wire.resource else { continue };
-        // The table of a dropped host may have been on its way.
+        // The table of a dropped host may have been in flight.
         if host_of_table(&wire.name).is_some_and(|host| !client.builder.hosts.contains(host)) {
             continue;
         }

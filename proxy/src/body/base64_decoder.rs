@@ -9,7 +9,7 @@ use super::BodyError;
 /// Decodes a request body in Base64. It may consist of several texts, each with its padding.
 #[derive(Debug, Default)]
 pub(crate) struct Base64Decoder {
-    /// The begin of a group of four characters.
+    /// The beginning of a group of four characters.
     rest: Vec<u8>,
 }
 

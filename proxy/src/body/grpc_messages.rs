@@ -3,7 +3,7 @@
 /// Before each message: whether it is compressed, and its length.
 const PREFIX_BYTES: usize = 5;
 
-/// The place in a stream of messages.
+/// The position in a stream of messages.
 #[derive(Debug, Default)]
 pub(crate) struct GrpcMessages {
     /// Bytes of the current message that are still to come.

@@ -34,7 +34,7 @@ enum MirroredFrame {
     End,
 }
 
-/// Passes the frames of a body on to one copy. Dropping it before [`Tee::finish`] breaks the copy off.
+/// Passes the frames of a body on to one copy. Dropping it before [`Tee::finish`] aborts the copy.
 pub(crate) struct Tee {
     /// Bounded by the permits of `bytes`.
     parts: mpsc::UnboundedSender<MirroredFrame>,
@@ -56,7 +56,7 @@ pub(crate) fn tee(bytes: Arc<Semaphore>, length: Option<u64>) -> (Tee, CopiedBod
 }
 
 impl Tee {
-    /// Returns false if the copy has ended, or if there is no room for the frame.
+    /// Returns false if the copy has ended, or if the frame exceeds the budget.
     pub(crate) fn pass(&self, frame: &Frame<Bytes>) -> bool {
         let (copy, bytes) = match (frame.data_ref(), frame.trailers_ref()) {
             (Some(data), _) => (Frame::data(data.clone()), data.len()),

@@ -1,4 +1,4 @@
-//! The addresses that hosts of the mesh have for a captured program.
+//! Virtual IP addresses for mesh hosts, allocated for a captured program. Istio calls this address auto-allocation.
 //!
 //! - An address follows from the host's name. So it stays valid when another proxy process takes over.
 
@@ -16,7 +16,7 @@ const FIRST: u32 = 0xf000_0001;
 /// The number of addresses in that range that are not special.
 const RANGE: u32 = 0x0fff_fffe;
 
-/// Gives each host an address. If there are too many hosts, the table forgets the oldest.
+/// Gives each host an address. If there are too many hosts, the table evicts the oldest.
 pub(super) struct Addresses {
     hosts_max: usize,
     table: Mutex<Table>,
@@ -63,7 +63,7 @@ impl Addresses {
     }
 }
 
-/// The place in the range that a host gets, unless another host has it.
+/// The slot in the range that a host gets, unless another host has it.
 fn first_slot(host: &str) -> u32 {
     let hash = Sha1::digest(host);
     u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]) % RANGE

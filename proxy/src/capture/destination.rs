@@ -1,4 +1,4 @@
-//! Where a captured connection was going, and how it gets there.
+//! The original destination of a captured connection, and its route.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -22,7 +22,7 @@ fn declared<'a>(snapshot: &'a Snapshot, destination: &Destination) -> Option<&'a
     snapshot.clusters.get(&*ClusterName::Outbound { port: *port, subset: "", host }.to_string())
 }
 
-/// Waits for a while if nobody serves a host of the mesh yet. Its programs may have been started together with this one.
+/// Waits for a while if a mesh host has no endpoint yet. Its programs may have been started together with this one.
 pub(crate) async fn await_endpoint(shared: &ProxyShared, destination: &Destination) {
     if shared.load_host(&destination.to_string()).await.is_err() {
         return;
@@ -84,8 +84,8 @@ async fn connect_route(
     Ok(snapshot.route_table(routes, authority).and_then(|table| table.route(&RequestView::new(&head, client))).cloned())
 }
 
-/// The cluster itself, or if it has no endpoints of its own, one that leads where the program wanted to connect. `own` is the
-/// address where the proxy accepted the connection.
+/// The cluster itself, or if it has no endpoints of its own, one for the original destination. `own` is the address
+/// where the proxy accepted the connection.
 ///
 /// # Errors
 /// The destination's address cannot be found.

@@ -1,8 +1,8 @@
-//! The DNS server of a program's network.
+//! The DNS proxy in a program's network namespace.
 //!
-//! - It answers for the names of the mesh: those that clusters have, and the short names of Services.
-//! - All other questions go unchanged to the host's own DNS servers, and so do the responses.
-//! - A question that cannot be answered now is not answered, or fails: the program asks again.
+//! - It resolves the names of the mesh: those that clusters have, and the short names of Services.
+//! - All other queries are forwarded unchanged to the host's own DNS servers, and so do the responses.
+//! - A query that cannot be resolved now is dropped, or gets SERVFAIL: the program retries.
 
 use std::{
     io,
@@ -26,13 +26,13 @@ use types::{ClusterDomain, Namespace};
 use super::Captured;
 use crate::{resolve::Resolver, worker::ProxyShared};
 
-/// How long a program may use a response. A host keeps its address, so it can be long.
+/// The TTL of a record. A host keeps its address, so it can be long.
 const LIFETIME_SECONDS: u32 = 60;
-/// Questions at once that wait for the host's DNS servers. More are not answered.
+/// Concurrent queries that wait for the host's DNS servers. More are dropped.
 const FORWARDED_MAX: usize = 256;
 /// How long one of the host's DNS servers is awaited. Source: resolv.conf's default.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
-/// A connection without a question is closed after this time.
+/// A connection without a query is closed after this time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest DNS message.
 const MESSAGE_BYTES_MAX: usize = 65_535;
@@ -49,7 +49,8 @@ struct DnsServer {
     servers: Vec<SocketAddr>,
 }
 
-/// Answers the questions of a program that has a network of its own, unless a socket fails. `resolver`: that of the host.
+/// Serves the DNS queries of a program in its own network namespace, unless a socket fails. `resolver`: that of the
+/// host.
 pub(crate) async fn serve_dns(
     shared: Arc<ProxyShared>,
     network: Arc<Captured>,
@@ -64,7 +65,7 @@ pub(crate) async fn serve_dns(
 }
 
 impl DnsServer {
-    /// Answers questions for ever.
+    /// Serves queries forever.
     ///
     /// # Errors
     /// A socket cannot be used.
@@ -81,7 +82,7 @@ impl DnsServer {
                     let Ok((length, client)) = received else { continue };
                     let query = &query[..length];
                     if let Some(response) = this.respond_to(query) {
-                        // If it is lost, the program asks again.
+                        // If it is lost, the program retries.
                         let _lost = udp.send_to(&response, client).await;
                     } else if let Ok(slot) = slots.clone().try_acquire_owned() {
                         let (this, udp, query) = (this.clone(), udp.clone(), query.to_vec());
@@ -108,7 +109,7 @@ impl DnsServer {
         }
     }
 
-    /// Answers the questions of one TCP connection.
+    /// Serves the queries of one TCP connection.
     async fn serve(&self, mut stream: TcpStream) -> io::Result<()> {
         while let Ok(Ok(query)) = timeout(IDLE_TIMEOUT, read(&mut stream)).await {
             let response = match self.respond_to(&query) {
@@ -120,7 +121,7 @@ impl DnsServer {
         Ok(())
     }
 
-    /// The response for which a mesh server, or one of the host's DNS servers, has to be asked.
+    /// The response for which a mesh server, or one of the host's DNS servers, has to be queried.
     async fn respond_later(&self, query: &[u8], by_tcp: bool) -> Vec<u8> {
         let name = Message::from_vec(query).ok().and_then(|message| message.queries.first().map(name_of));
         if self.shared.load_host(&name.unwrap_or_default()).await.is_err() {
@@ -132,7 +133,7 @@ impl DnsServer {
         }
     }
 
-    /// The response about a name of the mesh that is loaded; `None` for all other questions.
+    /// The response about a name of the mesh that is loaded; `None` for all other queries.
     fn respond_to(&self, question: &[u8]) -> Option<Vec<u8>> {
         let message = Message::from_vec(question).ok()?;
         let query = message.queries.first()?.clone();
@@ -209,7 +210,7 @@ async fn query_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let mut response = vec![0; MESSAGE_BYTES_MAX];
     loop {
         let length = socket.recv(&mut response).await?;
-        // The first two bytes are the question's number.
+        // The first two bytes are the query's ID.
         if length >= 2 && query.get(..2) == response.get(..2) {
             response.truncate(length);
             return Ok(response);
@@ -235,7 +236,7 @@ async fn write(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
     stream.write_all(&[&length.to_be_bytes()[..], message].concat()).await
 }
 
-/// The response that tells the program that no server has answered. Empty for a malformed question.
+/// The SERVFAIL response for a query that no server has responded to. Empty for a malformed query.
 fn failure(query: &[u8]) -> Vec<u8> {
     let Ok(message) = Message::from_vec(query) else { return Vec::new() };
     let mut response = message.into_response();

@@ -1,12 +1,12 @@
-//! Takes over the connections of an unchanged program.
+//! Transparent proxying: handles the redirected connections of an unmodified program.
 //!
 //! Owns: the addresses that names of the mesh have for the program, and its DNS server.
-//! In:   connections that the kernel redirects to the proxy, and the program's DNS questions.
-//! Out:  where each connection was going, and connections to the program's own ports.
+//! In:   connections that the kernel redirects to the proxy, and the program's DNS queries.
+//! Out:  the original destination of each connection, and connections to the program's own ports.
 //!
-//! - The proxy stays in the host's network. If the program has a network of its own, the sockets were made there.
+//! - The proxy stays in the host's network namespace. If the program has its own, the sockets were created there.
 //! - A name of the mesh gets an address of 240.0.0.0/4, which no host has. All other names keep theirs.
-//! - A connection to an address that is not of the mesh goes there, unless the mesh forbids it.
+//! - A connection to an address outside the mesh is passed through, unless the mesh forbids it.
 
 mod addresses;
 mod destination;
@@ -51,7 +51,7 @@ impl Captured {
         self.sockets.connections.iter().map(StdListener::try_clone).collect()
     }
 
-    /// Where a connection was going. `None` if the program connected to the proxy's port itself.
+    /// The original destination of a connection. `None` if the program connected to the proxy's port itself.
     pub(crate) fn destination(&self, shared: &ProxyShared, stream: &TcpStream) -> Option<Destination> {
         let (socket, local) = (SockRef::from(stream), stream.local_addr().ok()?);
         let original = if local.is_ipv4() { socket.original_dst_v4() } else { socket.original_dst_v6() };

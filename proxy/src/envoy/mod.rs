@@ -5,7 +5,7 @@
 //! Out:  the workload's registration, as with our own data plane.
 //!
 //! - Envoy gets its configuration from the mesh servers by itself. Certificate and roots are files, which it watches.
-//! - If Envoy ends, so does the proxy. A service manager starts both again.
+//! - If Envoy exits, so does the proxy. A service manager starts both again.
 
 mod bootstrap;
 mod roots;

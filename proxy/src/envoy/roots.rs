@@ -29,7 +29,7 @@ use crate::{
 /// Requests that wait to be sent. There is one for each response.
 const REQUESTS_QUEUE: usize = 4;
 
-/// Keeps the roots up to date for ever.
+/// Keeps the roots up to date forever.
 pub(super) async fn follow(node: Node, trust: TrustStore, mut links: Links) {
     loop {
         let link = links.next().await;

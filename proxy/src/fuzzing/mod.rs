@@ -84,7 +84,7 @@ pub fn configuration(resources: &[Resource], edits: &[u8]) {
     builder.build(start + Duration::from_mins(2));
 }
 
-/// Builds clusters outside of a running proxy.
+/// Builds clusters outside a running proxy.
 pub(crate) fn cluster_builder() -> ClusterBuilder {
     ClusterBuilder::new(CREDENTIALS.clone(), TELEMETRY.clone(), Limits { workers: 1, ..Limits::default() })
 }

@@ -1,4 +1,4 @@
-//! Asks other services for decisions, over their clusters.
+//! Calls external authorization services (Envoy's `ext_authz`) through their clusters.
 
 use bytes::Bytes;
 use http::{Request, StatusCode};
@@ -13,7 +13,8 @@ use super::{
 };
 use crate::{body::RequestBody, worker::ProxyShared};
 
-/// Sends a question and reads the whole reply. A question changes nothing, so it is sent again if its connection fails.
+/// Sends a check request and reads the whole response. A check has no side effects, so it is retried if its connection
+/// fails.
 pub(crate) async fn check_authorization(
     shared: &ProxyShared,
     worker: usize,

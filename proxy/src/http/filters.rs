@@ -19,10 +19,11 @@ use super::{
 };
 use crate::body::RequestBody;
 
-/// Shows the request to each filter until one of them answers it. Returns the route, which filters may have changed.
+/// Passes the request to each filter until one of them sends a local reply. Returns the route, which filters may have
+/// changed.
 ///
 /// # Errors
-/// [`Failure::Filter`] with the response of a filter.
+/// [`Failure::Filter`] with a filter's local reply.
 pub(super) async fn run(
     connection: &HttpConnection,
     table: Option<&Arc<RouteTable>>,
@@ -46,7 +47,7 @@ pub(super) async fn run(
                     tokio::time::sleep(time).await;
                     *next
                 }
-                // Even without a route, unlike in Envoy: a later filter may find one, such as a route for a user's claims.
+                // Even without a route, unlike in Envoy: a later filter may find one, such as a route for JWT claims.
                 Decision::ExtAuthz(query) => decide(connection, &query, &mut request, body).await?,
                 Decision::RouteAgain => {
                     route = table.and_then(|table| table.route(&RequestView::new(request.head, info))).cloned();
@@ -58,7 +59,7 @@ pub(super) async fn run(
     Ok(route)
 }
 
-/// Makes the changes of the filters and of the listener to a response. `notes`: what the filters left in the request.
+/// Makes the changes of the filters and of the listener to a response. `notes`: the request's filter state.
 pub(super) fn respond(
     connection: &HttpConnection,
     route: Option<&Route>,
@@ -77,7 +78,7 @@ pub(super) fn respond(
     }
 }
 
-/// Lets a service decide about a request.
+/// Runs an external authorization check for a request.
 async fn decide(
     connection: &HttpConnection,
     query: &ExtAuthzCheck,

@@ -47,7 +47,7 @@ pub(super) fn translate_response(response: &mut Response<ResponseBody>, encoding
 pub(super) struct ResponseEncoder {
     encoding: WebEncoding,
     messages: GrpcMessages,
-    /// The begin of a group of three bytes.
+    /// The beginning of a group of three bytes.
     rest: Vec<u8>,
 }
 

@@ -66,7 +66,8 @@ pub(crate) async fn handle(connection: Arc<HttpConnection>, request: Request<Cli
     finish_response(response, report)
 }
 
-/// Answers a request whose head could not be read. `line` is what could be read of its method and target.
+/// Sends a local reply to a request whose head could not be read. `line` is what could be read of its method and
+/// target.
 pub(crate) fn refuse(
     connection: &Arc<HttpConnection>,
     line: (String, String),
@@ -106,7 +107,7 @@ fn receive(
     normalize(&mut head, rules).map_err(Failure::Malformed)?;
     let announced = peer_metadata::take(&mut head.headers);
     report.sent_by(connection.downstream.labels_of(announced, &connection.shared.telemetry));
-    // Clients offer HTTP/2 in this way, and continue with HTTP/1.1 if nobody takes the offer.
+    // Clients offer HTTP/2 in this way, and continue with HTTP/1.1 if the server ignores the offer.
     let taken = |protocol: &HeaderValue| !protocol.as_bytes().eq_ignore_ascii_case(b"h2c");
     let upgrade = upgrade(&head.headers).filter(taken).filter(|_| head.version != Version::HTTP_10);
     strip_hop_by_hop(&mut head.headers);
@@ -114,7 +115,7 @@ fn receive(
     if head.version == Version::HTTP_2 {
         join_cookies(&mut head.headers);
     }
-    // The client's connection answers it when somebody reads the body.
+    // The client's connection sends `100 Continue` when the body is first read.
     head.headers.remove(header::EXPECT);
     set_forwarded(&mut head.headers, &connection.config, &connection.downstream);
     let meter = (!body.is_end_stream()).then(|| Arc::new(Meter::default()));
@@ -127,7 +128,7 @@ fn receive(
     Ok(NormalizedRequest { head, body, meter, upgrade })
 }
 
-/// Finds the route, runs the filters, and acts on the route unless a filter has answered.
+/// Finds the route, runs the filters, and acts on the route unless a filter has sent a local reply.
 async fn serve(
     connection: &HttpConnection,
     mut received: NormalizedRequest,
@@ -147,7 +148,7 @@ async fn serve(
     };
     let table = snapshot.route_table(routes, request.authority);
     let route = table.and_then(|table| table.route(&request)).cloned();
-    // The cluster is chosen first, as in Envoy, so that a request which a filter answers counts for its service.
+    // The cluster is chosen first, as in Envoy, so that a request with a filter's local reply counts for its service.
     let mut destination = route.as_deref().and_then(|route| choose(route, &received.head, &snapshot, report));
 
     let message = (&mut received.head, &mut received.body);
@@ -293,7 +294,7 @@ fn hash(
     })
 }
 
-/// The cluster itself, or that of the host that the request names. A captured request goes where its client wanted to connect.
+/// The cluster itself, or that of the host that the request names. A captured request goes to its original destination.
 async fn requested_host(
     connection: &HttpConnection,
     cluster: Arc<Cluster>,

@@ -21,8 +21,8 @@ static PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection"
 const PROTECTED: [&str; 6] =
     ["host", "content-length", "x-forwarded-client-cert", "x-forwarded-for", "x-forwarded-proto", "x-request-id"];
 
-/// What follows `x-envoy-` in the headers by which a client could change how Envoy treats its request. Envoy believes them
-/// only from addresses that its configuration trusts, and ours names none. Applications may believe them as well.
+/// What follows `x-envoy-` in the headers by which a client could change how Envoy treats its request. Envoy trusts
+/// them only from addresses that its configuration trusts, and ours names none. Applications may trust them as well.
 const INTERNAL: [&str; 16] = [
     "expected-rq-timeout-ms",
     "force-trace",
@@ -41,7 +41,7 @@ const INTERNAL: [&str; 16] = [
     "upstream-rq-timeout-ms",
     "upstream-stream-duration-ms",
 ];
-/// Those that proxies of the mesh may send to each other, but not clients outside of it.
+/// Those that proxies of the mesh may send to each other, but not clients outside it.
 const INTERNAL_AT_EDGE: [&str; 5] =
     ["decorator-operation", "downstream-service-cluster", "downstream-service-node", "original-host", "original-path"];
 
@@ -89,7 +89,7 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
     }
 }
 
-/// Removes the headers that only proxies may set. `edge`: the request comes from outside of the mesh.
+/// Removes the headers that only proxies may set. `edge`: the request comes from outside the mesh.
 pub(crate) fn strip_internal(headers: &mut HeaderMap, edge: bool) {
     let is_internal = |name: &&HeaderName| {
         let name = name.as_str().strip_prefix("x-envoy-");
@@ -102,7 +102,7 @@ pub(crate) fn strip_internal(headers: &mut HeaderMap, edge: bool) {
 }
 
 /// Sets the headers that tell the endpoint about the client. A gateway appends the peer's address to `x-forwarded-for`.
-/// It believes `x-forwarded-proto` only if a trusted proxy is in front of it.
+/// It trusts `x-forwarded-proto` only if a trusted proxy is in front of it.
 pub(crate) fn set_forwarded(headers: &mut HeaderMap, config: &HttpConfig, downstream: &Downstream) {
     if config.edge {
         let peer = downstream.info.peer_address.ip().to_canonical();
@@ -124,7 +124,7 @@ pub(crate) fn set_forwarded(headers: &mut HeaderMap, config: &HttpConfig, downst
             .insert(&X_FORWARDED_PROTO, HeaderValue::from_static(if downstream.info.tls { "https" } else { "http" }));
     }
     config.headers.client_cert.apply(headers, downstream.client_cert.as_ref());
-    // A client outside of the mesh cannot choose the ID by which its request is found in logs.
+    // A client outside the mesh cannot choose the ID by which its request is found in logs.
     if config.headers.request_id && (config.edge || !headers.contains_key(&X_REQUEST_ID)) {
         headers.insert(&X_REQUEST_ID, request_id());
     }
@@ -136,8 +136,8 @@ fn forwarded_for(headers: &HeaderMap) -> String {
     values.filter(|value| !value.trim().is_empty()).collect::<Vec<_>>().join(",")
 }
 
-/// The client's address, as the first of `trusted` proxies in front of this one saw it: the entry at that place from the
-/// end. `None` without such a proxy or entry.
+/// The client's address, as the first of `trusted` proxies in front of this one saw it: the entry at that position from
+/// the end. `None` without such a proxy or entry.
 fn trusted_client(forwarded: &str, trusted: u32) -> Option<IpAddr> {
     let place = usize::try_from(trusted).ok()?.checked_sub(1)?;
     forwarded.rsplit(',').nth(place)?.trim().parse().ok()
@@ -153,7 +153,7 @@ pub(crate) fn client_behind_proxies(headers: &HeaderMap) -> Option<IpAddr> {
     forwarded_for(headers).rsplit(',').next()?.trim().parse().ok()
 }
 
-/// A random UUID of version 4. It identifies a request in logs and is no secret.
+/// A random UUID of version 4. It identifies a request in logs and is not secret.
 fn request_id() -> HeaderValue {
     let id = uuid::Builder::from_random_bytes(rand::random()).into_uuid();
     HeaderValue::from_str(id.hyphenated().encode_lower(&mut uuid::Uuid::encode_buffer())).expect("a UUID is ASCII")

@@ -169,12 +169,12 @@ impl Server {
         }
     }
 
-    /// Answers a request whose head cannot be read.
+    /// Sends a local reply to a request whose head cannot be read.
     async fn refuse(&mut self, refused: &Refused) -> io::Result<AfterResponse> {
         self.reject(first_line(&refused.head), refused.why.status(), &refused.why.to_string()).await
     }
 
-    /// Answers a request whose head did not arrive in time.
+    /// Sends a local reply to a request whose head did not arrive in time.
     async fn time_out(&mut self) -> io::Result<AfterResponse> {
         let seen = self.shared.0.lock().wire()?.input.split();
         self.reject(first_line(&seen), StatusCode::REQUEST_TIMEOUT, "the request's headers took too long").await
@@ -194,7 +194,7 @@ impl Server {
         keep_alive: bool,
     ) -> io::Result<AfterResponse> {
         let (head, mut body) = response.into_parts();
-        // The endpoint may continue reading the request while it answers.
+        // The endpoint may continue reading the request while it responds.
         let readable = body.is_streaming() || self.shared.finish_request();
         let keep_alive = keep_alive && readable && !self.connection.drains();
         let length = body.size_hint().exact().map_or(BodyLength::Chunked, BodyLength::Exact);

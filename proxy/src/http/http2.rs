@@ -28,7 +28,7 @@ use crate::{
 
 /// How often an idle connection is pinged.
 const KEEP_ALIVE: Duration = Duration::from_mins(1);
-/// Slow uploads of one client outside the mesh that leave room for its other requests.
+/// Slow uploads of one client outside the mesh that leave flow control window for its other requests.
 const SLOW_UPLOADS: u32 = 16;
 /// How long a client may send after the last frame of the connection.
 const LINGER: Duration = Duration::from_secs(1);
@@ -63,7 +63,7 @@ pub(super) async fn serve(connection: Arc<HttpConnection>, wire: Wire) -> Result
     Ok(served.await?)
 }
 
-/// Reads the body of a request that the proxy answers itself, if the client has announced a short one.
+/// Reads the body of a request that gets a local reply, if the client has announced a short one.
 ///
 /// A response before the request's end resets the stream. RFC 9113 allows that, but curl 7 then drops the response.
 pub(super) async fn discard_short_body(body: &mut RequestBody) {

@@ -1,8 +1,8 @@
-//! Sends copies of requests to the mirrors of their route, and discards the responses.
+//! Request mirroring: sends copies of requests to the mirrors of their route, and discards the responses.
 //!
-//! Owns: the copies that are on their way, and the parts of their bodies that are not sent yet.
+//! Owns: the copies that are in flight, and the parts of their bodies that are not sent yet.
 //!
-//! - A request never waits for a copy. If the mirrors are too slow, copies are left out or broken off.
+//! - A request never waits for a copy. If the mirrors are too slow, copies are skipped or aborted.
 //! - A copy's body streams as the request's does. A mirror never takes a part of a body for the whole.
 //! - A copy is a task of the request's worker. It is sent once, and may outlive the request until its timeout.
 

@@ -1,4 +1,4 @@
-//! HTTP, from a client's request to an endpoint's answer.
+//! HTTP, from a client's request to an endpoint's response.
 //!
 //! Owns: the clients' HTTP connections, the filters' run, and the layers that a forwarded request passes.
 //! In:   connections from `listener`, requests that `http1` and hyper read from them, the configuration snapshot.

@@ -1,4 +1,4 @@
-//! Responses from the proxy itself, with Envoy's texts.
+//! Local replies: responses from the proxy itself, with Envoy's texts.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ pub(crate) enum Failure {
     Timeout,
     /// The timeout of one attempt has expired.
     TryTimeout,
-    /// A filter answered instead.
+    /// A filter sent a local reply.
     Filter(Box<LocalReply>),
     UpgradeRefused,
     /// The client did not send the whole body.
@@ -122,7 +122,7 @@ impl Failure {
     }
 }
 
-/// Sets the headers of a filter's answer. They may occur several times. A gRPC response keeps its type.
+/// Sets the headers of a filter's local reply. They may occur several times. A gRPC response keeps its type.
 fn replace(headers: &mut HeaderMap, with: &HeaderMap, grpc: bool) {
     let names = with.keys().filter(|name| !grpc || **name != header::CONTENT_TYPE);
     for name in names {

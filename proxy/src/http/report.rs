@@ -33,7 +33,7 @@ pub(crate) struct Report {
     meter: Option<Arc<Meter>>,
     complete: bool,
     _active: net::Active,
-    /// Only if a log, a trace or somebody who watches needs it.
+    /// Only if a log, a trace or a tap needs it.
     record: Option<Box<Record>>,
     trace: Option<Box<Trace>>,
     sent: Option<SentSpans>,
@@ -188,14 +188,14 @@ impl Report {
         }
     }
 
-    /// Records why the request was refused.
+    /// Records why the request was rejected.
     pub(crate) fn explain(&mut self, details: Option<&str>) {
         if let Some(http) = self.http() {
             http.details = details.map(str::to_owned);
         }
     }
 
-    /// Records what filters found out about the request: that a policy on trial would have refused it, and which ones
+    /// Records what filters found out about the request: that a dry-run policy would have denied it, and which ones
     /// audit it.
     pub(crate) fn noted(&mut self, notes: &Extensions) {
         let audited = notes.get::<AuditedRules>();

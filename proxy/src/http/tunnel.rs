@@ -21,7 +21,7 @@ use crate::{
     websocket::{mark_upgrade, new_key},
 };
 
-/// A way to an endpoint that carries another protocol than HTTP from now on.
+/// A tunnel to an endpoint that carries another protocol than HTTP from now on.
 pub(crate) struct Tunnel {
     pub(super) endpoint: Box<dyn ByteStream>,
     pub(super) pooled: Option<PooledConnection>,

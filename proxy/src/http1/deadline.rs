@@ -1,4 +1,4 @@
-//! One timer for all time limits of a connection.
+//! One timer for all timeouts of a connection.
 
 use std::{
     pin::Pin,
@@ -8,7 +8,7 @@ use std::{
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// A time limit that moves with each step of a connection. Moving it to a later time does not touch the timer.
+/// A deadline that moves with each step of a connection. Moving it to a later time does not touch the timer.
 pub(crate) struct DeadlineTimer {
     timer: Pin<Box<Sleep>>,
     deadline: Instant,
@@ -20,7 +20,7 @@ impl DeadlineTimer {
         Self { timer: Box::pin(sleep_until(deadline)), deadline }
     }
 
-    /// The limit now ends after `limit`.
+    /// Sets the deadline to `limit` from now.
     pub(crate) fn set(&mut self, limit: Duration) {
         self.deadline = Instant::now() + limit;
         if self.deadline < self.timer.deadline() || self.timer.is_elapsed() {
@@ -28,7 +28,7 @@ impl DeadlineTimer {
         }
     }
 
-    /// Waits until the limit has ended.
+    /// Waits until the deadline has passed.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         loop {
             ready!(self.timer.as_mut().poll(cx));

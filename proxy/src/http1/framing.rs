@@ -7,7 +7,7 @@ use http::{
     header::{CONTENT_LENGTH, TRANSFER_ENCODING},
 };
 
-/// Why a message is refused. Its connection closes, because the end of the message is not known.
+/// Why a message is rejected. Its connection closes, because the end of the message is not known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Malformed {
     #[error("the first line or a header is malformed")]

@@ -4,7 +4,7 @@
 //! In:   byte streams, responses for clients from `http`, requests for endpoints from `upstream`.
 //! Out:  requests of clients, responses of endpoints.
 //!
-//! - A message has one length that every reader agrees on, or it is refused.
+//! - A message has one length that every reader agrees on, or it is rejected.
 //! - A connection holds one head and one part of a body for each direction. It reads more only after that was sent on.
 //! - A connection is used again only if both messages of the last exchange were complete.
 

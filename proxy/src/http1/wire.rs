@@ -121,8 +121,9 @@ impl Wire {
         self.socket().0.set_linger(Some(Duration::ZERO))
     }
 
-    /// Closes the connection. With `sending`, the peer has not sent its whole request. What it still sends is discarded for
-    /// `limit` at most: closing at once would make the kernel reset the connection, and the peer could lose our answer.
+    /// Closes the connection. With `sending`, the peer has not sent its whole request. What it still sends is discarded
+    /// for `limit` at most: closing at once would make the kernel reset the connection, and the peer could lose our
+    /// response.
     pub(crate) async fn close(mut self, sending: bool, limit: Duration) -> io::Result<()> {
         self.io.shutdown().await?;
         let end = Instant::now() + limit;

@@ -22,13 +22,13 @@ const LOCK_PAUSE: Duration = Duration::from_millis(20);
 /// The credentials of a host, from `config.state_dir`. With `config.token`, it gets new ones.
 ///
 /// # Errors
-/// The token is refused, or without one, the directory has no valid certificate. A failed renewal is only logged.
+/// The token is rejected, or without one, the directory has no valid certificate. A failed renewal is only logged.
 pub async fn host_credentials(config: &Config) -> Result<Credentials, IdentityError> {
     let identity = Identity::load(config, lock(config).await?)?;
     let is_due = |not_before: SystemTime| not_before.elapsed().is_ok_and(|age| age > RENEWAL_AGE);
     match (&config.token, identity.credentials.svid()) {
         (Some(token), _) => {
-            // The servers would refuse a connection that shows a revoked certificate.
+            // The servers would reject a connection that presents a revoked certificate.
             identity.credentials.forget_svid();
             obtain(&identity, &identity.first_key()?, Proof::Token(token)).await?;
             identity.dir.remove(FIRST_KEY_FILE)?;

@@ -7,9 +7,9 @@
 //! - The proxy generates the private key. The key is never sent or logged.
 //! - Renewal starts at half of the certificate's lifetime: see [`schedule`].
 //! - With a valid certificate on disk, the proxy starts without a token and without the server.
-//! - The state directory of another workload or of another mesh is refused, and not changed.
-//! - A proxy whose token is refused ends, since no further attempt can succeed. It keeps its first key until it has a
-//!   certificate: the server answers a repeated request with the certificate of the first.
+//! - The state directory of another workload or of another mesh is rejected, and not changed.
+//! - A proxy whose token is rejected exits, since no further attempt can succeed. It keeps its first key until it has a
+//!   certificate: for a repeated request, the server returns the certificate of the first.
 
 mod host;
 mod request;
@@ -53,7 +53,7 @@ const FIRST_KEY_FILE: &str = "first.key";
 const WAIT_MAX: Duration = Duration::from_mins(1);
 /// The waits between attempts.
 pub(crate) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), WAIT_MAX);
-/// Within this time, all workloads replace the certificates of an earlier CA.
+/// Within this time, all workloads replace the certificates of a previous CA.
 const REPLACEMENT: Duration = Duration::from_secs(10);
 
 /// Why the proxy cannot get a certificate.
@@ -269,7 +269,7 @@ impl Identity {
     }
 
     /// Waits until another CA issues than that of this certificate, and then for a random time, so that not all
-    /// workloads ask at once. `known`: the root for which this has happened already.
+    /// workloads renew at once. `known`: the root for which this has happened already.
     async fn other_ca(&self, known: Option<&CertificateDer<'static>>) -> CertificateDer<'static> {
         let mut replacements = self.credentials.replacements();
         loop {
@@ -292,7 +292,7 @@ impl Identity {
     /// Replaces the revoked certificate. That takes a new join token.
     async fn join_again(&self, servers: &Servers, gauges: &Gauges) -> Result<(), IdentityError> {
         tracing::error!("the certificate of this proxy was revoked, so it needs a new join token");
-        // The servers refuse a connection on which it is shown.
+        // The servers reject a connection that presents it.
         self.credentials.forget_svid();
         self.dir.remove(IDENTITY_FILE)?;
         if self.config.host.is_some() {
@@ -311,7 +311,7 @@ impl Identity {
     /// Requests a certificate until there is one.
     ///
     /// # Errors
-    /// [`IdentityError`] if the token or the host is refused.
+    /// [`IdentityError`] if the token or the host is rejected.
     async fn obtain(
         &self,
         servers: &Servers,

@@ -19,14 +19,14 @@ pub(crate) struct Issued {
     pub(super) root: String,
 }
 
-/// Why the CA should issue a certificate.
+/// The credential that authenticates a certificate request.
 #[derive(Clone, Copy)]
 pub(crate) enum Proof<'a> {
     /// The proxy has a join token for the identity.
     Token(&'a JoinToken),
     /// The proxy has a certificate with the identity.
     Certificate,
-    /// A program on this host gets the identity. What the kernel says of it.
+    /// A program on this host gets the identity. Holds its selectors.
     Program(&'a [String]),
 }
 

@@ -1,15 +1,15 @@
 //! When a certificate is renewed.
 //!
 //! - Renewal starts near the middle of the certificate's lifetime, by this host's clock.
-//! - A new certificate whose first half is over already shows that this host's clock is ahead. Renewal then pauses between
-//!   certificates, by a clock that nobody sets, and for longer each time.
+//! - A new certificate whose first half is over already shows that this host's clock is ahead. Renewal then pauses
+//!   between certificates, by the monotonic clock, and for longer each time.
 
 use std::time::{Duration, Instant, SystemTime};
 
 use tls::Validity;
 use tokio::time::sleep;
 
-/// Renewal starts earlier or later by up to this share of the time until then.
+/// Renewal starts earlier or later by up to this fraction of the time until then.
 const JITTER: f64 = 0.1;
 /// How often the time of the renewal is checked. This host may sleep, or its clock may be set.
 const CHECK: Duration = Duration::from_secs(30);

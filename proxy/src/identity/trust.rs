@@ -1,10 +1,10 @@
-//! The roots that the proxy trusts, and the revoked certificates.
+//! The proxy's trust bundle and revocation lists.
 //!
 //! Owns: their copy in the state directory.
-//! In:   the operator's trust bundle; then the secret `ROOTCA`, which the mesh sends.
+//! In:   the administrator's trust bundle; then the secret `ROOTCA`, which the mesh sends.
 //!
-//! - What the mesh sends replaces all that the proxy trusted before, also the operator's bundle. So a removed root is trusted
-//!   no more.
+//! - What the mesh sends replaces all that the proxy trusted before, also the administrator's bundle. So a removed root
+//!   is trusted no more.
 //! - It is on disk before the proxy acknowledges it. So a proxy that has acknowledged a new root can always connect again.
 
 use std::{io, sync::Arc};
@@ -19,7 +19,7 @@ use crate::state_dir::StateDir;
 pub(crate) const ROOTS_FILE: &str = "roots.pem";
 /// The lists of revoked certificates, PEM. Empty if there are none.
 pub(crate) const REVOCATIONS_FILE: &str = "revocations.pem";
-/// The operator's bundle when the roots were saved. It tells whether the roots are those of the same mesh.
+/// The administrator's bundle when the roots were saved. It tells whether the roots are those of the same mesh.
 const CONFIGURED_FILE: &str = "trust-bundle.pem";
 
 /// The trusted roots, in memory and on disk. Clones share them.
@@ -33,7 +33,7 @@ struct Inner {
     saving: Mutex<()>,
 }
 
-/// The roots to start with. `configured`: the operator's bundle, PEM.
+/// The roots to start with. `configured`: the administrator's bundle, PEM.
 ///
 /// # Errors
 /// [`IdentityError::OtherMesh`] if the directory holds the roots of another mesh.
@@ -46,7 +46,8 @@ pub(super) fn load(configured: &[u8], dir: &StateDir) -> Result<TrustBundle, Ide
     if !configured.roots().iter().any(known) {
         return Err(IdentityError::OtherMesh(dir.path().to_owned()));
     }
-    // A bundle that the operator has changed may hold a root that replaced all saved ones while the proxy was stopped.
+    // A bundle that the administrator has changed may hold a root that replaced all saved ones while the proxy was
+    // stopped.
     let changed = before.is_none_or(|before| before.roots() != configured.roots());
     Ok(if changed { union(&saved, &configured)? } else { saved })
 }
@@ -62,7 +63,8 @@ impl TrustStore {
         Self(Arc::new(Inner { credentials, configured, dir, saving: Mutex::new(()) }))
     }
 
-    /// Trusts these roots, and no others, from the next handshake on, and ends connections with revoked certificates. Both PEM.
+    /// Trusts these roots, and no others, from the next handshake on, and closes connections with revoked certificates.
+    /// Both PEM.
     ///
     /// # Errors
     /// [`IdentityError`] if they cannot be read or saved.
@@ -114,7 +116,7 @@ mod tests {
         params.self_signed(&KeyPair::generate().expect("a key")).expect("signed").pem()
     }
 
-    /// Starts with the operator's bundle, and with what earlier starts have saved.
+    /// Starts with the administrator's bundle, and with what earlier starts have saved.
     fn start(dir: &Path, configured: &str) -> Result<TrustStore, IdentityError> {
         let dir = StateDir::open(dir, &crate::Handover::default())?;
         let credentials = Credentials::new(load(configured.as_bytes(), &dir)?, None)?;

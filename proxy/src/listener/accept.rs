@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{capture::Captured, downstream::Downstream, http, io::Io, worker::ProxyShared};
 
-/// Wait after an accept that failed, for example for want of file descriptors.
+/// Wait after an accept that failed, for example for lack of file descriptors.
 const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
 
 /// The accept loop of one worker and listener.
@@ -101,7 +101,7 @@ impl Accept {
         let chain = config.chain(&start).ok_or(Rejected::NoChain)?;
         let destination = self.captured.as_ref().and_then(|captured| captured.destination(&self.shared, &stream));
         let SecuredConnection { io, identity, live, server_name } = self.secure(&generation, chain, stream).await?;
-        // Of TLS that passes through, the start has shown the name.
+        // For TLS passthrough, the ClientHello has supplied the SNI.
         let server_name = server_name.or(start.server_name.as_deref().map(Into::into));
         if identity.is_some() {
             place.proved_identity();
@@ -131,7 +131,7 @@ impl Accept {
         }
     }
 
-    /// Shows a connection to the chain's filters.
+    /// Runs the chain's network filters on a connection.
     pub(super) async fn admit(&self, chain: &FilterChain, connection: &ConnectionInfo) -> Result<(), Rejected> {
         let mut notes = FilterState::default();
         for filter in &chain.filters {
@@ -215,9 +215,9 @@ impl Accept {
 struct SecuredConnection {
     io: Io,
     identity: Option<SpiffeId>,
-    /// Ends the connection when the client's certificate is revoked.
+    /// Closes the connection when the client's certificate is revoked.
     live: Option<LivePeer>,
-    /// The name that the client asked for.
+    /// The client's SNI.
     server_name: Option<Arc<str>>,
 }
 

@@ -1,8 +1,8 @@
-//! Finds the protocol of a connection that a program has opened.
+//! Protocol detection for a program's outbound connections.
 //!
 //! - The side that speaks first decides. While the client is silent, the proxy connects to the server and listens to both.
 //!   So a slow HTTP client is never taken for the client of a server that speaks first.
-//! - On a port that is declared as TCP, the proxy waits for nobody.
+//! - On a port that is declared as TCP, the proxy skips detection.
 
 use std::{io, pin::pin};
 
@@ -12,7 +12,7 @@ use xds::{ConnectionInfo, Routes, TransportProtocol};
 use super::detect::{read_start, transport_protocol};
 use crate::{capture, downstream::Destination, tcp::Attempt, worker::ProxyShared};
 
-/// What a captured connection carries.
+/// The detected protocol of a captured connection.
 pub(super) enum DetectedProtocol {
     Http,
     /// Any other protocol, with the connection to its server.
@@ -55,7 +55,7 @@ pub(super) async fn detect(
             _ = timeout(limits.tcp_idle_timeout, server_decides) => None,
         };
     }
-    // A client that has closed its half without a word may still want to listen.
+    // A client that has half-closed without sending anything may still want to read.
     let mut server_name = None;
     if let Some(Ok(protocol)) = first {
         let start = read_start(stream, protocol, limits.protocol_detection_timeout).await?;

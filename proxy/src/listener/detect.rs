@@ -1,4 +1,5 @@
-//! Reads the start of a connection without taking it: whether it is TLS or HTTP, and what a TLS client asks for.
+//! Peeks at the start of a connection, as Envoy's TLS inspector and HTTP inspector do: whether it is TLS or HTTP, and a
+//! TLS client's SNI and ALPN.
 
 use std::{io, task::Poll, time::Duration};
 
@@ -62,7 +63,7 @@ pub(super) async fn read_start(
     })
 }
 
-/// Shows the start of a connection to `read`, again and again while it grows, until `read` has seen enough.
+/// Passes the start of a connection to `read`, repeatedly while it grows, until `read` has seen enough.
 pub(super) async fn peek_until<T>(stream: &TcpStream, read: impl Fn(&[u8]) -> Poll<T>) -> io::Result<T> {
     let mut start = vec![0; START_BYTES_MAX];
     let mut pause = PAUSE;

@@ -6,8 +6,8 @@
 //!
 //! - A port that cannot be opened is tried again, less and less often. The failure is logged once and reported.
 //! - A listener with unchanged configuration is not touched. A listener with the same address keeps its sockets.
-//! - The listener of a program that the proxy's caller runs stays open until the program has ended. Its connections are not
-//!   awaited.
+//! - The listener of a program that the proxy's caller runs stays open until the program has exited. Its connections
+//!   are not awaited.
 //! - New configuration also applies to open connections, after their current requests: see [`serve`].
 
 mod accept;

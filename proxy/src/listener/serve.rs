@@ -2,8 +2,8 @@
 //!
 //! - After a change, the connection is matched and admitted again. It continues if the new configuration would accept
 //!   it.
-//! - An HTTP/1.1 client cannot be asked to leave between two requests. When its listener closes, it gets a moment for one
-//!   more request, whose response tells it.
+//! - An HTTP/1.1 client cannot be told to disconnect between two requests. When its listener closes, it gets a moment
+//!   for one more request, whose response tells it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -84,7 +84,7 @@ impl Admitted<'_> {
     }
 
     async fn serve_tcp(&mut self, config: &TcpConfig, io: Io, attempt: Attempt) {
-        // Nobody knows whether a silent connection is in use.
+        // The proxy cannot tell whether a silent connection is in use.
         let _active = self.place.activity().begin();
         let (listener, downstream) = (self.listener, self.downstream.clone());
         let must_close = async {

@@ -56,12 +56,12 @@ fn edge_config(context: &EdgeTls, shared: &Arc<ProxyShared>) -> ServerConfig {
     config
 }
 
-/// The certificates of which the proxy shows one.
+/// The certificates of which the proxy presents one.
 #[derive(Debug)]
 struct Certificates(Vec<CurrentSecret>);
 
 impl ResolvesServerCert for Certificates {
-    /// Prefers one that the client can verify, then one for the name that it asks for, then ECDSA over RSA, which is slower.
+    /// Prefers one that the client can verify, then one for its SNI, then ECDSA over RSA, which is slower.
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let all = self.0.iter().filter_map(|secret| match secret.content()? {
             SecretContent::Certificate(certificate) => Some(certificate),

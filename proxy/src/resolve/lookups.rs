@@ -125,7 +125,7 @@ impl Results {
     }
 }
 
-/// Looks up one name again and again.
+/// Looks up one name periodically.
 async fn look_up(host: Arc<str>, results: Arc<Results>, shared: Arc<LookupContext>) {
     let dns = results.dns.clone();
     let (mut interval, mut failure) =

@@ -5,8 +5,8 @@
 //! Out:  the endpoints of each cluster, and a notification when they change.
 //!
 //! - The endpoints of a cluster are known after the first lookup of each of its names, even if a lookup fails.
-//! - A failed lookup removes no address. The response that a name has no address does.
-//! - Requests to clusters never wait for DNS. Only the first request for a host outside of the mesh does.
+//! - A failed lookup removes no address. NXDOMAIN or an empty response does.
+//! - Requests to clusters never wait for DNS. Only the first request for a host outside the mesh does.
 
 mod lookup_interval;
 mod lookups;

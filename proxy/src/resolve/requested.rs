@@ -1,4 +1,4 @@
-//! Hosts outside of the mesh, which requests name.
+//! Passthrough to external hosts, resolved by the name in the request.
 //!
 //! - Each host has a cluster of its own, with the settings of the xDS cluster that its requests were routed to.
 //! - The first request for a host waits for DNS. When the response's time to live is over, the next request looks the

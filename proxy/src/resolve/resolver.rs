@@ -86,7 +86,7 @@ impl Resolver {
         Ok(Self(Arc::new(Inner { dns, search, ndots, slots: Semaphore::new(LOOKUPS_MAX), servers })))
     }
 
-    /// The DNS servers that are asked, in order.
+    /// The DNS servers that are queried, in order.
     pub(crate) fn servers(&self) -> Vec<SocketAddr> {
         self.0.servers.clone()
     }

@@ -32,7 +32,7 @@ pub(crate) struct Link {
     pub(crate) address: SocketAddr,
     /// Ends all streams of the connection. A stream that fails cancels it, too.
     pub(crate) lost: CancellationToken,
-    /// When the certificate expires that the proxy showed. The server closes the connection then.
+    /// When the certificate expires that the proxy presented. The server closes the connection then.
     expires: Option<SystemTime>,
 }
 

@@ -5,7 +5,7 @@
 //! Out:  [`Servers::connect`] for single requests, and [`Links`] for streams.
 //!
 //! - One address is enough to find all members.
-//! - If a member does not answer at once, the next one is tried at the same time. The first response counts.
+//! - If a member does not respond at once, the next one is tried at the same time. The first response counts.
 //! - The member whose connection failed last is tried last.
 //! - A host name is resolved again for each attempt.
 
@@ -38,7 +38,7 @@ const FILE: &str = "servers";
 const SERVERS_MAX: usize = 64;
 /// Time for a DNS lookup, and for each connection with its TLS handshake.
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
-/// A connection without a sign of life is tested after this time, and given up after the next.
+/// An idle connection is pinged after this time, and closed if the ping times out after as long again.
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -73,7 +73,7 @@ pub(crate) struct Connection {
     /// The configured or learned address.
     pub(crate) server: ServerAddress,
     pub(crate) address: SocketAddr,
-    /// When the certificate expires that this side has shown.
+    /// When the certificate expires that this side has presented.
     pub(crate) expires: Option<SystemTime>,
 }
 
@@ -92,7 +92,7 @@ impl Servers {
         })))
     }
 
-    /// Connects to the server that answers first.
+    /// Connects to the server that accepts first.
     pub(crate) async fn connect(&self) -> Result<Connection, ServersUnreachable> {
         net::first_to_connect(self.in_order(), |server| self.try_server(server)).await.map_err(ServersUnreachable)
     }
@@ -137,7 +137,8 @@ impl Servers {
         endpoint.connect_with_connector(self.0.connector.clone()).await
     }
 
-    /// Waits until the proxies of all members have the endpoints of this revision. Members that do not answer are left out.
+    /// Waits until the proxies of all members have the endpoints of this revision. Members that do not respond are
+    /// skipped.
     pub(crate) async fn await_proxies(&self, revision: i64) {
         let ask = |server| async move {
             let connection = self.try_server(server).await?;

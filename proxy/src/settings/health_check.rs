@@ -14,14 +14,14 @@ pub enum HealthCheck {
         /// The port to connect to.
         port: Option<u16>,
     },
-    /// A GET request is answered with a status from 200 to 399.
+    /// A GET request returns a status from 200 to 399.
     Http {
         /// The port to connect to. `None` means the port of the first inbound listener.
         port: Option<u16>,
         /// Path and query, which start with `/`.
         path: String,
     },
-    /// gRPC's standard health service answers `SERVING`.
+    /// gRPC's standard health service reports `SERVING`.
     Grpc {
         /// The port to connect to. `None` means the port of the first inbound listener.
         port: Option<u16>,

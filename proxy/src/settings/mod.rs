@@ -110,13 +110,13 @@ pub enum AccessLogTarget {
 /// A program that the proxy's caller runs. Both tell each other what happens, by tokens that are cancelled then.
 #[derive(Clone, Debug, Default)]
 pub struct Program {
-    /// The program gets no more requests: it should end. Its own connections still work.
+    /// The program gets no more requests: it should exit. Its own connections still work.
     pub should_end: CancellationToken,
-    /// The program has ended. The caller tells it.
+    /// The program has exited. The caller tells it.
     pub ended: CancellationToken,
 }
 
-/// Asks for a TCP socket that was made in the program's network.
+/// Asks for a TCP socket that was created in the program's network namespace.
 pub type SocketRequest = oneshot::Sender<OwnedFd>;
 
 /// The sockets by which a proxy serves a captured program. They do not block.
@@ -127,7 +127,7 @@ pub struct Capture {
     pub connections: Vec<StdListener>,
     /// The sockets of the program's DNS server.
     pub dns: (StdUdpSocket, StdListener),
-    /// Gives sockets for connections to a program that has a network of its own.
+    /// Gives sockets for connections to a program that has its own network namespace.
     pub sockets: Option<mpsc::Sender<SocketRequest>>,
 }
 
@@ -136,8 +136,8 @@ pub struct Capture {
 pub struct Config {
     /// Sidecar or gateway. Default sidecar.
     pub role: Role,
-    /// Mesh ports of some members: ADS, authority and workload registry. One is enough, since it knows all others.
-    /// Default 127.0.0.1:15012.
+    /// Mesh ports of some members: ADS, CA and workload registry. One is enough, since it knows all others. Default
+    /// 127.0.0.1:15012.
     pub servers: Vec<ServerAddress>,
     /// Root certificates in PEM, which verify the server and peers and name the trust domain. Required.
     pub trust_bundle: Vec<u8>,
@@ -278,37 +278,38 @@ types::limits! {
     pub struct Limits {
         /// Worker threads; 0 starts one for each core.
         pub workers: usize = 0,
-        /// Client connections at once for each worker, and in all at most half as many as the process may open files. When
-        /// there are more, an idle one is closed, or one of a client with far more connections than others.
+        /// Concurrent client connections for each worker, and in total at most half the open file limit. At the limit,
+        /// an idle connection is evicted, or one of a client with far more connections than others.
         pub connections_max: usize = 8_192,
-        /// Number of headers of one message, at most 512.
+        /// Maximum number of headers in one message, at most 512.
         pub headers_max: usize = 100,
-        /// Bytes of the head of an HTTP/1.1 message.
+        /// Maximum size of an HTTP/1.1 start line and headers.
         pub head_bytes_max: usize = 60 << 10,
-        /// Bytes of an HTTP/2 request's decoded headers.
+        /// Maximum size of an HTTP/2 request's decoded headers.
         pub h2_header_bytes_max: u32 = 60 << 10,
-        /// Bytes of a request target.
+        /// Maximum size of a request URI.
         pub uri_bytes_max: usize = xds::URI_BYTES_MAX,
         /// Concurrent streams of a client's HTTP/2 connection.
         pub h2_streams_max: u32 = 100,
-        /// Bytes that each stream of an HTTP/2 connection may hold in either direction.
+        /// HTTP/2 flow control window of each stream, in either direction.
         pub h2_window_bytes: u32 = 64 << 10,
-        /// Time for a request's head to arrive.
+        /// Timeout for receiving a request's headers.
         pub head_timeout: Duration = Duration::from_secs(10),
-        /// Longest pause in a request's body before the response begins. gRPC may pause for longer.
+        /// Idle timeout of a request body, until the response begins. It does not apply to gRPC.
         pub body_timeout: Duration = Duration::from_mins(1),
         /// After a response to a request that was not read completely, the rest is discarded for this time before the
         /// connection closes.
         pub lingering_close_timeout: Duration = Duration::from_secs(10),
-        /// Time for a TLS handshake.
+        /// Timeout for a TLS handshake.
         pub tls_handshake_timeout: Duration = Duration::from_secs(5),
-        /// Time for the first byte of a connection, where it decides the filter chain.
+        /// Timeout for protocol detection, on listeners where it selects the filter chain.
         pub protocol_detection_timeout: Duration = Duration::from_secs(10),
-        /// If a program says nothing on a new connection for this time, the proxy finds out whether the server speaks first.
+        /// If a program sends nothing on a new outbound connection for this time, the proxy checks for a server-first
+        /// protocol.
         pub captured_protocol_detection_timeout: Duration = Duration::from_millis(100),
-        /// A program's connection to a service that no program serves yet waits for this time.
+        /// How long a program's outbound connection waits for a service that has no endpoints yet.
         pub captured_endpoint_timeout: Duration = Duration::from_secs(2),
-        /// Hosts of the mesh that have an address in a program's network.
+        /// Mesh hosts that get a virtual IP address from the DNS proxy.
         pub captured_hosts_max: usize = 65_536,
         /// An HTTP connection without a request is closed after this time.
         pub downstream_idle_timeout: Duration = Duration::from_mins(5),
@@ -322,54 +323,55 @@ types::limits! {
         pub upstream_h2_streams_max: u32 = 100,
         /// Bytes of a request body that are kept for a retry. A request with a longer body is not retried.
         pub retry_buffer_bytes_max: usize = 64 << 10,
-        /// Copies of requests that wait for a mirror's answer. Further requests are not mirrored.
+        /// Mirrored requests in flight. Further requests are not mirrored.
         pub mirrored_requests_max: usize = 512,
-        /// Bytes of all copies that mirrors have not read yet. A copy that needs more is broken off.
+        /// Bytes buffered for all mirrored requests. A mirrored request that needs more is aborted.
         pub mirrored_bytes_max: usize = 32 << 20,
-        /// How long a copy may take if its route has no timeout.
+        /// Timeout of a mirrored request if its route has none.
         pub mirror_timeout: Duration = Duration::from_mins(1),
-        /// Bytes of the response of a service that decides about requests.
+        /// Maximum size of a response from an external authorization service.
         pub ext_authz_response_bytes_max: usize = 1 << 20,
-        /// Bytes of one xDS message.
+        /// Maximum size of one xDS message.
         pub xds_message_bytes_max: usize = 64 << 20,
-        /// A resource waits this long for the resources that it refers to, then applies without them.
+        /// Warming: a resource waits this long for the resources that it refers to, then applies without them.
         pub warming_timeout: Duration = Duration::from_secs(15),
-        /// While the mesh has at most this many hosts, the proxy gets all of them. In a larger mesh, it gets those that it uses.
+        /// While the mesh has at most this many hosts, the proxy gets all of them. In a larger mesh, it uses on-demand
+        /// xDS.
         pub preloaded_hosts_max: usize = 50,
-        /// Hosts that a sidecar has loaded on demand; of more, the least recently used one is dropped.
+        /// Hosts that a sidecar has loaded by on-demand xDS. At the limit, the least recently used one is evicted.
         pub loaded_hosts_max: usize = 1_024,
-        /// The first call of a host waits this long for its configuration, then fails.
+        /// How long the first request to a host waits for on-demand xDS before it fails.
         pub host_load_timeout: Duration = Duration::from_secs(5),
         /// Endpoints of one cluster found by DNS; more are ignored.
         pub dns_endpoints_max: usize = 1_024,
-        /// Hosts outside of the mesh whose addresses and connections are kept.
+        /// External hosts whose addresses and connections are kept.
         pub requested_hosts_max: usize = 1_024,
         /// Access log lines that wait to be written; more are dropped and counted.
         pub access_log_queue: usize = 4_096,
         /// Access logs in files that the configuration names; the lines of more are dropped and counted.
         pub access_log_files_max: usize = 16,
-        /// Logged requests that wait to be sent to the server; more are dropped and counted.
+        /// Access log entries that wait to be sent to the control plane; more are dropped and counted.
         pub logged_requests_queue: usize = 8_192,
-        /// Spans that wait to be sent to the server; more are dropped and counted.
+        /// Spans that wait to be sent to the control plane; more are dropped and counted.
         pub spans_queue: usize = 8_192,
-        /// Clients and endpoints that metrics tell apart; more are labelled `unknown`.
+        /// Distinct clients and endpoints in metric labels (cardinality); more are labelled `unknown`.
         pub metric_label_sets_max: usize = 10_000,
         /// Values of labels that `Telemetry` resources add to metrics; more are labelled `unknown`.
         pub metric_tag_values_max: usize = 1_000,
-        /// Connections of each user of this host to the Workload API at once.
+        /// Concurrent Workload API connections for each user of this host.
         pub workload_api_connections_max: usize = 256,
-        /// Time between two checks of the workload's health.
+        /// Interval of the workload's health check.
         pub health_interval: Duration = Duration::from_secs(1),
-        /// A health check fails after this time.
+        /// Timeout of the workload's health check.
         pub health_timeout: Duration = Duration::from_secs(1),
-        /// Failed checks in a row after which the workload is unhealthy. A refused connection is enough.
+        /// Consecutive failed health checks after which the workload is unhealthy. A refused connection is enough.
         pub health_failures: u32 = 3,
-        /// After the signal to stop, the workload leaves the mesh. The proxy waits at most this long for the confirmation.
+        /// On shutdown, how long the proxy waits for the control plane to confirm the workload's deregistration.
         ///
         pub deregister_timeout: Duration = Duration::from_secs(5),
-        /// After that, the proxy still accepts connections for this time, until its callers know.
+        /// After deregistration, the proxy still accepts connections for this time, until its callers have the change.
         pub drain_delay: Duration = Duration::from_secs(1),
-        /// After that, requests in flight have this time to finish.
+        /// After `drain-delay`, requests in flight have this time to finish.
         pub drain_timeout: Duration = Duration::from_secs(30),
     }
 }

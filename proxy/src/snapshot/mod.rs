@@ -5,8 +5,8 @@
 //!   meanwhile, with its clusters even if they were removed. So does a listener for its route tables and secrets.
 //! - As xDS demands, the control plane sends clusters before the routes that name them, and removes them after these. So a
 //!   cluster that has not arrived does not exist, and its requests get 503.
-//! - That order holds only once a new stream has answered for all types. Until then, tables wait for all of their clusters,
-//!   and none that they name is removed.
+//! - That order holds only once a new stream has responded for all types. Until then, tables wait for all of their
+//!   clusters, and none that they name is removed.
 
 mod on_demand;
 mod resource_type;
@@ -56,7 +56,7 @@ impl Snapshot {
 /// Accepted resources of one type by name, and when each was accepted.
 type Accepted<T> = BTreeMap<Arc<str>, (Arc<T>, Instant)>;
 
-/// Why a resource, or a part of it, does not serve.
+/// Why a resource, or a part of it, is rejected.
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub(crate) enum Refused {
     /// The version accepted before stays.
@@ -79,7 +79,7 @@ pub(crate) struct SnapshotBuilder {
     listeners: Accepted<ListenerConfig>,
     secrets: HashMap<Arc<str>, SecretContent>,
     pub(crate) hosts: SubscribedHosts,
-    /// The type URLs for which a new stream has yet to answer.
+    /// The type URLs for which a new stream has yet to respond.
     pub(crate) unanswered: HashSet<&'static str>,
     /// The last snapshot and its listeners.
     current: Arc<Snapshot>,
@@ -112,7 +112,7 @@ impl SnapshotBuilder {
         }
     }
 
-    /// Accepts a resource. If it is refused, the version accepted before stays.
+    /// Accepts a resource. If it is rejected, the version accepted before stays.
     pub(crate) fn accept(
         &mut self,
         resource_type: &ResourceType,
@@ -263,7 +263,7 @@ fn is_accepted<T>(accepted: &Accepted<T>, name: &str, resource: &Arc<T>) -> bool
     accepted.get(name).is_some_and(|(newest, _)| Arc::ptr_eq(newest, resource))
 }
 
-/// Refuses a resource whose content has another name than its envelope.
+/// Rejects a resource whose content has another name than its envelope.
 fn same_name(envelope: &str, content: &str) -> Result<(), Invalid> {
     if envelope == content { Ok(()) } else { Err(Invalid::bad("name", format!("is {content:?}, not {envelope:?}"))) }
 }

@@ -1,13 +1,13 @@
-//! Loads the hosts of a large mesh when the workload calls them.
+//! On-demand xDS: loads the hosts of a large mesh when the workload first calls them.
 //!
 //! Owns: the hosts that requests wait for, the subscribed ones, and when each was used.
-//! In:   `ProxyShared::load_host` from requests, captured connections and DNS questions.
+//! In:   `ProxyShared::load_host` from requests, captured connections and DNS queries.
 //! Out:  subscriptions to route tables `http_proxy/HOST`. The server adds the clusters that they name.
 //!
 //! - The server decides: if its table `http_proxy` lists no domains of the mesh, it is complete.
-//! - A name that may be of the mesh is never treated as an outside one. Without the server's answer, the call fails.
-//! - A host that is loaded, and a name outside of the mesh, need no server and take no lock.
-//! - Of too many hosts, the least recently used one is dropped.
+//! - A name that may belong to the mesh is never treated as external. Without the server's response, the call fails.
+//! - A host that is loaded, and a name outside the mesh, need no server and take no lock.
+//! - At the limit, the least recently used host is evicted.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -54,7 +54,7 @@ impl Snapshot {
         }
     }
 
-    /// Whether the host of `authority` may be of the mesh, and is not loaded.
+    /// Whether the host of `authority` may belong to the mesh, and is not loaded.
     pub(crate) fn lacks(&self, authority: &str) -> bool {
         let Some(loaded) = &self.loaded else { return false };
         let host = host_of_authority(authority);
@@ -134,7 +134,7 @@ impl SubscribedHosts {
         self.hosts.retain(|host, _| keep(&table_of(host)));
     }
 
-    /// Drops the least recently used hosts of too many. `snapshot` tells which names the mesh does not know.
+    /// Evicts the least recently used hosts beyond the limit. `snapshot` tells which names the mesh does not know.
     pub(crate) fn limit(&mut self, hosts_max: usize, snapshot: &Snapshot) {
         let table = |host: &str| snapshot.loaded.as_ref()?.hosts.get(host);
         self.truncate(UNKNOWN_NAMES_MAX, |host| table(host).is_some_and(|(table, _)| table.is_empty()));

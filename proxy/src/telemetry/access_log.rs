@@ -35,10 +35,10 @@ struct AccessLine<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     grpc_status: Option<u32>,
     response_flags: String,
-    /// The policy that refused the request.
+    /// The policy that denied the request.
     #[serde(skip_serializing_if = "Option::is_none")]
     response_code_details: Option<&'a str>,
-    /// The policy on trial that would have refused the request.
+    /// The dry-run policy that would have denied the request.
     #[serde(skip_serializing_if = "Option::is_none")]
     authorization_dry_run: Option<&'a str>,
     /// The rules by which policies audit the request.

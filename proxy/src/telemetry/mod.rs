@@ -2,13 +2,13 @@
 //!
 //! Owns: counters, their labels, log lines, and spans.
 //! In:   one record for each request and connection, from the worker that served it.
-//! Out:  Istio's metrics in Prometheus' text format and log lines; to the server a report a second, spans, and the requests
-//!       that are logged or watched there.
+//! Out:  Istio's metrics in Prometheus' text format and log lines; to the server a report a second, spans, and the
+//! requests that are logged or tapped.
 //!
 //! - Each worker counts in a shard of its own. A scrape merges the shards. Only the worker and the scrape lock a shard.
 //! - The number of label sets is bounded. Beyond the bound, the labels are `unknown`.
 //! - Logging a request or sending a span never waits. If a queue is full, the line or span is dropped and counted.
-//! - A request that is neither logged nor watched nor traced is only counted.
+//! - A request that is neither logged nor tapped nor traced is only counted.
 
 mod access_log;
 mod dns_failures;
@@ -142,7 +142,7 @@ impl Telemetry {
         self.logs.has_own() || self.taps.is_active()
     }
 
-    /// Logs a request or connection that is over, in its listener's logs and for those who watch it.
+    /// Logs a request or connection that is over, in its listener's logs and for open taps.
     pub(crate) fn log(&self, record: &Record, logs: &[LogConfig]) {
         self.logs.write_own(record);
         let mut backends = Vec::new();

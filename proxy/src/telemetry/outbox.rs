@@ -1,4 +1,4 @@
-//! What waits to be sent to a member.
+//! A bounded queue of telemetry for the control plane.
 
 use std::{mem, time::Duration};
 
@@ -13,7 +13,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 const BATCH_ITEMS: usize = 1_000;
 const BATCH_BYTES: usize = 512 << 10;
 
-/// A bounded queue. Requests never wait for it: an item for which there is no place is dropped and counted.
+/// A bounded queue. Requests never wait for it: when it is full, an item is dropped and counted.
 pub(crate) struct Outbox<T> {
     waiting: Mutex<Vec<T>>,
     max: usize,

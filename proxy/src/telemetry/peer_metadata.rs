@@ -1,4 +1,5 @@
-//! The header by which a sidecar tells another one which workload it serves. Its form is that of Istio's sidecars.
+//! Metadata exchange: the header by which a sidecar tells another one which workload it serves. Its form is that of
+//! Istio's sidecars.
 //!
 //! - A proxy sends the header only by mutual TLS, and removes it before the workload sees the request.
 //! - The namespace is taken from the caller's certificate, not from the header.

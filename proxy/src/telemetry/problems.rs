@@ -1,4 +1,4 @@
-//! What the proxy cannot do at the moment, in words. Operators see it in `mesh status`.
+//! The proxy's current problems, as messages. Administrators see them in `mesh status`.
 
 use std::{collections::BTreeMap, sync::Arc};
 

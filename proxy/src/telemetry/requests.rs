@@ -1,4 +1,4 @@
-//! Sends single requests to the member: those that a log sends to a backend, and those that somebody watches.
+//! Streams access log entries to the member: those for a telemetry backend, and those that a tap matches.
 
 use std::{
     sync::Arc,
@@ -21,14 +21,14 @@ use crate::{
 const PAUSE: Duration = Duration::from_secs(1);
 
 impl Telemetry {
-    /// Sends requests to the member that the proxy is connected to, and learns from it which ones are watched.
+    /// Sends requests to the member that the proxy is connected to, and learns from it which ones are tapped.
     pub(crate) async fn send_requests(self: &Arc<Self>, config: &Config, mut links: Links) {
         loop {
             let link = links.next().await;
             let node = node(config, config.address_towards(link.address)).id;
             let lost = link.lost.clone();
             lost.run_until_cancelled(self.send_to(&link, &node)).await;
-            // Nobody watches while nobody listens.
+            // Without the stream, no tap is open.
             self.taps.set(TapConfig::default());
         }
     }
@@ -54,7 +54,7 @@ impl Telemetry {
         Ok(())
     }
 
-    /// Queues a request for those backends, and for those who watch it.
+    /// Queues a request for those backends, and for open taps.
     pub(super) fn send(&self, record: &Record, backends: Vec<String>) {
         let mut request = logged(record);
         let is_tapped = self.taps.is_active().then(|| self.taps.takes(&request)).flatten();

@@ -1,4 +1,4 @@
-//! Which requests somebody watches.
+//! The filters of the open taps (`meshstore mesh tap`).
 
 use std::{
     sync::atomic::{AtomicBool, Ordering::Relaxed},
@@ -8,7 +8,7 @@ use std::{
 use parking_lot::Mutex;
 use proto::mesh::{LoggedRequest, TapConfig, TapFilter};
 
-/// The last order of the member. Without one, a request costs one look at a flag.
+/// The last tap configuration from the member. Without one, a request costs one read of a flag.
 #[derive(Default)]
 pub(super) struct Taps {
     is_active: AtomicBool,

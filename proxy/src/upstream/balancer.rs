@@ -1,7 +1,7 @@
 //! Load balancing: chooses the endpoint of a request.
 //!
-//! - A request follows a plan, which is made of the endpoints that are healthy. The first request after a change makes the next
-//!   plan. So a choice does not depend on the number of endpoints, and a cluster that nobody calls has no plan.
+//! - A request follows a plan, which is made of the endpoints that are healthy. The first request after a change makes
+//!   the next plan. So a choice does not depend on the number of endpoints, and a cluster without traffic has no plan.
 //! - Within a priority, endpoints that could not be reached a short time ago are the last choice.
 
 mod group;
@@ -64,7 +64,7 @@ pub(super) struct HealthChanges {
 pub(crate) struct Preference<'a> {
     /// The hash of its key. Without one, consistent hashing chooses at random.
     pub(crate) hash: Option<u64>,
-    /// The endpoints of earlier attempts. They are chosen only for want of others.
+    /// The endpoints of earlier attempts. They are chosen only for lack of others.
     pub(crate) tried: &'a [SocketAddr],
     /// The number of priorities that earlier attempts have used up. After the last one comes the first again.
     pub(crate) priorities_tried: usize,
@@ -88,7 +88,7 @@ impl Slot {
         (self.healthy && !self.endpoint.health.is_ejected(now)).then_some(since)
     }
 
-    /// Why the endpoint is avoided at the moment, if it is.
+    /// Why the endpoint is unhealthy at the moment, if it is.
     pub(super) fn reason(&self, now: Instant) -> Option<String> {
         match self.checker.as_ref().map(|checker| checker.verdict()) {
             Some(Verdict::Unhealthy(failure)) => Some(format!("fails its health check: it {failure}")),

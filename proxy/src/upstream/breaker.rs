@@ -1,4 +1,5 @@
-//! Circuit breakers: limits on connections, requests and retries of a cluster.
+//! Circuit breakers: limits on connections, requests and retries of a cluster. Source: Envoy's
+//! `CircuitBreakers.Thresholds`.
 
 use std::{
     sync::{

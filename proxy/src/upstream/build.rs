@@ -119,7 +119,7 @@ impl Cluster {
         }
     }
 
-    /// The endpoints that get no requests now, or only for want of others, with the reason.
+    /// The endpoints that get no requests now, or only for lack of others, with the reason.
     pub(crate) fn unhealthy(&self, now: Instant) -> impl Iterator<Item = (SocketAddr, String)> {
         self.balancer.slots.iter().filter_map(move |slot| Some((slot.endpoint.address, slot.reason(now)?)))
     }
@@ -140,7 +140,7 @@ pub(crate) struct ClusterBuilder {
     telemetry: Arc<Telemetry>,
     limits: Limits,
     epoch: Instant,
-    /// The network of the workload.
+    /// The network namespace of the workload.
     app: AppNetwork,
 }
 
@@ -156,7 +156,7 @@ impl ClusterBuilder {
         }
     }
 
-    /// The workload is in this network.
+    /// The workload is in this network namespace.
     pub(crate) fn with_app(self, app: AppNetwork) -> Self {
         Self { app, ..self }
     }

@@ -26,9 +26,9 @@ pub(crate) struct Connector {
     pub(crate) settings: ConnectionSettings,
     /// `Err`: why no connection can be made, such as a missing file.
     pub(crate) tls: Result<Option<(TlsConnector, ServerName<'static>)>, String>,
-    /// Ends connections to endpoints whose certificates are revoked.
+    /// Closes connections to endpoints whose certificates are revoked.
     pub(crate) credentials: Credentials,
-    /// The network of the endpoints. Only the workload's own ports may be in another one.
+    /// The network namespace of the endpoints. Only the workload's own ports may be in another one.
     pub(crate) network: AppNetwork,
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct ConnectionSettings {
 }
 
 impl ConnectionSettings {
-    /// Whether a connection gets no more requests, after so many and at its age.
+    /// Whether a connection has reached its maximum number of requests or its maximum age.
     pub(super) fn is_retired(&self, served: u32, opened: Instant) -> bool {
         // With the PROXY protocol, a connection belongs to the client of its first request.
         self.proxy_protocol.is_some()

@@ -25,7 +25,7 @@ pub(super) struct EndpointHealthChecker {
 /// What the checks so far say.
 #[derive(Clone, Debug)]
 pub(super) enum HealthVerdict {
-    /// The first check is under way.
+    /// The first check is in flight.
     Pending,
     /// `recovered`: when it stopped being unhealthy, if it ever was.
     Healthy {
@@ -85,7 +85,7 @@ async fn repeat(
     }
 }
 
-/// How often an outcome must occur in a row. An endpoint that says itself that it does not serve is believed at once.
+/// How often an outcome must occur in a row. An endpoint that reports itself as not serving is unhealthy at once.
 fn threshold(settings: &HealthCheckConfig, outcome: &Result<(), Failure>) -> u32 {
     match outcome {
         Ok(()) => settings.healthy_threshold,

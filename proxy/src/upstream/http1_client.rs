@@ -1,9 +1,9 @@
 //! An HTTP/1.1 connection to an endpoint.
 //!
-//! - The request's body is sent while the response is awaited and read, by whoever polls the response.
-//! - An endpoint may answer and close before it has read the request. Its response is still read.
+//! - The request's body is sent while the response is awaited and read, by the task that polls the response.
+//! - An endpoint may respond and close before it has read the request. Its response is still read.
 //! - An endpoint may close an idle connection just when a request leaves. The request is returned if nothing of it was
-//!   written, or if its method allows to repeat it. If the endpoint announces its timeout, the connection ends before.
+//!   written, or if its method is idempotent. If the endpoint announces its timeout, the connection ends before.
 
 use std::{
     future::poll_fn,
@@ -113,7 +113,7 @@ impl Client {
                 Ok(response.parts)
             }
             Err(ExchangeFailure::Io(error)) => {
-                // The endpoint may close a kept connection at any time (RFC 9112, section 9.3.1).
+                // The endpoint may close a persistent connection at any time (RFC 9112, section 9.3.1).
                 let silent = interim == 0 && self.wire.input.is_empty();
                 let unsent = !self.outgoing.begun || (!first && silent && head.method.is_idempotent());
                 if unsent && length == BodyLength::Exact(last_part.len() as u64) {
@@ -155,7 +155,7 @@ impl Client {
         }
     }
 
-    /// Sends what it can of the request. An endpoint that reads no more is not an error, because it may still answer.
+    /// Sends what it can of the request. An endpoint that reads no more is not an error, because it may still respond.
     fn poll_upload(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BodyError>> {
         loop {
             let Some(body) = &mut self.upload else {
@@ -173,7 +173,7 @@ impl Client {
                 }
             }
             if ready!(self.outgoing.poll_write(&mut self.wire.io, cx)).is_err() {
-                // Nobody reads the rest. The response tells why, if there is one.
+                // The endpoint has stopped reading. The response tells why, if there is one.
                 (self.upload, self.keep_alive) = (None, false);
                 return Poll::Ready(Ok(()));
             }

@@ -1,6 +1,6 @@
-//! The health of endpoints, as their callers see it.
+//! Outlier detection: passive health checking of endpoints. Source: Envoy's `OutlierDetection`, consecutive errors.
 //!
-//! - Outlier detection: an endpoint that fails repeatedly gets no requests for some time, if the cluster's settings say so.
+//! - An endpoint that fails repeatedly is ejected for some time, if the cluster's settings say so.
 //! - An endpoint that cannot be reached is the last choice for some time. This needs no settings.
 
 use std::{
@@ -19,7 +19,7 @@ pub(crate) struct Health {
     failures_gateway: AtomicU32,
     failures_local: AtomicU32,
     ejections: AtomicU32,
-    /// The errors in a row for which it was ejected last.
+    /// The consecutive errors for which it was ejected last.
     ejected_after: AtomicU32,
     /// 0 if it was never ejected.
     ejected_until: AtomicU64,
@@ -29,7 +29,7 @@ pub(crate) struct Health {
 
 /// A closed port may open soon, because its process restarts.
 pub(crate) const CLOSED: Duration = Duration::from_secs(1);
-/// A host that does not answer stays in the mesh for this time at least, until its registration expires.
+/// A host that does not respond stays in the mesh for this time at least, until its registration expires.
 pub(crate) const SILENT: Duration = Duration::from_secs(10);
 
 /// The result of a request, as outlier detection sees it.
@@ -97,7 +97,7 @@ impl Health {
         until != 0 && until > self.millis(now)
     }
 
-    /// Why the endpoint is avoided at the moment, if it is.
+    /// Why the endpoint is unhealthy at the moment, if it is.
     pub(crate) fn reason(&self, now: Instant) -> Option<String> {
         if self.is_ejected(now) {
             return Some(format!("ejected after {} errors", self.ejected_after.load(Relaxed)));
@@ -111,7 +111,7 @@ impl Health {
         self.unreachable_until.fetch_max(until, Relaxed);
     }
 
-    /// The endpoint has answered.
+    /// The endpoint has responded.
     pub(crate) fn mark_reachable(&self) {
         // Usually it is 0 already. Not writing it then keeps the cache line shared between cores.
         if self.unreachable_until.load(Relaxed) != 0 {
@@ -121,7 +121,7 @@ impl Health {
 
     /// Records a result. Returns true if the endpoint has failed often enough to be ejected.
     pub(crate) fn note(&self, outlier: &OutlierDetection, result: RequestResult) -> bool {
-        // Requests that were under way at the ejection must not make it longer.
+        // Requests that were in flight at the ejection must not make it longer.
         if result != RequestResult::Success && self.is_ejected(Instant::now()) {
             return false;
         }
@@ -147,7 +147,7 @@ impl Health {
     }
 
     /// Ejects the endpoint for the base time multiplied by its ejections so far. Each interval without an ejection
-    /// reduces that number by one.
+    /// reduces that number by one. Source: Envoy's ejection algorithm.
     pub(crate) fn eject(&self, outlier: &OutlierDetection, now: Instant) {
         let now = self.millis(now);
         let since = now.saturating_sub(self.ejected_until.load(Relaxed));
@@ -171,7 +171,8 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Whether another of `total` endpoints may be ejected while `ejected` already are.
+/// Whether another of `total` endpoints may be ejected while `ejected` already are. Source: Envoy's
+/// `max_ejection_percent`.
 pub(crate) fn may_eject(outlier: &OutlierDetection, ejected: usize, total: usize) -> bool {
     let within = (ejected + 1) * 100 <= usize::try_from(outlier.max_ejection_percent).unwrap_or(100) * total;
     within || (outlier.always_eject_one && ejected == 0)

@@ -1,4 +1,4 @@
-//! The HTTP connections of one worker to one endpoint.
+//! The connection pool of one worker for one endpoint.
 //!
 //! - Only the pool's worker and the periodic sweep of idle connections lock the pool, so requests do not wait for the
 //!   lock.
@@ -30,7 +30,7 @@ use crate::{body::RequestBody, http1::Wire, telemetry::PeerLabelsId};
 
 /// A proxy of the mesh is pinged this often while it processes requests over HTTP/2.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
-/// Without a response to a ping for this time, the connection ends.
+/// Without a response to a ping for this time, the connection is closed.
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Idle and shared connections.
@@ -77,7 +77,7 @@ pub(crate) struct H2 {
     streams: AtomicU32,
     served: AtomicU32,
     opened: Instant,
-    /// When the last request ended: milliseconds after `opened`.
+    /// When the last request finished: milliseconds after `opened`.
     last_end: AtomicU64,
     /// That of its pool.
     freed: Arc<Notify>,
@@ -143,7 +143,7 @@ impl Pool {
         state.h2.retain(|connection| !connection.is_idle(now, idle) && connection.is_usable(settings));
     }
 
-    /// An open connection that has room for a request.
+    /// An open connection that can take another request.
     fn reuse(&self, version: HttpVersion, settings: &ConnectionSettings) -> Option<Checkout> {
         let (shared, idle) =
             (|| self.share_h2(settings).map(Checkout::H2), || self.take_idle(settings).map(Checkout::H1));
@@ -189,22 +189,29 @@ impl Endpoint {
         if let Some(open) = pool.reuse(version, settings) {
             return Ok(open);
         }
+        // Only a request that has to wait for a connection counts as pending, as for Envoy's `max_pending_requests`.
         let _pending = breakers.acquire(Resource::Pending, thresholds.pending).ok_or(CheckoutFailure::Overflow)?;
         let arrived = Instant::now();
+        // One HTTP/2 connection serves many requests, so a burst must not open one each: they queue behind one attempt.
+        // HTTP/1.1 requests need a connection each, and connect in parallel.
         let turn = match version {
             HttpVersion::H1 => None,
             HttpVersion::H2 | HttpVersion::Negotiated => Some(pool.opening_h2.clone().lock_owned().await),
         };
         loop {
+            // A connection may have been opened or returned while this request waited.
             if let Some(open) = pool.reuse(version, settings) {
                 return Ok(open);
             }
+            // An attempt that failed while this request waited is its failure too. Otherwise the last of N waiters
+            // would fail only after N connect timeouts. An older failure says nothing about the endpoint now.
             if let Some(Some(failed)) = turn.as_deref()
                 && failed.ended > arrived
             {
                 return Err(CheckoutFailure::Connect(failed.failure.clone()));
             }
-            // Each worker may always open one connection, so that other workers' idle connections cannot block it.
+            // As in Envoy, each worker may always open one connection, even beyond the circuit breaker's limit.
+            // Otherwise the idle connections of other workers, which this one cannot use, could starve it.
             let first = pool.open.load(Relaxed) == 0;
             let permit = match breakers.acquire(Resource::Connections, thresholds.connections) {
                 Some(permit) => Some(permit),
@@ -219,6 +226,7 @@ impl Endpoint {
                 };
                 return opened.map_err(CheckoutFailure::Connect);
             }
+            // The circuit breaker allows no further connection, but this pool has one that will be returned or closed.
             pool.freed.notified().await;
         }
     }
@@ -318,7 +326,7 @@ fn h2_builder(settings: &ConnectionSettings) -> http2::Builder<TokioExecutor> {
     if let Some((interval, timeout)) = settings.h2_pings {
         builder.keep_alive_interval(interval).keep_alive_timeout(timeout).keep_alive_while_idle(true);
     } else if let Transport::Tls(_) = settings.transport {
-        // Its streams must not wait for a host that is gone. Applications may refuse pings, the mesh's proxies do not.
+        // Its streams must not wait for a host that is gone. Applications may reject pings, the mesh's proxies do not.
         builder.keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
     }
     builder
@@ -340,7 +348,7 @@ fn drive(
 
 /// Guard of an open connection, which the pool and the circuit breaker count.
 struct OpenConnectionGuard {
-    /// Idle connections are in these pools, so they must not keep them.
+    /// Weak, because idle connections are stored in these pools: a strong reference would be a cycle.
     pools: Weak<[Pool]>,
     worker: usize,
     _permit: Permit,
@@ -420,6 +428,7 @@ impl PooledConnection {
         connection.since = Instant::now();
         let retired = settings.is_retired(connection.served, connection.opened);
         let pool = &endpoint.pools[self.worker];
+        // Bytes left over from an incomplete exchange would be read as the response to the next request.
         if !retired && connection.client.is_complete() {
             connection.client.rest();
             let mut state = pool.state.lock();
@@ -427,6 +436,7 @@ impl PooledConnection {
                 state.idle.push(connection);
             }
         }
+        // Also if the connection was not kept: a waiting request can then open a new one.
         pool.freed.notify_one();
     }
 }

@@ -1,4 +1,4 @@
-//! The TLS client for servers outside of the mesh.
+//! TLS origination: the TLS client for servers outside the mesh.
 
 use std::{collections::HashMap, fs, path::Path, sync::Arc};
 
@@ -43,7 +43,7 @@ impl ResolvesClientCert for OfSecret {
     }
 }
 
-/// The client and the name that it asks for, or why there is none. Files are read now.
+/// The client and its SNI, or why there is none. Files are read now.
 pub(super) fn connector(
     context: &WebTls,
     certificates: &ClientCertificates,

@@ -1,8 +1,9 @@
-//! Mends the `:authority` of requests on a Unix socket.
+//! Rewrites the `:authority` of requests on a Unix socket.
 //!
-//! Clients in C, C++, Python and Java send the path of the socket there, as `tmp%2Fspiffe.sock` or `/tmp/spiffe.sock`. `h2`
-//! refuses such requests, since no host has that name. So the characters that a host cannot have are replaced before it reads
-//! them. All lengths stay the same, and with them the frames (RFC 9113) and the compression of headers (RFC 7541).
+//! Clients in C, C++, Python and Java send the path of the socket there, as `tmp%2Fspiffe.sock` or `/tmp/spiffe.sock`.
+//! `h2` rejects such requests, since no host has that name. So the characters that a host cannot have are replaced
+//! before it reads them. All lengths stay the same, and with them the frames (RFC 9113) and the compression of headers
+//! (RFC 7541).
 //!
 //! - Text in Huffman code is left alone. Those clients do not use it here.
 
@@ -43,7 +44,7 @@ impl Default for AuthorityRewriter {
 }
 
 impl AuthorityRewriter {
-    /// Mends the next bytes that the client sent.
+    /// Rewrites the next bytes that the client sent.
     pub(super) fn rewrite(&mut self, bytes: &mut [u8]) {
         for byte in bytes {
             self.read(byte);

@@ -1,4 +1,4 @@
-//! The program at the other end of a Unix socket, as the kernel knows it.
+//! Workload attestation: identifies the program at the other end of a Unix socket by its peer credentials.
 //!
 //! - User and group are those of the process that connected. The kernel noted them then, so they are certain.
 //! - The path is that of the process's executable file. A user can make any program of its own do something else, so a path
@@ -40,7 +40,7 @@ impl Caller {
     }
 }
 
-/// The executable file of a process. `None` if the process has ended, and its number is another user's now.
+/// The executable file of a process. `None` if the process has exited, and its PID now belongs to another user.
 fn executable(pid: i32, uid: u32) -> Option<String> {
     let path = fs::read_link(format!("/proc/{pid}/exe")).ok()?.into_os_string().into_string().ok()?;
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
@@ -49,7 +49,7 @@ fn executable(pid: i32, uid: u32) -> Option<String> {
     (users.split_whitespace().nth(1)?.parse() == Ok(uid)).then_some(path)
 }
 
-/// The name of a user or a group: the first one in the file with this number.
+/// The name of a user or a group: the first one in the file with this ID.
 fn name(file: &Path, id: u32) -> Option<String> {
     let file = fs::read_to_string(file).ok()?;
     let mut lines = file.lines().map(|line| line.split(':').collect::<Vec<_>>());

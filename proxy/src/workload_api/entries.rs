@@ -3,7 +3,7 @@
 //! Owns: the entries, in memory and on disk.
 //! In:   the server's list, again after each change.
 //!
-//! - Before the first list, it is not known who gets what. Later the last one counts, also after a restart.
+//! - Before the first list, no caller can be matched. Later the last one counts, also after a restart.
 
 use std::{io, sync::Arc};
 
@@ -50,7 +50,7 @@ impl Entries {
         self.known.subscribe()
     }
 
-    /// Follows the list for ever.
+    /// Follows the list forever.
     pub(super) async fn follow(self, mut links: Links) {
         loop {
             let link = links.next().await;

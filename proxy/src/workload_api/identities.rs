@@ -1,8 +1,8 @@
 //! Decides which identities a caller gets.
 //!
-//! - A program that fits registration entries gets their identities.
+//! - A program that matches registration entries gets their identities.
 //! - Others get the proxy's own identity, if they run as its user or as root: they could read it from the disk as well.
-//! - Everybody else is refused, and the log says what to do.
+//! - All other callers are denied, and the log says what to do.
 
 use std::{
     sync::Arc,
@@ -23,9 +23,9 @@ use super::{
 };
 use crate::identity::account;
 
-/// The refusal of a user is logged once in this time.
+/// The denial of a user is logged once in this time.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
-/// Most users whose refusals are told apart.
+/// Maximum number of users whose denials are tracked.
 const USERS_MAX: usize = 1_000;
 
 /// Why streams end when the proxy does.

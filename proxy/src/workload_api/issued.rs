@@ -47,7 +47,7 @@ pub(super) struct HeldSvid {
 
 #[derive(Clone)]
 pub(super) enum State {
-    /// The first request is under way.
+    /// The first request is in flight.
     Waiting,
     Ready(Svid),
     /// The last request failed. The next one follows.
@@ -79,7 +79,7 @@ impl Issued {
         self.changed.subscribe()
     }
 
-    /// The certificate of the entry. `caller` fits the entry: it is the evidence if there is no certificate yet.
+    /// The certificate of the entry. `caller` matches the entry: it is the evidence if there is no certificate yet.
     pub(super) fn get(self: &Arc<Self>, entry: &Entry, caller: &Caller) -> Arc<HeldSvid> {
         let mut held = self.held.lock();
         if let Some(found) = held.get(&entry.name).filter(|found| found.entry == *entry) {

@@ -1,4 +1,4 @@
-//! Tokens of programs (JWT-SVIDs), and the keys that verify them.
+//! JWT-SVIDs for Workload API clients, and the JWT bundle that verifies them.
 //!
 //! Owns: the keys of the trust domain, in memory.
 //! In:   the server, which signs each token and has the keys.
@@ -31,12 +31,12 @@ use crate::{servers::Links, telemetry::Counter};
 const REFRESH: Duration = Duration::from_mins(5);
 /// Wait after a failed read.
 const RETRY: Duration = Duration::from_secs(1);
-/// Time for the server's answer.
+/// Timeout for the server's response.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// By how many seconds the clocks of two hosts may differ.
 const LEEWAY: u64 = 30;
 
-/// The tokens of the trust domain.
+/// The JWT-SVIDs of the trust domain.
 pub(super) struct JwtSvids {
     links: OnceLock<Links>,
     keys: watch::Sender<Option<JwkSet>>,
@@ -54,7 +54,7 @@ impl JwtSvids {
         self.keys.subscribe()
     }
 
-    /// Keeps the keys up to date for ever.
+    /// Keeps the keys up to date forever.
     pub(super) async fn follow(&self, links: Links, credentials: &Credentials) {
         let mut replaced = credentials.replacements();
         let links = self.links.get_or_init(|| links);

@@ -1,10 +1,10 @@
 //! Certificates for programs on this host that make their own TLS connections: the SPIFFE Workload API, and Envoy's SDS.
 //!
-//! Owns: the Unix socket, and the decision who gets which identity.
+//! Owns: the Unix socket, and the mapping from callers to identities.
 //! In:   the proxy's credentials; registration entries; connections of programs, which the kernel identifies.
 //! Out:  certificates with their keys and the roots, again at each change.
 //!
-//! - No caller has to prove anything: what the kernel says of it decides.
+//! - Callers present no credentials: the kernel's peer credentials identify them.
 //! - Keys go to programs only by the Unix socket.
 
 mod authority_rewriter;
@@ -45,7 +45,7 @@ use crate::{
 const STREAMS_MAX: u32 = 100;
 /// Longest request, bytes.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
-/// A connection without a sign of life is tested after this time.
+/// An idle connection is pinged after this time.
 const KEEP_ALIVE: Duration = Duration::from_mins(1);
 /// Time for the last responses after the end.
 const GRACE: Duration = Duration::from_secs(1);

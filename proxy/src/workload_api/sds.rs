@@ -121,7 +121,7 @@ impl<P: Protocol> Session<P> {
         }
     }
 
-    /// Reads a request, and returns the names of the secrets that answer it.
+    /// Reads a request, and returns the names of the secrets to send in response.
     fn read(&mut self, request: &P::Request) -> Result<BTreeSet<String>, Status> {
         let (nonce, error) = P::acknowledgement(request);
         let is_last = nonce == self.nonce.to_string();

@@ -1,7 +1,7 @@
 //! The Unix socket: its file, and the connections on it.
 //!
-//! - Every user of this host may connect. Who gets what is decided by what the kernel says of the caller.
-//! - One user cannot take the connections of others.
+//! - Every user of this host may connect. Workload attestation decides which identities a caller gets.
+//! - One user cannot exhaust the connection limit of others.
 
 use std::{
     collections::HashMap,
@@ -30,7 +30,7 @@ use tonic::transport::server::Connected;
 use super::{authority_rewriter::AuthorityRewriter, caller::Caller};
 use crate::handover::Handover;
 
-/// Wait after an accept that failed, for example for want of file descriptors.
+/// Wait after an accept that failed, for example for lack of file descriptors.
 const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
 
 /// The socket. Its file is removed with it, unless a successor serves on it.
@@ -93,7 +93,7 @@ impl Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        // Without the file, clients see at once that nobody serves. It may be gone already.
+        // Without the file, clients see at once that the API is down. It may be gone already.
         if !self.handover.replaced.is_cancelled() {
             let _ = fs::remove_file(&self.path);
         }

@@ -1,10 +1,10 @@
 //! Closes connections that send no complete protocol preface in time, and batches small responses into one write.
 //!
-//! - Until the preface has arrived, nobody knows whether a connection speaks HTTP/1.1 or HTTP/2. This module limits that
-//!   time; later timeouts are the protocol's.
+//! - Until the preface has arrived, the server does not know whether a connection speaks HTTP/1.1 or HTTP/2. This
+//!   module limits that time; later timeouts are the protocol's.
 //! - When an HTTP/2 connection begins, h2 asks whether the socket supports vectored writes. If not, it copies frames of
-//!   up to 1,024 bytes into one buffer instead of 256, which saves writes. So the response is "no" until the first
-//!   write. After that it is the truth, so that larger frames are written without a copy.
+//!   up to 1,024 bytes into one buffer instead of 256, which saves writes. So this module reports "no" until the first
+//!   write. After that it reports the socket's real capability, so that larger frames are written without a copy.
 
 use std::{
     future::Future,

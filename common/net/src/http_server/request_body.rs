@@ -29,15 +29,16 @@ types::limits! {
     /// What requests may cost before they have arrived completely.
     #[derive(Clone, Copy, Debug)]
     pub struct RequestLimits {
-        /// Bytes of a port's requests that have not arrived completely. One connection may hold at most half of them.
+        /// Bytes buffered for a port's incomplete requests. One connection may hold at most half of them.
         pub pending_request_bytes_max: usize = 128 << 20,
-        /// Time for a request to arrive completely; in a stream, for each message.
+        /// Timeout for receiving a complete request; in a stream, for each message.
         pub request_timeout: Duration = Duration::from_mins(1),
-        /// Bytes of a request on the mesh port from a caller without a certificate, such as a proxy that joins.
+        /// Maximum size of a request on the mesh port from an unauthenticated client, such as a proxy with a join
+        /// token.
         pub unauthenticated_request_bytes_max: usize = 64 << 10,
-        /// Concurrent requests on such a connection.
+        /// Concurrent requests on an unauthenticated connection to the mesh port.
         pub unauthenticated_streams_max: u32 = 8,
-        /// Such a connection is closed after this time.
+        /// Maximum age of an unauthenticated connection to the mesh port.
         pub unauthenticated_connection_age_max: Duration = Duration::from_mins(1),
     }
 }
@@ -74,7 +75,7 @@ impl Budget {
         self.limits.unauthenticated_connection_age_max
     }
 
-    /// `is_client`: the peer is no stranger.
+    /// `is_client`: the peer is authenticated.
     pub(super) fn connection(&self, is_client: bool) -> Arc<ConnectionBudget> {
         let request_bytes_max = if is_client { usize::MAX } else { self.limits.unauthenticated_request_bytes_max };
         Arc::new(ConnectionBudget { port: self.clone(), held: AtomicUsize::new(0), request_bytes_max })

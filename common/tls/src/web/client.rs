@@ -34,12 +34,12 @@ pub enum ServerVerification {
     },
     /// By the CAs that this machine trusts. The host name must match.
     System,
-    /// Not at all. Anybody on the network path can read and change the traffic.
+    /// Not at all. An attacker on the network path can read and change the traffic.
     SkipVerification,
 }
 
-/// For clients of servers outside the mesh. `identity`: PEM files of our chain and key, shown if the server asks for a
-/// certificate. The files are read once.
+/// For clients of servers outside the mesh. `identity`: PEM files of our chain and key, presented if the server asks
+/// for a certificate. The files are read once.
 pub fn client_config(
     trust: &ServerVerification,
     identity: Option<(&Path, &Path)>,

@@ -35,10 +35,10 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The PEM files of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerFiles {
-    /// The server's certificates, at least one. The first that is valid for the host name a client asks for is shown,
-    /// else the first of all.
+    /// The server's certificates, at least one. The first that is valid for the host name a client asks for is
+    /// presented, else the first of all.
     pub certificates: Vec<CertificateFiles>,
-    /// The CAs of clients. If given, a client must show a certificate that one of them issued.
+    /// The CAs of clients. If given, a client must present a certificate that one of them issued.
     pub client_ca: Option<PathBuf>,
     /// The list of revoked client certificates, signed by their CAs.
     pub client_crl: Option<PathBuf>,
@@ -176,7 +176,7 @@ impl fmt::Debug for ReloadingFiles {
     }
 }
 
-/// Chooses the certificate to show.
+/// Chooses the certificate to present.
 #[derive(Debug)]
 struct ServerCertResolver(Arc<ReloadingFiles>);
 

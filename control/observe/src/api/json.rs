@@ -79,7 +79,7 @@ impl DocumentCache {
         Self { signed_in: ResponseCache::new(max), public: ResponseCache::new(usize::MAX) }
     }
 
-    /// The response to a question as JSON. Within a second, it is the same for everybody.
+    /// The response to a query as JSON. Within a second, it is the same for everybody.
     pub(super) async fn respond<T: Serialize>(
         &self,
         api_query: ApiQuery,

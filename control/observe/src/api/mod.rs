@@ -62,7 +62,7 @@ pub(crate) struct ResponseCaches {
 }
 
 impl ResponseCaches {
-    /// `max`: different questions in a second.
+    /// `max`: different queries in a second.
     pub(crate) fn new(max: usize) -> Self {
         Self { views: ResponseCache::new(max), proxies: ResponseCache::new(1), documents: DocumentCache::new(max) }
     }

@@ -15,7 +15,7 @@ use tokio::sync::OnceCell;
 /// How long a response is used.
 const AGE_MAX: Duration = Duration::from_secs(1);
 
-/// Answers by question.
+/// Answers by query.
 #[derive(Debug)]
 pub(crate) struct ResponseCache<Q, A> {
     max: usize,
@@ -37,12 +37,12 @@ impl<A> CachedResponse<A> {
 }
 
 impl<Q: Eq + Hash, A: Clone> ResponseCache<Q, A> {
-    /// `max`: different questions in a second.
+    /// `max`: different queries in a second.
     pub(crate) fn new(max: usize) -> Self {
         Self { max, known: Mutex::default() }
     }
 
-    /// The response, which `compute` finds if there is none. `None` if there are too many different questions.
+    /// The response, which `compute` finds if there is none. `None` if there are too many different queries.
     pub(crate) async fn get(&self, query: Q, compute: impl Future<Output = A>) -> Option<A> {
         let cell = {
             let mut known = self.known.lock();

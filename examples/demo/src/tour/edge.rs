@@ -1,4 +1,4 @@
-//! Checks what the gateway asks of clients outside of the mesh, and what it shows them: users' tokens, and HTTPS.
+//! Checks what the gateway asks of clients outside the mesh, and what it shows them: users' tokens, and HTTPS.
 
 use std::{
     sync::Arc,

@@ -154,7 +154,7 @@ impl Visitors {
         visits
     }
 
-    /// Opens the page again and again while `on` is true.
+    /// Opens the page repeatedly while `on` is true.
     pub(super) async fn keep_visiting(&self, on: impl Fn() -> bool, visited: impl Fn()) -> Visits {
         let mut visits = Visits::default();
         while on() {

@@ -1,14 +1,15 @@
-//! `meshstore run`: a program that nobody has changed, and its proxy.
+//! `meshstore run`: an unmodified program with its sidecar.
 //!
-//! Owns: the program, its network, and the process that keeps that network.
+//! Owns: the program, its network namespace, and the process that holds that namespace.
 //! In:   the proxy's configuration, the program's command line, signals.
 //! Out:  the program's exit status.
 //!
-//! - The program has a network of its own, without a link to the outside. All its connections lead to the proxy, which runs
-//!   in this process, in the host's network. The system removes the network with its last process.
-//! - Three processes: this one, the program, and the [`namespace_holder`] of its network. When one ends, however it ends, so do the
-//!   others.
-//! - Where the system has no such networks, the program learns of its proxy by environment variables.
+//! - The program runs in its own network namespace, without an external interface. All its connections are redirected
+//!   to the proxy, which runs in this process, in the host's namespace. The kernel removes the namespace with its last
+//!   process.
+//! - There are three processes: this one, the program, and the [`namespace_holder`]. When one exits, for any reason, so
+//!   do the others.
+//! - Where network namespaces are unavailable, the program learns of its proxy from environment variables.
 
 mod namespace_holder;
 mod network;
@@ -31,7 +32,7 @@ use self::signals::Signals;
 /// The processes that `meshstore run` starts besides the program.
 #[derive(Debug, clap::Subcommand)]
 pub enum Part {
-    /// Keeps the network of a program
+    /// Holds the network namespace of a program
     NamespaceHolder(namespace_holder::Args),
     /// Becomes the program
     Program(program::Args),
@@ -47,11 +48,11 @@ impl Part {
     }
 }
 
-/// Runs the program with its proxy, until the program ends. With a `network`, the program is in it. Without, `variables` are
-/// added to its environment. Returns `None` if a signal came before the program was started.
+/// Runs the program with its proxy, until the program exits. With a `network`, the program runs in that namespace.
+/// Without, `variables` are added to its environment. Returns `None` if a signal came before the program was started.
 ///
 /// # Errors
-/// The proxy or the program cannot run, or the proxy has ended before the program.
+/// The proxy or the program cannot run, or the proxy has exited before the program.
 pub async fn run(
     mut config: Config,
     command: &[OsString],
@@ -77,7 +78,7 @@ pub async fn run(
     program.ended.cancel();
     stop.cancel();
     if !proxy.is_finished() {
-        // After the program, its proxy has nobody to tell of a failure.
+        // The program has exited, so a later failure of its proxy no longer matters.
         let _ended = proxy.await;
     }
     if let Some(network) = network {
@@ -86,7 +87,7 @@ pub async fn run(
     status
 }
 
-/// Waits for the end of the program. The first SIGTERM makes it leave the mesh before it ends.
+/// Waits for the program to exit. After the first SIGTERM, the workload is deregistered before the program is stopped.
 async fn follow(
     mut child: Child,
     signals: &mut Signals,
@@ -118,7 +119,7 @@ async fn follow(
     }
 }
 
-/// Why the proxy has ended before the program.
+/// Why the proxy has exited before the program.
 fn early(ended: Result<Result<(), ProxyError>, tokio::task::JoinError>) -> anyhow::Error {
     match ended {
         Ok(Err(error)) => error.into(),

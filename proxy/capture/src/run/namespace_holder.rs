@@ -1,7 +1,9 @@
-//! The process that keeps the network of a program. It starts as the first process of the network, and makes it ready.
+//! The namespace holder: the first process of a program's network namespace. It configures the namespace and keeps it
+//! alive.
 //!
-//! - A socket belongs to the network in which it was made. The keeper makes those that the proxy needs, and passes them on.
-//! - When the proxy's process has gone, the keeper ends all other processes of the network, then itself.
+//! - A socket belongs to the network namespace in which it was created. The holder creates those that the proxy needs,
+//!   and passes them to it.
+//! - When the proxy's process has exited, the holder terminates all other processes in the namespace, then exits.
 
 use std::{
     fs,
@@ -29,13 +31,13 @@ use crate::fd_passing::{receive, send};
 pub(super) const PORT: u16 = 15001;
 /// Sockets that the proxy gets at a time, for connections to the program.
 const SOCKETS: usize = 16;
-/// Where administrators' programs are. Users may not have these directories in their PATH.
+/// The `sbin` directories. Users may not have these directories in their PATH.
 pub(crate) const PROGRAMS: &str = "/usr/local/sbin:/usr/sbin:/sbin:/usr/local/bin:/usr/bin:/bin";
-/// Programs connect from this address, if they connect to others than themselves.
+/// Programs connect from this address, unless they connect to loopback.
 const SOURCE: &str = "169.254.99.1/32";
 const SOURCE_V6: &str = "fd6d:6573:6873::1/128";
 
-/// All connections lead to the proxy, except those to the program itself.
+/// All connections are redirected to the proxy, except those to the program itself.
 const RULES: &str = "table inet meshstore {
   chain output {
     type nat hook output priority -100;
@@ -47,7 +49,7 @@ const RULES: &str = "table inet meshstore {
 }
 ";
 
-/// What the network needs to know.
+/// The arguments of the namespace holder.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The program's namespace in the mesh
@@ -58,21 +60,21 @@ pub struct Args {
     /// Listeners for the program's connections
     #[arg(long)]
     listeners: usize,
-    /// The host reaches addresses of IPv6
+    /// The host has IPv6 connectivity
     #[arg(long)]
     ipv6: bool,
 }
 
-/// Makes the network ready, and keeps it while the process at the other end of standard input lives.
+/// Configures the namespace, and holds it while the process at the other end of standard input lives.
 pub(super) fn run(args: &Args) -> anyhow::Result<()> {
-    // Whoever stops all processes at once, as systemd does, still gets an orderly end.
+    // A supervisor that signals all processes at once, as systemd does, still gets a graceful shutdown.
     let _ignored = [signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?, signal(SignalKind::hangup())?];
     let proxy = io::stdin();
     match prepare(args) {
         Ok(files) => send(&proxy, "ready", &files.iter().map(AsFd::as_fd).collect::<Vec<_>>())?,
         Err(error) => return Ok(send(&proxy, &format!("{error:#}"), &[])?),
     }
-    // An error means the same as the end.
+    // An error means the same as end of file.
     while receive(&proxy).is_ok_and(|(request, _)| !request.is_empty()) {
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
         let make = |_| socket_with(AddressFamily::INET, SocketType::STREAM, flags, None);
@@ -85,7 +87,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Sets up the network. Returns the listeners, the two sockets for DNS, and a directory for the proxy's files.
+/// Sets up the namespace. Returns the listeners, the two sockets for DNS, and a directory for the proxy's files.
 fn prepare(args: &Args) -> anyhow::Result<Vec<OwnedFd>> {
     feed("ip", &["-batch", "-"], &format!("link set lo up\naddress add {SOURCE} dev lo\nroute add default dev lo\n"))?;
     if args.ipv6 {
@@ -127,7 +129,7 @@ pub(crate) fn feed(program: &str, arguments: &[&str], input: &str) -> anyhow::Re
     Ok(())
 }
 
-/// A directory in memory that has no path. The system removes it when the last process that uses it has ended.
+/// A tmpfs directory that has no path. The kernel removes it when the last process that uses it has exited.
 fn directory() -> io::Result<OwnedFd> {
     let system = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
     fsconfig_create(&system)?;
@@ -135,7 +137,7 @@ fn directory() -> io::Result<OwnedFd> {
     Ok(fsmount(&system, FsMountFlags::FSMOUNT_CLOEXEC, flags)?)
 }
 
-/// Makes the program ask the proxy for the addresses of names. Only processes of its network see these files.
+/// Points the program's DNS resolution at the proxy. Only processes in its mount namespace see these files.
 fn use_own_dns(namespace: &str, domain: &str) -> io::Result<()> {
     let resolv = Path::new("/etc/resolv.conf");
     if let Ok(host) = fs::read_to_string(resolv) {
@@ -145,12 +147,12 @@ fn use_own_dns(namespace: &str, domain: &str) -> io::Result<()> {
     if let Some(own) = fs::read_to_string(switch).ok().and_then(|host| nsswitch_conf(&host)) {
         replace(switch, &own)?;
     }
-    // The C library's cache would answer from the host.
+    // nscd would respond with the host's view of DNS.
     let cache = Path::new("/run/nscd/socket");
     if cache.exists() { Ok(mount_bind("/dev/null", cache)?) } else { Ok(()) }
 }
 
-/// Shows another content in place of a file.
+/// Bind-mounts other content over a file.
 fn replace(path: &Path, content: &str) -> io::Result<()> {
     let file = tempfile::NamedTempFile::new()?;
     fs::write(file.path(), content)?;
@@ -170,7 +172,7 @@ fn resolv_conf(host: &str, namespace: &str, domain: &str) -> String {
     lines.join("\n") + "\n"
 }
 
-/// The host's nsswitch.conf, if it asks others than DNS for the names of hosts.
+/// The host's nsswitch.conf, if it resolves host names by other sources than DNS.
 fn nsswitch_conf(host: &str) -> Option<String> {
     let is_hosts = |line: &&str| line.trim_start().starts_with("hosts:");
     let asks_others = host.lines().find(is_hosts)?.split_whitespace().any(|word| word == "resolve");

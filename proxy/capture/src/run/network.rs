@@ -1,4 +1,4 @@
-//! A network for one program, as this process sees it.
+//! The network namespace of one program, as the proxy's process sees it.
 
 use std::{
     io,
@@ -26,32 +26,33 @@ use types::{ClusterDomain, Namespace};
 use super::{holder, processes};
 use crate::fd_passing::{FILES_MAX, receive, send};
 
-/// The longest that the system may take to make a network.
+/// Timeout for creating a network namespace.
 const READY_DEADLINE: Duration = Duration::from_secs(10);
-/// The longest that the keeper may take to end all other processes, and itself.
+/// Timeout for the namespace holder to terminate all other processes and exit.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(15);
 /// Requests for sockets that wait.
 const REQUESTS_MAX: usize = 64;
-/// An address of IPv6 that is reserved for documentation.
+/// An IPv6 address that is reserved for documentation.
 const OUTSIDE_V6: &str = "[2001:db8::1]:9";
 
-/// A network without a link to the outside. Its keeper removes it when this process ends.
+/// A network namespace without an external interface. Its holder removes it when this process exits.
 #[derive(Debug)]
 pub struct Network {
     holder: Child,
-    /// The other end of the keeper's standard input.
+    /// The other end of the namespace holder's standard input.
     socket: Arc<OwnedFd>,
     /// Is cancelled when the thread that passes sockets on has exited, also by a panic.
     passing_ended: CancellationToken,
     identity: PathBuf,
-    /// Whether it also has users of its own, as somebody who is not root needs it.
+    /// Whether it also has a user namespace, which an unprivileged user needs.
     has_users: bool,
     capture: Arc<Capture>,
     directory: OwnedFd,
 }
 
 impl Network {
-    /// Makes a network for a program of this namespace. `workers`: how many threads accept its connections.
+    /// Creates a network namespace for a program in the mesh namespace `namespace`. `workers`: how many threads accept
+    /// its connections.
     ///
     /// # Errors
     /// Why this system cannot do it, and what would help.
@@ -102,7 +103,7 @@ impl Network {
             return Err(if text.is_empty() { refusal(&mut holder).await } else { anyhow!(text) });
         }
         if let Some(errors) = holder.stderr.take() {
-            // From now on, only a failure or a panic of the keeper writes there.
+            // From now on, only a failure or a panic of the namespace holder writes there.
             let mut errors = io::PipeReader::from(errors.into_owned_fd()?);
             thread::spawn(move || io::copy(&mut errors, &mut io::stderr()));
         }
@@ -117,15 +118,15 @@ impl Network {
         self.capture.clone()
     }
 
-    /// The port in the network where the proxy gets the program's connections.
+    /// The port in the namespace where the proxy gets the program's connections.
     pub const PORT: u16 = namespace_holder::PORT;
 
-    /// A directory in memory, which only this process has. It ends with the process.
+    /// A tmpfs directory that only this process can reach. It is removed when the process exits.
     pub fn directory(&self) -> PathBuf {
         PathBuf::from(format!("/proc/self/fd/{}/proxy", self.directory.as_raw_fd()))
     }
 
-    /// The start of a command that runs in the network, without its program.
+    /// The start of a command that runs in the namespace, without its program.
     pub(super) fn enter(&self) -> Command {
         let mut command = Command::new("nsenter");
         if self.has_users {
@@ -136,9 +137,9 @@ impl Network {
         command
     }
 
-    /// Ends all processes of the network.
+    /// Terminates all processes in the namespace.
     pub(super) async fn close(mut self) {
-        // The keeper reads the end of its standard input.
+        // The namespace holder reads the end of its standard input.
         let _gone = shutdown(&*self.socket, Shutdown::Both);
         if !matches!(timeout(CLOSE_DEADLINE, self.holder.wait()).await, Ok(Ok(status)) if status.success()) {
             // Somebody has killed it.
@@ -148,7 +149,8 @@ impl Network {
     }
 }
 
-/// Waits until the proxy gets no more sockets in a network, and returns why. Then ends all processes there, which are unreachable.
+/// Waits until the proxy gets no more sockets from the namespace, and returns why. Then terminates all processes there,
+/// which are unreachable.
 pub(super) async fn lost(network: Option<&mut Network>) -> anyhow::Error {
     let Some(network) = network else { return std::future::pending().await };
     let reason = tokio::select! {
@@ -163,7 +165,7 @@ pub(super) async fn lost(network: Option<&mut Network>) -> anyhow::Error {
 
 type FirstSocketsSender = oneshot::Sender<io::Result<(String, Vec<OwnedFd>)>>;
 
-/// Passes sockets of the keeper on to the proxy, until one of them has gone.
+/// Passes sockets of the namespace holder on to the proxy, until one of them has exited.
 fn pass_on(holder: &OwnedFd, ready: FirstSocketsSender, mut requests: mpsc::Receiver<SocketRequest>) {
     if ready.send(receive(holder)).is_err() {
         return;
@@ -182,7 +184,7 @@ fn pass_on(holder: &OwnedFd, ready: FirstSocketsSender, mut requests: mpsc::Rece
     }
 }
 
-/// Sorts the files of the keeper's first message.
+/// Sorts the files of the namespace holder's first message.
 fn sort(mut files: Vec<OwnedFd>, sockets: mpsc::Sender<SocketRequest>) -> Option<(Capture, OwnedFd)> {
     let (directory, tcp, udp) = (files.pop()?, files.pop()?, files.pop()?);
     let connections: Vec<TcpListener> = files.into_iter().map(Into::into).collect();
@@ -204,7 +206,7 @@ async fn refusal(holder: &mut Child) -> anyhow::Error {
     )
 }
 
-/// Whether this host has a route to other hosts by IPv6.
+/// Whether this host has a route to other hosts over IPv6.
 fn reaches_ipv6() -> bool {
     let outside = OUTSIDE_V6.parse::<SocketAddr>();
     outside.is_ok_and(|outside| net::own_address(outside).is_ok_and(|own| !own.is_loopback()))

@@ -1,4 +1,4 @@
-//! The processes of a program's network.
+//! The processes in a program's network namespace.
 
 use std::{
     fs,
@@ -10,18 +10,18 @@ use std::{
 use rustix::process::{Pid, Signal, getpid, kill_process};
 use tokio::process::Child;
 
-/// How long processes may take to end after SIGTERM. Then they are killed.
+/// How long processes may take to exit after SIGTERM. Then they are killed.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
 /// How long killed processes may take to disappear.
 const KILL_DEADLINE: Duration = Duration::from_secs(2);
 const INTERVAL: Duration = Duration::from_millis(20);
 
-/// The identity of a process's network. `process`: its number, or `self`.
+/// The identity of a process's network namespace. `process`: its PID, or `self`.
 pub(super) fn network_of(process: &str) -> std::io::Result<PathBuf> {
     fs::read_link(format!("/proc/{process}/ns/net"))
 }
 
-/// Ends all processes of a network, except this one: in order, then by SIGKILL.
+/// Terminates all processes in a network namespace except this one: by SIGTERM, then by SIGKILL.
 pub(super) fn end_all(network: &Path) {
     for (signal, deadline) in [(Signal::TERM, STOP_DEADLINE), (Signal::KILL, KILL_DEADLINE)] {
         let end = Instant::now() + deadline;
@@ -32,7 +32,7 @@ pub(super) fn end_all(network: &Path) {
                 return;
             }
             for process in left.into_iter().filter(|process| !told.contains(process)).collect::<Vec<_>>() {
-                // An error means that it has just ended.
+                // An error means that it has just exited.
                 let _gone = kill_process(process, signal);
                 told.push(process);
             }
@@ -54,10 +54,10 @@ fn members(network: &Path) -> Vec<Pid> {
         .collect()
 }
 
-/// Sends a signal to a child, unless it has ended.
+/// Sends a signal to a child, unless it has exited.
 pub(super) fn signal(child: &Child, signal: Signal) {
     if let Some(process) = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw) {
-        // An error means that it has just ended.
+        // An error means that it has just exited.
         let _gone = kill_process(process, signal);
     }
 }

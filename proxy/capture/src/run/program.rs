@@ -9,7 +9,7 @@ use tokio::process::{Child, Command};
 use super::network::Network;
 use crate::open_files;
 
-/// Becomes the program, in the network where this process is.
+/// Executes the program in the current network namespace.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The program's directory
@@ -49,17 +49,17 @@ pub(super) fn start(
     starter.spawn().with_context(|| format!("cannot run {}", starter.as_std().get_program().display()))
 }
 
-/// Becomes the program. Returns only if that fails.
+/// Executes the program. Returns only if that fails.
 pub(super) fn run(args: &Args) -> anyhow::Error {
     let Some((program, arguments)) = args.command.split_first() else { return anyhow!("no program is given") };
-    // When `meshstore run` is killed, the program ends as well.
+    // When `meshstore run` is killed, the program is killed as well.
     let ready = set_parent_process_death_signal(Some(Signal::TERM)).map_err(io::Error::from);
     let in_directory = args.directory.as_ref().map_or(Ok(()), std::env::set_current_dir);
     if let Err(error) = ready.and(in_directory) {
         return anyhow::Error::from(error).context("cannot prepare the program");
     }
     if let Some(files) = args.open_files {
-        // This process has asked for more.
+        // This process has raised its own limit, which the program must not inherit.
         let _kept = setrlimit(Resource::Nofile, Rlimit { current: Some(files), ..getrlimit(Resource::Nofile) });
     }
     let error = StdCommand::new(program).args(arguments).exec();

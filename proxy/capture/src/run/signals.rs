@@ -47,7 +47,7 @@ impl Signals {
         }
     }
 
-    /// Waits for a signal that means the end, while there is no program.
+    /// Waits for a termination signal, while there is no program.
     pub(super) async fn terminated(&mut self) {
         tokio::select! {
             _ = self.terminate.recv() => {}

@@ -46,7 +46,8 @@ impl Telemetry {
     }
 }
 
-/// Unlike Istio's sidecars, a caller's proxy tells whether it used mutual TLS. It does not know when nobody answered.
+/// Unlike Istio's sidecars, a caller's proxy tells whether it used mutual TLS. It does not know when no connection was
+/// established.
 fn security(direction: Direction, peer: &PeerLabels) -> &'static str {
     match direction {
         _ if peer.mutual_tls => "mutual_tls",

@@ -1,4 +1,4 @@
-//! The headers by which services pass a trace on: W3C's `traceparent`, and Zipkin's `b3` and `x-b3-…`.
+//! Trace context propagation: W3C's `traceparent`, and Zipkin's `b3` and `x-b3-…`.
 //!
 //! - The proxy writes both forms, because an application forwards those that it knows.
 
@@ -27,7 +27,7 @@ pub(super) struct SpanContext {
 pub(super) struct Incoming {
     /// The span that sent the request.
     pub(super) context: Option<SpanContext>,
-    /// Whether the trace is recorded. `None`: nobody has decided.
+    /// Whether the trace is recorded. `None`: no sampling decision was made.
     pub(super) sampled: Option<bool>,
 }
 

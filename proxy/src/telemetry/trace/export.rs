@@ -1,7 +1,7 @@
 //! Sends spans to the member that the proxy is connected to.
 //!
-//! - A member that does not answer costs requests nothing. Spans wait in a bounded queue, and what has no place is dropped and
-//!   counted.
+//! - A member that does not respond costs requests nothing. Spans wait in a bounded queue, and the overflow is dropped
+//!   and counted.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 

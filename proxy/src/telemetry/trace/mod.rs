@@ -26,7 +26,7 @@ const ASKS: &str = "x-client-trace-id";
 #[derive(Debug)]
 pub(crate) struct Trace {
     pub(crate) id: u128,
-    /// The span that sent the request; 0 at the begin of a trace.
+    /// The span that sent the request; 0 at the beginning of a trace.
     parent: u64,
     /// The request's own span. `None`: only sent requests have one.
     pub(crate) received: Option<u64>,

@@ -80,7 +80,7 @@ impl Traced<'_> {
         }
     }
 
-    /// A request that the proxy has answered itself.
+    /// A request that got a local reply.
     fn unsent(&self) -> Span {
         let (record, http) = (self.record, self.http);
         let mut attributes = self.attributes();

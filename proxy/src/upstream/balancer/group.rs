@@ -1,4 +1,4 @@
-//! Chooses among endpoints that are equally near.
+//! Chooses among endpoints of the same priority and locality.
 
 use std::{
     net::SocketAddr,
@@ -13,7 +13,7 @@ use xds::{Algorithm, HashTable};
 use super::{Slot, hashing::Table, schedule::schedule};
 use crate::upstream::Endpoint;
 
-/// If the algorithm's first so many choices are not accepted, the members are searched in order.
+/// If the algorithm's first this many choices are not accepted, the members are searched in order.
 const CHOICES_MAX: usize = 8;
 
 /// Usable endpoints; at least one.
@@ -22,14 +22,14 @@ pub(super) struct Group {
     /// The index of each member's slot.
     members: Vec<usize>,
     method: Method,
-    /// The next place in the schedule of round robin.
+    /// The next position in the schedule of round robin.
     turn: AtomicUsize,
 }
 
 #[derive(Debug)]
 enum Method {
     RoundRobin(Vec<u32>),
-    /// The least busy of so many random members.
+    /// Least request: the least loaded of this many random members.
     LeastBusy(u32, Weights),
     Hash(Table),
 }

@@ -1,6 +1,7 @@
 //! Consistent hashing: a ring (Karger et al., 1997) or a Maglev table (Eisenbud et al., 2016).
 //!
 //! - For the same endpoints, a hash leads to the same one as in Envoy. That fixes the hashed texts and the rounding.
+//!   Source: Envoy's `ring_hash` and `maglev` load balancers.
 
 use xds::{HashTable, xxhash};
 
@@ -21,7 +22,7 @@ impl Table {
         }
     }
 
-    /// The member for a hash. Later attempts lead to other places of the table.
+    /// The member for a hash. Later attempts lead to other slots of the table.
     pub(super) fn member(&self, hash: u64, attempt: usize) -> usize {
         let member = match self {
             Self::Ring(points) => {
@@ -53,13 +54,13 @@ fn ring(members: &[(String, f64)], size_min: u32, size_max: u32) -> Vec<(u64, u3
     points
 }
 
-/// A member's way through all places of a Maglev table. It reaches each one, because the size is a prime number.
+/// A member's permutation of all slots of a Maglev table. It reaches each one, because the size is a prime number.
 struct Walk {
     member: u32,
     place: usize,
     step: usize,
     share: f64,
-    /// It earns its share in each round, and pays the largest share for a place.
+    /// It earns its share in each round, and pays the largest share for a slot.
     paid: f64,
 }
 

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::upstream::Endpoint;
 
-/// During a slow start, weights grow in so many steps, but not more often than this.
+/// During a slow start, weights grow in this many steps, but not more often than this.
 const WARMING_STEPS: u32 = 50;
 const WARMING_STEP_MIN: Duration = Duration::from_millis(100);
 

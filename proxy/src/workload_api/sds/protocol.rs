@@ -18,11 +18,11 @@ pub(super) trait Protocol: 'static {
     type Request: Send + 'static;
     type Response: Send + 'static;
 
-    /// The nonce of the response that the request answers, and why the client rejected it.
+    /// The nonce of the response that the request acknowledges, and why the client rejected it.
     fn acknowledgement(request: &Self::Request) -> (&str, Option<&str>);
 
-    /// Changes the names that the client wants, and returns those that are to be sent. `is_current`: the request answers the
-    /// last response, or none.
+    /// Changes the names that the client wants, and returns those that are to be sent. `is_current`: the request
+    /// acknowledges the last response, or none.
     fn change(request: &Self::Request, is_current: bool, names: &mut BTreeSet<String>) -> BTreeSet<String>;
 
     fn write(secrets: Vec<Secret>, version: u64, nonce: u64) -> Self::Response;
@@ -49,7 +49,7 @@ impl Protocol for StateOfTheWorld {
 
     fn change(request: &DiscoveryRequest, is_current: bool, names: &mut BTreeSet<String>) -> BTreeSet<String> {
         let wanted: BTreeSet<_> = request.resource_names.iter().cloned().collect();
-        // The client repeats its names when it answers the last response.
+        // The client repeats its names when it acknowledges the last response.
         if !is_current || wanted == *names {
             return BTreeSet::new();
         }

@@ -6,8 +6,8 @@
 //! | `spiffe://TRUST_DOMAIN/PATH` | its certificate for this identity |
 //! | `ROOTCA`, `ALL`, `spiffe://TRUST_DOMAIN` | the roots of the trust domain |
 //!
-//! - The roots come with Envoy's SPIFFE validator, which refuses certificates that are no SVIDs. Its default one accepts
-//!   some of them.
+//! - The roots come with Envoy's SPIFFE validator, which rejects certificates that are not SVIDs. Its default one
+//!   accepts some of them.
 
 use prost::{Message, Name};
 use proto::{
