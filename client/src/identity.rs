@@ -26,7 +26,7 @@ impl Client {
         rpc!(self, Retry::Always, CertificateAuthorityClient::list_issued(request))
     }
 
-    /// Issues a certificate to a program that the administrator vouches for.
+    /// Issues a certificate to a program without a proxy, on the administrator's request.
     ///
     /// # Errors
     /// [`ClientError::Denied`] unless the caller is an administrator, and for the identities of servers and administrators.

@@ -113,7 +113,7 @@ impl Client {
         Ok(LeaseResponse { header, revision, id: lease_id(response.id)?, ttl: seconds(response.ttl) })
     }
 
-    /// Renews a lease in the background until the returned keeper is dropped.
+    /// Renews a lease in the background until the returned handle is dropped.
     ///
     /// # Errors
     /// See [`Client::lease_keep_alive_once`]. The first renewal is made before this returns.

@@ -58,7 +58,7 @@ impl Client {
         rpc!(self, Retry::Always, ObserveClient::proxies(ObserveRequest::default()))
     }
 
-    /// Who called whom, in the whole cluster. The default request asks for the last minute.
+    /// The traffic between workloads, in the whole cluster. The default request asks for the last minute.
     ///
     /// # Errors
     /// As for [`Client::mesh_proxies`].
@@ -74,7 +74,7 @@ impl Client {
         rpc!(self, Retry::Always, ObserveClient::services(request))
     }
 
-    /// A token for the dashboard of the member that answers, and where it is.
+    /// A token for the dashboard of the member that responds, and its URLs.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -82,7 +82,7 @@ impl Client {
         rpc!(self, Retry::Always, ObserveClient::sign_in(request))
     }
 
-    /// Requests of the whole cluster as they end, until the result is dropped.
+    /// Requests of the whole cluster as they complete, until the result is dropped.
     ///
     /// # Errors
     /// As for [`Client::mesh_proxies`]. The stream ends with the server's status when the connection is lost.

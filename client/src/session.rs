@@ -68,7 +68,7 @@ impl Session {
         Ok(place.place)
     }
 
-    /// Enters the queue, or finds the existing place.
+    /// Enters the queue, or finds the existing entry.
     async fn enter(&self, prefix: &[u8], key: Bytes, value: Bytes) -> Result<Enqueued, ClientError> {
         let put = Put { lease: Some(self.lease()), ..Put::new(key.clone(), value) };
         let front = Get {

@@ -34,7 +34,7 @@ pub(crate) struct Reporter {
     pub(crate) shared: Arc<ProxyShared>,
     /// The address of the admin server.
     pub(crate) admin: Option<SocketAddr>,
-    /// The proxy was asked to stop. It still serves for a while.
+    /// The proxy is shutting down. It still serves for a while.
     pub(crate) stopping: CancellationToken,
 }
 

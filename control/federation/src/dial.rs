@@ -15,7 +15,7 @@ use types::{Namespace, ServiceAccount, SpiffeId};
 
 use crate::{Config, excerpt};
 
-/// The time in which a peer has to answer a call.
+/// Timeout of a call to a peer.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The time that a peer gets while a command waits. It is shorter than the command's own timeout, so that it learns the reason.
@@ -24,7 +24,7 @@ pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
 /// Connects to any server of `peer`, by mutual TLS. `learned`: the servers that the peer has named.
 pub(crate) async fn peer(config: &Config, peer: &Peer, learned: Vec<String>) -> Result<Channel, String> {
     let server = Expect::OneOf(vec![SpiffeId::server(peer.trust_domain().clone())]);
-    // `Connector::mesh` would believe a peer that calls our own certificate revoked.
+    // `Connector::mesh` would trust a peer that calls our own certificate revoked.
     let connector = Connector::tls(tls::client_config(&config.credentials, server, tls::H2));
     any([peer.addresses().servers, learned].concat(), &connector).await
 }
@@ -37,7 +37,7 @@ pub(crate) async fn inviting(servers: Vec<String>, ca_cert_hash: CaCertHash) -> 
     timeout(COMMAND_TIMEOUT, any(servers, &connector)).await.map_err(|_| excerpt(&silent))?
 }
 
-/// The response to a call, or the reason for people.
+/// The response to a call, or why it failed.
 pub(crate) async fn response_of<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, String> {
     in_time(call).await.map_err(|status| reason(&status))
 }

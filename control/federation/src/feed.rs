@@ -19,7 +19,8 @@ use types::SpiffeId;
 
 use crate::{Config, HEARTBEAT, digest, unavailable};
 
-/// Comparing the exports may take one part in so many of the time, however often the configuration changes.
+/// Comparing the exports takes at most the reciprocal of this as a fraction of the time, however often the
+/// configuration changes.
 const COMPARISON_SHARE: u32 = 5;
 
 pub(crate) struct Feed {

@@ -2,7 +2,8 @@
 //!
 //! - The invited cluster sends the secret only to a server of the CA that the invitation names.
 //! - The store has a hash of the secret, with a lease. The caller that deletes the key has used the invitation.
-//! - An invited cluster names its own trust domain. It gets none that means somebody else in this cluster's policies.
+//! - An invited cluster names its own trust domain. It is rejected if this cluster's policies already use that name for
+//!   other identities.
 
 use std::{sync::Arc, time::Duration};
 
@@ -88,7 +89,7 @@ impl Invitations for Service {
         let unknown = || Status::permission_denied("the invitation was used or has expired: ask for another");
         let found = config.store.get(Get::key(key.clone())).await.map_err(unavailable)?;
         let invited = found.kvs.first().and_then(|kv| unexpired(&kv.value)).ok_or_else(unknown)?;
-        // A refusal does not use the invitation up.
+        // A rejected request does not consume the invitation.
         check_free(config, &invited.name, &other.trust_domain).await?;
         commit_peer(config, &invited.name, &other, Mode::Strict { dry_run: true, require_references: false }).await?;
         let own = introduction(config, invited.own).await?;
@@ -104,7 +105,7 @@ fn key(secret: &[u8]) -> String {
     format!("{KEY_PREFIX}invitations/{}", digest(secret))
 }
 
-/// Reads a stored invitation: its end in Unix seconds, and the administrator's request.
+/// Reads a stored invitation: its expiry in Unix seconds, and the administrator's request.
 fn unexpired(value: &[u8]) -> Option<InviteRequest> {
     let (end, request) = value.split_first_chunk()?;
     InviteRequest::decode(request).ok().filter(|_| now() <= u64::from_be_bytes(*end))

@@ -4,7 +4,8 @@
 //! In:   the configuration's peers and exports; the own ledger; what peers send.
 //! Out:  the resources `PeerState` and `ServiceImport` in the local store, from which the control plane configures the proxies.
 //!
-//! - Only the peer's own word or an administrator removes something that was learned. A broken link removes nothing.
+//! - Only an update from the peer or an administrator removes something that was learned. A broken link removes
+//!   nothing.
 //! - A peer speaks for itself only. Nothing that it sends is passed on, so trust is not transitive.
 //! - Everything from a peer is checked and bounded before it is stored.
 
@@ -60,7 +61,7 @@ types::limits! {
         pub peer_trust_bytes_max: usize = 1 << 20,
         /// Bytes that the updates of one federated cluster write to the store in an hour; further updates wait.
         pub peer_written_bytes_max: u64 = 64 << 20,
-        /// Calls of one federated cluster in a minute.
+        /// Requests from one federated cluster in a minute.
         pub peer_calls_max: u64 = 1200,
         /// A new CA waits this long for federated clusters that have not confirmed its root.
         pub peer_rotation_wait: Duration = Duration::from_hours(7 * 24),
@@ -112,7 +113,7 @@ impl Federation {
         tasks.spawn_restarting("federation-links", move || supervisor::keep_links(config.clone()));
     }
 
-    /// The clients that the mesh port accepts: everybody of this cluster, and the servers of peers.
+    /// The clients that the mesh port accepts: all identities of this cluster, and the servers of peers.
     pub fn clients(&self) -> Expect {
         Expect::OwnTrustDomainOr(Namespace::system(), ServiceAccount::server())
     }

@@ -1,4 +1,4 @@
-//! The state of the links, for people.
+//! The status of the links, as administrators see it.
 //!
 //! - A link writes its record when something changes, never for a heartbeat. So an idle federation adds nothing to the log.
 

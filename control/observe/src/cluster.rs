@@ -1,4 +1,4 @@
-//! Asks the other members what they know.
+//! Fans a query out to the other members.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -15,7 +15,7 @@ use tonic::{
 };
 use types::SpiffeId;
 
-/// Bytes of another member's answer.
+/// Maximum size of another member's response.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 /// The connections to other members.
@@ -32,7 +32,7 @@ impl MemberClients {
         Self { connector, member_query_timeout, channels: Mutex::default() }
     }
 
-    /// Asks these members at the same time for what they know.
+    /// Queries these members concurrently.
     pub(crate) async fn ask<T, F>(
         &self,
         members: Vec<ServerEntry>,

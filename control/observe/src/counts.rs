@@ -5,8 +5,8 @@ use std::time::Duration;
 use proto::mesh::Traffic;
 use types::Durations;
 
-/// The duration that this share of the requests stayed below, from 0 to 1. `durations`: the counts of [`Traffic`]. Between
-/// the bounds of a bucket it is estimated.
+/// The latency at a quantile from 0 to 1. `durations`: the counts of [`Traffic`]. Between the bounds of a bucket it is
+/// estimated.
 #[expect(clippy::cast_precision_loss, reason = "an estimate")]
 pub fn quantile(durations: &[u64], share: f64) -> Option<Duration> {
     let rank = durations.iter().sum::<u64>() as f64 * share;

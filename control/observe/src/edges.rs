@@ -63,7 +63,7 @@ fn account_and_service(edge: &Edge) -> EdgeEnds {
     (account.unwrap_or_default(), service.unwrap_or_default())
 }
 
-/// Answered requests and connections.
+/// Requests with a response, and connections.
 fn calls_of(edge: &Edge) -> u64 {
     let traffic = edge.traffic.clone().unwrap_or_default();
     requests(&traffic) - traffic.unanswered + traffic.connections

@@ -1,12 +1,12 @@
-//! What happens in the mesh: the state of every proxy, and who calls whom.
+//! Observability: the state of every proxy, and the traffic between workloads.
 //!
-//! Owns: the last report of each proxy that this member serves, the traffic that they reported in the last hours, and who is
-//!       signed in to the dashboard.
+//! Owns: the last report of each proxy that this member serves, the traffic that they reported in the last hours, and
+//! the dashboard's sessions.
 //! In:   one report a second from each proxy; the progress of each xDS stream, and a description of the services, from
 //!       `control`.
-//! Out:  the gRPC service `Observe` and the [`Dashboard`], which answer for the whole cluster.
+//! Out:  the gRPC service `Observe` and the [`Dashboard`], which cover the whole cluster.
 //!
-//! - A member keeps only what its own proxies report. The member that is asked asks all others.
+//! - A member keeps only what its own proxies report. The member that receives a query fans it out to all others.
 //! - A member that does not respond in time is named in the response.
 //! - Memory is bounded: by the number of proxies, of edges, and the length of each text. No service account can take all of
 //!   it.
@@ -61,47 +61,47 @@ types::limits! {
     /// The limits of one member.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub struct Limits {
-        /// Bytes of a proxy's report. It sends one in a second.
+        /// Maximum size of a proxy's report. A proxy sends one each second.
         pub report_bytes_max: usize = 1 << 20,
         /// Proxies whose reports are kept.
         pub proxies_max: usize = 10_000,
         /// Proxies of one service account whose reports are kept.
         pub account_proxies_max: usize = 2000,
-        /// Edges whose traffic is counted; more are left out.
+        /// Edges of the service graph whose traffic is counted; more are dropped.
         pub edges_max: usize = 20_000,
-        /// Edges that the proxies of one service account report; more are left out.
+        /// Edges that the proxies of one service account report; more are dropped.
         pub account_edges_max: usize = 5000,
-        /// Bytes of the traffic of the last hours; the oldest is dropped first.
+        /// Memory for the traffic history of the last hours; the oldest is dropped first.
         pub history_bytes_max: usize = 64 << 20,
-        /// Bytes of a message with requests or spans of a proxy.
+        /// Maximum size of a proxy's message with access log entries or spans.
         pub telemetry_bytes_max: usize = 4 << 20,
         /// Bytes that the proxies of one service account send to backends in a minute, as spans and logged requests.
         pub account_telemetry_bytes_max: u64 = 256 << 20,
-        /// People and programs that tap the requests of this member's proxies at the same time.
+        /// Concurrent taps on this member's proxies.
         pub taps_max: usize = 100,
-        /// The most requests in a second that each of them gets.
+        /// Requests per second that each tap receives.
         pub tap_rate_max: u32 = 10_000,
-        /// A telemetry backend that is down is tried again after this time at the latest.
+        /// Maximum backoff between retries to an unavailable telemetry backend.
         pub backend_backoff_max: Duration = Duration::from_secs(15),
-        /// A proxy is taken for dead after this time without a report.
+        /// A proxy counts as disconnected after this time without a report.
         pub proxy_report_timeout: Duration = Duration::from_secs(5),
-        /// A proxy that is gone is listed for this time.
+        /// How long a disconnected proxy stays listed.
         pub disconnected_proxy_retention: Duration = Duration::from_mins(10),
-        /// How long another member may take to answer.
+        /// Timeout of a query to another member.
         pub member_query_timeout: Duration = Duration::from_secs(1),
-        /// Different queries that dashboards ask in a second.
+        /// Distinct dashboard queries per second.
         pub dashboard_queries_max: usize = 200,
-        /// People who are signed in to the dashboard of this member.
+        /// Dashboard sessions on this member.
         pub sessions_max: usize = 1000,
     }
 }
 
-/// How people reach the dashboard of a member.
+/// How users reach the dashboard of a member.
 #[derive(Clone, Debug, Default)]
 pub struct DashboardAccess {
     /// The URLs of the member's client port.
     pub urls: Vec<String>,
-    /// Everybody on this host may use it without signing in.
+    /// Any user of this host may use it without signing in.
     pub open_on_loopback: bool,
 }
 
@@ -131,7 +131,7 @@ pub struct Config {
     pub telemetry_folder: PathBuf,
     /// The certificate of this member's mesh port. It also proves this member to others.
     pub credentials: Credentials,
-    /// Who may use the dashboard.
+    /// The access settings of the dashboard.
     pub dashboard: DashboardAccess,
     /// The limits.
     pub limits: Limits,

@@ -175,7 +175,7 @@ pub(crate) struct Targets {
     labels: std::collections::BTreeMap<&'static str, String>,
 }
 
-/// The path of the SLOs' metrics. One member answers for all.
+/// The path of the SLOs' metrics. One member serves all of them.
 pub(crate) const OBJECTIVES: &str = "/v1/prometheus/objectives";
 
 /// The metrics of all proxies, members and SLOs.

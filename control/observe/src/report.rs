@@ -13,7 +13,7 @@ use crate::{ObserveState, history::EdgeKey, proxies::ProxyKey};
 /// Characters of a name in a report.
 const NAME_LENGTH_MAX: usize = 253;
 
-/// The reports of one proxy. Dropping it marks the proxy as gone.
+/// The reports of one proxy. Dropping it marks the proxy as disconnected.
 pub(crate) struct ReportingProxy {
     shared: Arc<ObserveState>,
     stream: u64,

@@ -5,7 +5,7 @@
 pub(crate) struct Series {
     /// The name of the metric, for example `istio_requests_total`.
     pub(crate) name: &'static str,
-    /// What it counts, for people.
+    /// The metric's HELP text.
     pub(crate) help: &'static str,
     /// Each name once.
     pub(crate) labels: Vec<(&'static str, String)>,

@@ -133,7 +133,7 @@ impl ObserveService {
         self.0.backends.flush(limit).await;
     }
 
-    /// The proxies of all members. Members that do not answer are named.
+    /// The proxies of all members. Members that do not respond are named.
     pub async fn all_proxies(&self) -> ProxiesResponse {
         self.0.proxies().await
     }

@@ -1,7 +1,7 @@
-//! Who is signed in to the dashboard of this member.
+//! The dashboard sessions of this member.
 //!
 //! - An invitation is a token that is valid once, for some minutes. It starts a session.
-//! - Tokens are random, and only in memory. When there are too many, the oldest ones end.
+//! - Tokens are random, and only in memory. When there are too many, the oldest ones are evicted.
 
 use std::{
     collections::HashMap,

@@ -125,7 +125,7 @@ impl ObserveState {
     }
 }
 
-/// Whether the party is the workload with this name, or has it as its label `app`.
+/// Whether the peer is the workload with this name, or has it as its label `app`.
 fn is_workload(traffic_peer: &TrafficPeer, namespace: &str, name: &str) -> bool {
     traffic_peer.namespace == namespace && (traffic_peer.workload == name || traffic_peer.app == name)
 }

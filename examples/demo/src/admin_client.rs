@@ -30,7 +30,7 @@ impl AdminClient {
         Ok(Self { client: Client::connect(&config)? })
     }
 
-    /// Whether the mesh API answers.
+    /// Whether the mesh API responds.
     pub(crate) async fn is_ready(&self) -> bool {
         let services = GetRequest { kind: "services".to_owned(), ..GetRequest::default() };
         self.client.mesh_get(services).await.is_ok()

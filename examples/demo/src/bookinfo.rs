@@ -1,6 +1,6 @@
 //! Starts and stops the demo mesh: a server, a gateway, and the apps with their sidecars.
 //!
-//! - The mesh is ready when every process answers, and the page is complete through gateway and sidecars.
+//! - The mesh is ready when every process responds, and the page is complete through gateway and sidecars.
 
 use std::{
     net::SocketAddr,
@@ -128,10 +128,10 @@ impl Bookinfo {
         admin_client(self.admin.as_ref())?.apply(name, text).await
     }
 
-    /// Why the policies refuse a request or allow it, as `mesh check` says. `words`: its arguments.
+    /// Why the policies deny a request or allow it, as `mesh check` says. `words`: its arguments.
     pub(crate) async fn reason(&self, words: &[&str]) -> anyhow::Result<String> {
         let words = [&["mesh", "check", "-o", "json"], words].concat();
-        // It fails if the request is refused.
+        // It fails if the request is denied.
         let output = command_lines::administration(&self.dir, &self.topology, &words).output().await?;
         let verdicts: Value = serde_json::from_slice(&output.stdout).context("mesh check said nothing")?;
         Ok(verdicts[0]["rules"][0].as_str().unwrap_or_default().to_owned())
@@ -183,7 +183,7 @@ impl Bookinfo {
         self.server_ready().await
     }
 
-    /// Waits until an app or a proxy ends by itself, and returns its name. Fails if the server ends.
+    /// Waits until an app or a proxy exits unexpectedly, and returns its name. Fails if the server exits.
     pub(crate) async fn next_exit(&mut self) -> anyhow::Result<String> {
         self.processes.next_exit().await
     }

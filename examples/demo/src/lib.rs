@@ -4,7 +4,7 @@
 //!
 //! - All processes are this same binary. The demo uses only public command lines, the public API, and the files of
 //!   `examples/`.
-//! - No child process outlives the demo, however it ends: see [`tasks::exit_with_parent`].
+//! - No child process outlives the demo, however it exits: see [`tasks::exit_with_parent`].
 
 mod admin_client;
 mod apps;
@@ -79,7 +79,7 @@ enum Part {
 /// Runs the demo, or one of its apps. `open` shows a URL in a browser.
 ///
 /// # Errors
-/// If a process did not start or ended by itself, or a step of the tour failed.
+/// If a process did not start or exited unexpectedly, or a step of the tour failed.
 pub async fn run(args: Args, open: fn(&str)) -> anyhow::Result<()> {
     match args.part {
         Some(Part::App(app)) => apps::run(app).await,
@@ -133,7 +133,7 @@ async fn show(bookinfo: &mut Bookinfo, terminal: Terminal, args: &Args) -> anyho
     }
 }
 
-/// People may kill processes to see what the dashboard says. Only the server is needed.
+/// Users may kill processes to see what the dashboard says. Only the server is needed.
 async fn report_exits(bookinfo: &mut Bookinfo, terminal: Terminal) -> anyhow::Result<()> {
     loop {
         let name = bookinfo.next_exit().await?;

@@ -12,7 +12,7 @@ const INTERVAL: Duration = Duration::from_millis(300);
 /// Timeout of a visit.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// One visitor in so many is signed in as jason, whom some of the example routes treat in another way.
+/// One visitor in this many is signed in as jason, whom some of the example routes treat in another way.
 const JASON: usize = 3;
 
 /// Opens the page repeatedly. Whether that succeeds is for the dashboard to say.

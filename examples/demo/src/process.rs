@@ -3,7 +3,7 @@
 //! Owns: the child process and its log file.
 //!
 //! - A child has its own process group. So Ctrl-C only reaches the demo, which stops its children in order.
-//! - A child stops when the demo ends, even by SIGKILL: see [`exit_with_parent`].
+//! - A child stops when the demo exits, even by SIGKILL: see [`exit_with_parent`].
 
 use std::{
     ffi::OsString,
@@ -92,7 +92,7 @@ impl Process {
         &self.name
     }
 
-    /// Waits until it ends. Cancel safe.
+    /// Waits until it exits. Cancel safe.
     pub(crate) async fn exited(&mut self) -> anyhow::Result<ExitStatus> {
         self.child.wait().await.with_context(|| format!("cannot wait for {}", self.name))
     }
@@ -101,7 +101,7 @@ impl Process {
     pub(crate) async fn stop(&mut self) -> anyhow::Result<()> {
         let id = self.child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
         if let Some(id) = id {
-            // An error means that it has ended already.
+            // An error means that it has exited already.
             let _ = kill_process(id, Signal::TERM);
         }
         match tokio::time::timeout(STOP_DEADLINE, self.child.wait()).await {

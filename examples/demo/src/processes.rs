@@ -1,7 +1,7 @@
 //! All running processes of the demo.
 //!
-//! - If a process ends by itself, the tour fails at once, and prints the end of its log. The demo without a tour only needs the
-//!   server.
+//! - If a process exits unexpectedly, the tour fails at once, and prints the end of its log. The demo without a tour
+//!   only needs the server.
 //! - The first process is the server, which the others need. It stops last.
 
 use std::{future::Future, path::PathBuf, process::ExitStatus};
@@ -30,7 +30,7 @@ impl Processes {
         Ok(())
     }
 
-    /// Runs `work`, and fails as soon as a process ends by itself.
+    /// Runs `work`, and fails as soon as a process exits unexpectedly.
     pub(crate) async fn watch<T>(&mut self, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
         tokio::select! {
             done = work => done,
@@ -38,7 +38,7 @@ impl Processes {
         }
     }
 
-    /// Waits until a process other than the server ends by itself. Returns its name, and forgets it.
+    /// Waits until a process other than the server exits unexpectedly. Returns its name, and forgets it.
     ///
     /// # Errors
     /// If the server ended.
@@ -49,7 +49,7 @@ impl Processes {
         }
     }
 
-    /// The place of the first process that ends, and how it ended. Cancel safe.
+    /// The index of the first process that exits, and its status. Cancel safe.
     async fn first_exit(&mut self) -> (usize, anyhow::Result<ExitStatus>) {
         if self.processes.is_empty() {
             return std::future::pending().await;

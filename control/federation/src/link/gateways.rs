@@ -1,6 +1,6 @@
 //! Resolves the names of a peer's gateways, and probes their addresses.
 //!
-//! - A gateway that fails a probe is marked, not removed: the proxies may have a way to it that this member lacks.
+//! - A gateway that fails a probe is marked, not removed: the proxies may have a route to it that this member lacks.
 //! - A failed lookup removes no address.
 
 use std::{collections::BTreeMap, convert::Infallible, net::SocketAddr, time::Duration};

@@ -114,7 +114,7 @@ impl Link<'_> {
         dial::peer(self.config, self.peer, servers).await
     }
 
-    /// The conditions of each write: this member has the lock, and nobody has changed or removed the `ClusterPeer`.
+    /// The conditions of each write: this member has the lock, and the `ClusterPeer` is unchanged.
     fn fence(&self) -> Vec<Comparison> {
         vec![self.has_lock.clone(), Compare::mod_revision(self.peer.id().key()).equal(self.peer.declared_at().get())]
     }
@@ -144,7 +144,7 @@ impl Link<'_> {
         Ok(())
     }
 
-    /// Waits until the budget has so many bytes.
+    /// Waits until the budget has this many bytes.
     async fn spend(&self, bytes: u64) {
         let take =
             || self.budget.lock().take(&(), bytes.min(self.config.limits.peer_written_bytes_max), Instant::now());

@@ -1,6 +1,7 @@
 //! Receives the updates of a peer.
 //!
-//! - A part that is refused is reported, and does not hold back the others. So a bad service never delays a revocation.
+//! - A part that is rejected is reported, and does not hold back the others. So a bad service never delays a
+//!   revocation.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,18 +29,18 @@ use crate::{HEARTBEAT, MESSAGE_BYTES_MAX, dial, excerpt, status::now};
 const SILENCE_MAX: Duration = HEARTBEAT.saturating_mul(4);
 /// The delays before the next connection.
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
-/// The reasons of so many failures in a row are all stored.
+/// The reasons of this many consecutive failures are all stored.
 const FIRST_FAILURES: u64 = 6;
 /// While a peer is away, a new reason is stored at most this often. Each of its servers has another.
 const REASON_INTERVAL: Duration = Duration::from_secs(30);
-/// The most refused parts that are remembered.
+/// The most rejected parts that are remembered.
 const REFUSALS_MAX: usize = 16;
 
 struct Receiver<'a> {
     link: &'a Link<'a>,
     /// By `NAMESPACE/NAME`.
     imports: BTreeMap<String, Import>,
-    /// The parts that were refused on this stream, each with the reason.
+    /// The parts that were rejected on this stream, each with the reason.
     refused: BTreeMap<String, String>,
 }
 

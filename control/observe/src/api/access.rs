@@ -23,7 +23,7 @@ use crate::{ObserveState, sessions::SESSION_TTL};
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Secure(pub(super) bool);
 
-/// Refuses requests without a session.
+/// Rejects requests without a session.
 pub(super) async fn require_session(
     State(shared): State<Arc<ObserveState>>,
     request: Request,

@@ -1,6 +1,7 @@
 //! The services of the mesh: those that the configuration declares, and those that proxies call.
 //!
-//! - Every caller and callee has a place: a service, a gateway, a host outside the mesh, or a client without a proxy.
+//! - Every caller and callee has a location in the graph: a service, a gateway, a host outside the mesh, or a client
+//!   without a proxy.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
@@ -22,7 +23,7 @@ const UNNAMED: [&str; 2] = [types::names::PASSTHROUGH_CLUSTER, types::names::BLA
 /// Namespace and name.
 pub(crate) type Name = (String, String);
 
-/// A place in the map of the mesh.
+/// A location in the service graph.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum GraphLocation {
     /// Callers without a proxy.
@@ -35,7 +36,7 @@ pub(crate) enum GraphLocation {
     Outside(String),
     /// All services of a namespace.
     Namespace(String),
-    /// What has no room of its own.
+    /// The nodes that exceed the graph's size, merged into one.
     More,
 }
 
@@ -103,7 +104,7 @@ impl GraphLocation {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KnownWorkload {
     pub(crate) version: String,
-    /// Seconds since its proxy has vanished.
+    /// Seconds since its proxy disconnected.
     pub(crate) gone: Option<u64>,
     /// What its proxy cannot do, for example because the application does not respond.
     pub(crate) problem: Option<String>,
@@ -112,7 +113,7 @@ pub(crate) struct KnownWorkload {
 /// All services that are known.
 #[derive(Debug, Default)]
 pub(crate) struct Catalog {
-    /// Those of the configuration, and their places in the list.
+    /// Those of the configuration, and their positions in the list.
     services: Arc<Vec<ServiceDescription>>,
     described: BTreeMap<Name, usize>,
     /// The service with a host name.
@@ -175,7 +176,7 @@ impl Catalog {
         self.workloads.entry(workload).or_insert_with(|| service.clone());
     }
 
-    /// The places of the configuration's services, and of their versions.
+    /// The locations of the configuration's services, and of their versions.
     pub(crate) fn declared(&self) -> impl Iterator<Item = GraphLocation> {
         self.described.iter().flat_map(|(name, index)| {
             if !self.is_inside(name) {
@@ -257,7 +258,7 @@ impl Catalog {
         }
     }
 
-    /// Judges a service, or one version of it. `received`: the requests that it received.
+    /// The health of a service, or one version of it. `received`: the requests that it received.
     pub(crate) fn verdict(&self, service: &Name, version: Option<&str>, received: &Traffic) -> HealthVerdict {
         let judged = HealthVerdict::of(received);
         let is_empty = self.is_inside(service) && self.description(service).is_some_and(|one| one.endpoints.is_empty());

@@ -9,7 +9,7 @@ use http::StatusCode;
 use serde_json::json;
 use tonic::{Code, Status};
 
-/// Why a request was refused, for people.
+/// Why a request was rejected, as a message for the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ApiError {
     status: StatusCode,

@@ -1,7 +1,7 @@
-//! The map of the mesh, small enough to be read.
+//! The service graph, reduced to a readable size.
 //!
 //! - If there are too many nodes, versions of services are joined, then services of a namespace, then what is least used.
-//! - Namespaces that somebody opened are joined last.
+//! - Namespaces that the user expanded are merged last.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ use crate::counts::{merge, requests, was_connected};
 /// The most nodes of a graph.
 const NODES_MAX: usize = 150;
 
-/// What somebody wants to see.
+/// The part of the graph that the user selected.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Selection {
     /// Namespaces to show in full.
@@ -26,7 +26,7 @@ pub(crate) struct Selection {
     pub(crate) service: Option<Name>,
 }
 
-/// Traffic from one place to another one.
+/// Traffic from one location to another.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Link {
     pub(crate) traffic: Traffic,
@@ -54,10 +54,10 @@ impl Link {
     }
 }
 
-/// Traffic by its two places.
+/// Traffic by its two locations.
 pub(crate) type Links = BTreeMap<(GraphLocation, GraphLocation), Link>;
 
-/// Adds up the edges between the same places.
+/// Adds up the edges between the same locations.
 pub(crate) fn links(catalog: &Catalog, edges: &[Edge]) -> Links {
     let (mut links, unknown) = (Links::new(), TrafficPeer::default());
     for edge in edges {
@@ -112,14 +112,14 @@ pub(crate) fn draw(
     drawing.nodes_and_edges(&locations, &links, seconds)
 }
 
-/// Where each place is drawn.
+/// Where each location is drawn.
 struct Drawing<'a> {
     catalog: &'a Catalog,
     drawn: BTreeMap<GraphLocation, GraphLocation>,
 }
 
 impl<'a> Drawing<'a> {
-    /// As much detail as there is room for.
+    /// As much detail as fits into [`NODES_MAX`] nodes.
     fn choose(catalog: &'a Catalog, locations: &BTreeSet<GraphLocation>, links: &Links, selection: &Selection) -> Self {
         let levels = [
             (Detail::Versions, Detail::Versions),
@@ -202,7 +202,7 @@ impl<'a> Drawing<'a> {
         (nodes.collect(), edges.collect())
     }
 
-    /// The places that each joined node stands for.
+    /// The locations that each joined node stands for.
     fn services_in(&self, locations: &BTreeSet<GraphLocation>) -> BTreeMap<GraphLocation, BTreeSet<GraphLocation>> {
         let mut services = BTreeMap::<_, BTreeSet<_>>::new();
         for location in locations {
@@ -235,7 +235,7 @@ impl<'a> Drawing<'a> {
     }
 }
 
-/// Where a place is drawn with this much detail. One version alone is the service.
+/// Where a location is drawn with this much detail. One version alone is the service.
 fn reduced(catalog: &Catalog, location: &GraphLocation, detail: Detail) -> GraphLocation {
     let location = match location {
         GraphLocation::Version(service, _) if detail < Detail::Versions || catalog.versions(service).len() < 2 => {

@@ -143,7 +143,7 @@ pub(super) async fn search(
     shared.response_cache.documents.respond(api_query, find).await
 }
 
-/// Answers only with a session.
+/// Responds only with a session.
 pub(super) async fn session(State(shared): State<Arc<ObserveState>>) -> Json<Session> {
     let (member, release) = (shared.own_server.server.name.clone(), env!("CARGO_PKG_VERSION").to_owned());
     Json(Session { member, release })

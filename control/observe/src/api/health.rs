@@ -57,7 +57,7 @@ impl HealthVerdict {
         Self { health, reason: Some(reason.into()) }
     }
 
-    /// Judges the requests of a time.
+    /// The health that the requests of a time range show.
     pub(crate) fn of(traffic: &Traffic) -> Self {
         let numbers = Numbers::new(traffic, 1.0);
         let unanswered = traffic.unanswered * 2 > traffic.server_errors + traffic.unanswered;

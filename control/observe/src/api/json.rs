@@ -1,4 +1,4 @@
-//! Documents, made and compressed once for everybody.
+//! JSON responses, serialized and compressed once for all clients.
 
 use std::{
     convert::Infallible,
@@ -44,7 +44,7 @@ impl Document {
     }
 }
 
-/// What a client asks for, and how it takes the response.
+/// A client's query, and the encodings that it accepts.
 pub(super) struct ApiQuery {
     /// The path, and the query unless the path is public.
     key: String,
@@ -79,7 +79,7 @@ impl DocumentCache {
         Self { signed_in: ResponseCache::new(max), public: ResponseCache::new(usize::MAX) }
     }
 
-    /// The response to a query as JSON. Within a second, it is the same for everybody.
+    /// The response to a query as JSON. Within a second, it is the same for all clients.
     pub(super) async fn respond<T: Serialize>(
         &self,
         api_query: ApiQuery,

@@ -4,7 +4,7 @@
 //! In:   HTTP requests of the client port.
 //! Out:  the files of the crate `dashboard`, and JSON as [`types`] describes it.
 //!
-//! - A response covers the whole mesh, and is used for a second, however many browsers ask.
+//! - A response covers the whole mesh, and is cached for a second, however many browsers request it.
 //! - Everything but the files and the metrics needs a session: see [`access`].
 
 mod access;
@@ -101,7 +101,7 @@ impl Dashboard {
         Self(all.with_state(shared))
     }
 
-    /// Answers one request. `secure`: the connection uses TLS.
+    /// Serves one request. `secure`: the connection uses TLS.
     pub async fn answer(&self, mut request: Request<Body>, secure: bool) -> Response<Body> {
         request.extensions_mut().insert(access::Secure(secure));
         let Ok(response) = self.0.clone().oneshot(request).await;

@@ -1,4 +1,4 @@
-//! Another cluster of the federation, for people.
+//! A peer cluster, as the command line and the dashboard show it.
 
 use proto::federation::PeerStatus;
 use serde::Serialize;
@@ -12,10 +12,10 @@ pub struct PeerDescription {
     pub name: String,
     /// Its trust domain.
     pub trust_domain: String,
-    /// `connected`, `unreachable`, or `connecting` if it has never answered.
+    /// `connected`, `unreachable`, or `connecting` if it has never responded.
     #[cfg_attr(test, ts(type = r#""connected" | "connecting" | "unreachable""#))]
     pub state: &'static str,
-    /// The age of what this cluster knows of it; null if it has never answered.
+    /// The age of what this cluster knows of it; null if it has never responded.
     pub lag_seconds: Option<u64>,
     /// The addresses of its east-west gateways.
     pub gateways: Vec<String>,

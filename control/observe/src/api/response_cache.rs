@@ -1,4 +1,4 @@
-//! Answers of the last second, for everybody who asks the same.
+//! A cache of the last second's responses, shared by all clients with the same query.
 //!
 //! - While a response is computed, others wait for it. If the first one goes away, the next one continues.
 
@@ -29,7 +29,7 @@ struct CachedResponse<A> {
 }
 
 impl<A> CachedResponse<A> {
-    /// Whether it may be used, or somebody computes it.
+    /// Whether it may be used, or is being computed.
     fn is_useful(&self) -> bool {
         let is_computed = self.cell.initialized();
         if is_computed { self.asked.elapsed() < AGE_MAX } else { Arc::strong_count(&self.cell) > 1 }

@@ -179,7 +179,7 @@ fn neighbours<'a>(view: &MeshView, ends: impl Iterator<Item = (&'a GraphLocation
     joined.into_iter().map(neighbour).collect()
 }
 
-/// The endpoints of a service, and the workloads that have vanished.
+/// The endpoints of a service, and the workloads that have disconnected.
 fn instances(view: &MeshView, service: &Name, host: &str) -> Vec<Instance> {
     let numbers = |workload: &str| {
         let mut traffic = Traffic::default();

@@ -1,4 +1,4 @@
-//! How requests are divided among versions: as routes ask for it, and as it is seen.
+//! Traffic splits: the configured weights of each route, and the observed shares.
 
 use config::{DestinationDescription, SplitDescription};
 use proto::mesh::{Edge, TrafficResponse};

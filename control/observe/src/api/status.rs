@@ -11,7 +11,7 @@ use crate::{
     proxies::{ConfigState, ProxyNode, proxy_problems},
 };
 
-/// Proxies that are behind, refuse their configuration, report a problem, or are gone.
+/// Proxies that are behind, reject their configuration, report a problem, or are disconnected.
 pub(super) fn with_problems(all: &ProxiesResponse) -> usize {
     let is_well = |proxy: &&ObservedProxy| {
         proxy.stopping

@@ -1,4 +1,4 @@
-//! Requests as they end, as server-sent events.
+//! Requests as they complete, as server-sent events.
 
 use std::{convert::Infallible, sync::Arc};
 

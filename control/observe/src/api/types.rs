@@ -5,7 +5,7 @@
 
 use serde::Serialize;
 
-/// What was counted in a time, between two parties or of one.
+/// The traffic in a time range, of one edge or one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
@@ -24,7 +24,7 @@ pub(crate) struct Numbers {
     pub(crate) response_bytes_per_second: f64,
 }
 
-/// In order: the worse comes later. "idle": no requests in the time. "down": no endpoint answers.
+/// In order: the worse comes later. "idle": no requests in the time. "down": no healthy endpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "lowercase")]
@@ -72,7 +72,7 @@ pub(crate) struct Graph {
     pub(crate) total: Numbers,
     pub(crate) nodes: Vec<GraphNode>,
     pub(crate) edges: Vec<GraphEdge>,
-    /// Proxies that are behind, refuse configuration, or are gone.
+    /// Proxies that are behind, reject configuration, or are disconnected.
     pub(crate) proxies_with_problems: usize,
     pub(crate) proxies: usize,
     pub(crate) problems: Vec<MemberProblem>,
@@ -98,7 +98,7 @@ pub(crate) struct GraphNode {
     /// Unique in the graph and the same at each refresh.
     pub(crate) id: String,
     pub(crate) kind: NodeKind,
-    /// For people: "reviews", "v2", "api.example.com".
+    /// The display name: "reviews", "v2", "api.example.com".
     pub(crate) name: String,
     pub(crate) namespace: String,
     /// The ID of the service node that a version belongs to.
@@ -205,7 +205,7 @@ pub(crate) struct Neighbour {
     pub(crate) numbers: Numbers,
 }
 
-/// One route that forwards requests to this service: what was asked for, beside what is seen.
+/// One route that forwards requests to this service: the configured weights, beside the observed shares.
 #[derive(Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 pub(crate) struct Split {
@@ -401,7 +401,7 @@ pub(crate) struct TappedRequest {
     #[cfg_attr(test, ts(optional))]
     pub(crate) grpc_status: Option<u32>,
     pub(crate) response_flags: String,
-    /// Why a proxy refused it, for example the policy.
+    /// Why a proxy rejected it, for example the policy.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, ts(optional))]
     pub(crate) details: Option<String>,

@@ -1,4 +1,4 @@
-//! What is asked for and what is seen, joined for one time.
+//! The configuration and the observed traffic, joined for one time range.
 
 use std::sync::Arc;
 
@@ -20,9 +20,9 @@ pub(crate) struct MeshView {
 pub(crate) type Time = (u64, u32);
 
 impl ObserveState {
-    /// The whole mesh. Everybody who asks for the same time within a second gets the same view.
+    /// The whole mesh. All requests for the same time range within a second get the same view.
     pub(crate) async fn view(&self, (until, seconds): Time) -> Result<Arc<MeshView>, Status> {
-        // It is large, and part of every answer.
+        // It is large, and part of every response.
         let compute = Box::pin(async {
             let until = i64::try_from(until).unwrap_or_default();
             let request = ObserveRequest { until, seconds, ..ObserveRequest::default() };

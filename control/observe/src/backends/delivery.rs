@@ -19,7 +19,7 @@ use super::{
 const GATHER: Duration = Duration::from_millis(200);
 /// The wait after the first failure. It doubles with each further one.
 const WAIT_MIN: Duration = Duration::from_millis(200);
-/// Failures in a row from which the backend is paused.
+/// Consecutive failures from which the backend is paused.
 const PAUSED_FROM: u32 = 5;
 
 /// How the last deliveries went.
@@ -70,7 +70,7 @@ pub(super) async fn run(backend: Arc<Backend>, pause_max: Duration) {
     }
 }
 
-/// Sends one batch. Returns whether the backend has answered.
+/// Sends one batch. Returns whether the backend has responded.
 async fn deliver(backend: &Backend, exporter: &dyn Exporter, failures: u32) -> bool {
     let Some(batch) = backend.queue.take(exporter.batch_bytes()) else { return true };
     let limit = backend.settings.timeout;

@@ -1,4 +1,4 @@
-//! What a backend has to do.
+//! The interface that every kind of telemetry backend implements.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;

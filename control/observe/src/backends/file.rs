@@ -1,7 +1,8 @@
 //! A file on each member, with one OTLP message in JSON in a line. OpenTelemetry's collectors read such files.
 //!
 //! - The file is opened for each batch, so that it can be renamed at any time.
-//! - It is below the member's own directory: who may change the mesh may not write other files of the host.
+//! - It is below the member's own directory: permission to change the mesh must not allow writing other files of the
+//!   host.
 
 use std::{
     io::{self, Write},

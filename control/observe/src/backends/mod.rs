@@ -2,11 +2,11 @@
 //!
 //! Owns: the queue of each backend, and the task that empties it.
 //! In:   the settings of the configuration; spans and requests from `requests`; the metrics of this member's proxies.
-//! Out:  the backends, and their state for people.
+//! Out:  the backends, and their state for `mesh status`.
 //!
 //! - Each backend has a queue of its own, so a dead one slows nothing.
 //! - Nothing is lost that fits the queue: a batch leaves it only after the backend has taken it.
-//! - The values of headers are secrets. They appear in no log, error or answer.
+//! - The values of headers are secrets. They appear in no log, error or response.
 //!
 //! **A new kind of backend** is one file here that implements [`Exporter`], a variant of
 //! `resources::kinds::telemetry_backend::BackendTarget` and a line in [`exporter`].
@@ -240,7 +240,7 @@ fn is_same_kind(one: &BackendTarget, other: &BackendTarget) -> bool {
     std::mem::discriminant(one) == std::mem::discriminant(other)
 }
 
-/// The exporter of a target. Fails with a text for people.
+/// The exporter of a target.
 fn exporter(target: &BackendTarget, directory: &Path) -> Result<Box<dyn Exporter>, String> {
     Ok(match target {
         BackendTarget::Otlp { endpoint, headers } => Box::new(Otlp::new(endpoint, headers)?),

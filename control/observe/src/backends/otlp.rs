@@ -68,8 +68,8 @@ impl Exporter for Otlp {
     }
 }
 
-/// A collector without a service for the signal, or that cannot read the batch, will never take it. Wrong credentials can be
-/// mended; until then the batch waits.
+/// A collector without a service for the signal, or that cannot read the batch, will never take it. Wrong credentials
+/// can be fixed; until then the batch waits.
 fn error(status: &Status) -> ExportError {
     let text = call_error(status);
     match status.code() {

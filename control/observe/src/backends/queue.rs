@@ -1,4 +1,4 @@
-//! What waits for a backend.
+//! The bounded queue of a telemetry backend.
 //!
 //! - The bytes are bounded. If there are more, the oldest are dropped.
 //! - A batch that was not delivered returns to the front.
@@ -73,7 +73,7 @@ impl Queue {
         self.bytes.send_modify(|bytes| *bytes += length);
     }
 
-    /// Drops the oldest parts until there is room for `more` bytes, or until nothing waits.
+    /// Drops the oldest parts until `more` bytes fit, or until nothing waits.
     fn shrink(&self, state: &mut State, more: usize) {
         while *self.bytes.borrow() + more > state.bytes_max {
             let Some(oldest) = state.oldest().and_then(|signal| state.parts(signal).pop_front()) else { return };

@@ -60,7 +60,7 @@ impl RemoteWrite {
     }
 }
 
-/// Wrong credentials can be mended, and so can a wrong path; until then the batch waits.
+/// Wrong credentials can be fixed, and so can a wrong path; until then the batch waits.
 fn may_succeed_later(status: StatusCode) -> bool {
     let temporary =
         [StatusCode::TOO_MANY_REQUESTS, StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN, StatusCode::NOT_FOUND];

@@ -92,7 +92,7 @@ fn pack(traffic: &Traffic, bytes: &mut Vec<u8>) {
     counts.for_each(|(_, count)| encode_varint(*count, bytes));
 }
 
-/// The count at this place of [`pack`].
+/// The count at this position of [`pack`].
 fn class(traffic: &mut Traffic, index: usize) -> Option<&mut u64> {
     let Traffic { succeeded, client_errors, server_errors, unanswered, request_bytes, response_bytes, .. } = traffic;
     let classes = [succeeded, client_errors, server_errors, unanswered, request_bytes, response_bytes];

@@ -2,7 +2,7 @@
 //!
 //! - The last hours are kept in steps: see [`steps`]. The counts since an edge is known are kept beside them.
 //! - Counts are bounded where they enter, so that no sum of them overflows: see [`COUNTS_PER_SECOND_MAX`].
-//! - When there are too many edges, those that are unused for longest make room, if they are unused for a minute.
+//! - When there are too many edges, the least recently used ones are evicted, if they have been idle for a minute.
 
 mod block;
 mod steps;

@@ -1,4 +1,4 @@
-//! How fast the error budget is spent.
+//! Burn rates: how fast an SLO's error budget is spent.
 //!
 //! - The windows and limits are those of Google's SRE workbook, "Alerting on SLOs": a budget burns only if it does so over a long
 //!   and over a short window. So a short outage does not count, and an outage that is over does not either.

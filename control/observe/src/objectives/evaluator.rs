@@ -1,4 +1,4 @@
-//! Computes all SLOs, at one member.
+//! The SLO evaluator, which runs on one member.
 
 use std::{
     collections::BTreeMap,

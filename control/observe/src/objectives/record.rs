@@ -30,7 +30,7 @@ pub(super) struct Record {
     pub(super) route_changed: u64,
     /// The last revision for which a rollback was decided.
     pub(super) decided: i64,
-    /// What the last rollback did, for people.
+    /// What the last rollback did, as a message.
     pub(super) rollout: String,
 }
 

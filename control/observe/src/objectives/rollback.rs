@@ -1,8 +1,8 @@
-//! Sets a `VirtualService` back, if a change of it burns the error budget of an SLO.
+//! Rolls back a `VirtualService` if a change to it burns the error budget of an SLO.
 //!
 //! - A change counts if the fast burn began after it, within an hour.
 //! - A rollback that fails is tried again at each evaluation, as long as the change is to blame.
-//! - It happens once for each change. The change that sets the resource back is none.
+//! - It happens once for each change. A rollback does not count as a change.
 
 use client::ClientError;
 use control::{Change, Editor, Mode};
@@ -27,7 +27,7 @@ enum RollbackError {
     Refused(String),
 }
 
-/// Notes changes of the resource, and sets it back if it has to be. Returns whether the record has changed.
+/// Notes changes of the resource, and rolls it back if necessary. Returns whether the record has changed.
 pub(super) async fn follow(editor: &Editor, objective: &Name, route: &Name, record: &mut Record, now: u64) -> bool {
     let route = Id::new(Kind::VirtualService, &route.0, &route.1);
     let current = match editor.get(&route, None).await {

@@ -1,6 +1,6 @@
 //! The last report of each proxy.
 //!
-//! - A proxy whose connection broke stays listed for some time. One that was asked to stop does not.
+//! - A proxy whose connection broke stays listed for some time. One that shut down gracefully does not.
 
 mod newest;
 mod state;
@@ -20,7 +20,7 @@ pub use state::{ConfigState, ProxyNode, proxy_problems};
 const PROBLEMS_MAX: usize = 16;
 /// Characters of one problem.
 const PROBLEM_LENGTH_MAX: usize = 512;
-/// Avoided endpoints of one proxy that are kept.
+/// Unhealthy endpoints of one proxy that are kept.
 const UNHEALTHY_MAX: usize = 100;
 
 /// A proxy, by its certificate and the ID of its xDS node.
@@ -85,7 +85,8 @@ impl Reports {
         self.proxies.insert(key.clone(), reported);
     }
 
-    /// Whether the account may have one more proxy. Forgets its proxy that has been gone for longest, if it has to.
+    /// Whether the account may have one more proxy. Evicts its proxy that has been disconnected for longest, if it has
+    /// to.
     fn has_capacity(&mut self, account: &SpiffeId) -> bool {
         let own = self.proxies.iter().filter(|(key, _)| key.account == *account);
         if own.clone().count() >= self.account_max {
@@ -106,7 +107,7 @@ impl Reports {
         }
     }
 
-    /// Adds the reports to the states of the connected proxies, and the proxies that are gone.
+    /// Adds the reports to the states of the connected proxies, and the proxies that are disconnected.
     pub(crate) fn with(
         &mut self,
         connected: Vec<ProxyState>,

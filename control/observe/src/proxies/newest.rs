@@ -5,7 +5,7 @@ use proto::mesh::ObservedProxy;
 /// The xDS type of certificates and roots.
 const SECRET: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret";
 
-/// The proxies of all members, each once: a proxy that moved to another member is not gone.
+/// The proxies of all members, each once: a proxy that moved to another member is not listed as disconnected.
 pub(crate) fn newest(mut proxies: Vec<ObservedProxy>) -> Vec<ObservedProxy> {
     // Its address, which is the second part of its ID, may be another one towards another member.
     let id = |proxy: &ObservedProxy| {

@@ -1,4 +1,4 @@
-//! How a proxy is doing, for people.
+//! The sync status and the problems of a proxy, as `mesh status` shows them.
 
 use proto::mesh::{ObservedProxy, TypeStatus};
 
@@ -11,7 +11,7 @@ pub enum ConfigState {
     Synced,
     /// The number of newer revisions.
     Behind(usize),
-    /// It refused the newest configuration, and runs an older one.
+    /// It rejected (NACK) the newest configuration, and runs an older one.
     Refused,
     /// Its connection broke.
     Gone,
@@ -81,7 +81,7 @@ impl<'a> ProxyNode<'a> {
     }
 }
 
-/// What is wrong with a proxy, for people.
+/// The problems of a proxy, as messages.
 pub fn proxy_problems(proxy: &ObservedProxy) -> Vec<String> {
     let types = proxy.state.iter().flat_map(|state| &state.types).filter(|one| one.rejected > 0);
     let refused =

@@ -1,7 +1,7 @@
 //! A tap of the whole cluster.
 //!
-//! - The member that is asked reads the requests of all others, and joins what two proxies say about one request.
-//! - Members that start later, or answer again, are read too.
+//! - The member that serves the tap reads the requests of all others, and joins what two proxies say about one request.
+//! - Members that start later, or become reachable again, are read too.
 
 use std::{collections::HashMap, sync::Arc, time::Instant};
 
@@ -26,8 +26,8 @@ const QUEUE_MESSAGES: usize = 64;
 /// How often the list of members is read.
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Requests of the whole cluster as they end, or those of this member's proxies alone. Each is there once, although two proxies
-/// log it. Dropping the result ends the tap.
+/// Requests of the whole cluster as they complete, or those of this member's proxies alone. Each is there once,
+/// although two proxies log it. Dropping the result ends the tap.
 pub(crate) fn tap(
     shared: &Arc<ObserveState>,
     request: TapRequest,

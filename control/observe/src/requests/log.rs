@@ -44,7 +44,7 @@ struct Stream {
 }
 
 impl Stream {
-    /// Receives requests until there is a new order. `None` when the proxy ends the stream.
+    /// Receives requests until there is a new tap configuration. `None` when the proxy ends the stream.
     async fn next_order(&mut self) -> Result<Option<TapConfig>, Status> {
         loop {
             tokio::select! {
@@ -66,7 +66,7 @@ impl Stream {
 }
 
 impl ObserveState {
-    /// Passes requests on to those who tap, and to the backends that they name.
+    /// Passes requests on to the open taps, and to the backends that they name.
     pub(super) fn receive_requests(&self, account: &SpiffeId, requests: Vec<LoggedRequest>) {
         self.requests.taps.publish(&requests);
         let logged: Vec<_> = requests.into_iter().filter(|request| !request.providers.is_empty()).collect();

@@ -2,9 +2,9 @@
 //!
 //! Owns: the readers of requests ("taps"), and the services that proxies send requests and spans to.
 //! In:   logged requests of our proxies, Envoy's access log service, and OTLP's trace service.
-//! Out:  requests to whoever taps; requests and spans to the backends that they name.
+//! Out:  requests to the open taps; requests and spans to the backends that they name.
 //!
-//! - While nobody taps, proxies send only requests for backends.
+//! - While no tap is open, proxies send only requests for backends.
 //! - A slow reader loses requests, and learns how many.
 //! - What a proxy says about its own side is replaced by what its certificate says.
 

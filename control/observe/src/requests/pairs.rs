@@ -1,6 +1,6 @@
 //! Joins what the proxies of caller and callee say about one request.
 //!
-//! - Only the callee's proxy knows why it refused a request; only the caller's knows the whole duration.
+//! - Only the callee's proxy knows why it rejected a request; only the caller's knows the whole duration.
 //! - A request waits for the other proxy for a short time, and then continues alone.
 
 use std::{
@@ -86,7 +86,7 @@ fn joined(sent: LoggedRequest, received: LoggedRequest) -> LoggedRequest {
     }
 }
 
-/// The party as its own proxy describes it, completed by the other one.
+/// The workload as its own proxy describes it, completed by the other one.
 fn known(own: Option<TrafficPeer>, other: Option<TrafficPeer>) -> Option<TrafficPeer> {
     let (Some(own), Some(other)) = (own.clone(), other.clone()) else { return own.or(other) };
     let first = |own: String, other: String| if own.is_empty() { other } else { own };

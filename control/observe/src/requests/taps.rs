@@ -43,7 +43,7 @@ impl Taps {
         Self { readers_max, rate_max, readers: Mutex::default(), order: watch::Sender::default() }
     }
 
-    /// The requests in a second that a reader gets who asks for `asked`; 0 means the default.
+    /// The requests in a second that a reader gets for the requested rate `asked`; 0 means the default.
     pub(super) fn rate(&self, asked: u32) -> u32 {
         if asked == 0 { RATE_DEFAULT.min(self.rate_max) } else { asked.min(self.rate_max) }
     }
@@ -74,7 +74,7 @@ impl Taps {
         Ok(OpenTap { taps: Arc::clone(self), number })
     }
 
-    /// Gives requests to those who read them.
+    /// Passes requests to the matching taps.
     pub(super) fn publish(&self, requests: &[LoggedRequest]) {
         if self.order.borrow().filters.is_empty() {
             return;
@@ -119,7 +119,7 @@ fn order(readers: &[Reader]) -> TapConfig {
     TapConfig { filters, rate_max: readers.iter().map(|reader| reader.rate).max().unwrap_or_default() }
 }
 
-/// A reader's place. Dropping it ends the tap.
+/// An open tap. Dropping it closes the tap.
 pub(super) struct OpenTap {
     taps: Arc<Taps>,
     number: u64,

@@ -1,4 +1,4 @@
-//! Checks that workloads refuse callers whom no policy allows.
+//! Checks that workloads deny callers that no policy allows.
 
 use http::StatusCode;
 
@@ -10,7 +10,7 @@ use crate::{
     topology::NAMESPACE,
 };
 
-/// Ratings accepts reviews, and refuses productpage.
+/// Ratings accepts reviews, and denies productpage.
 pub(super) async fn unauthorized_denied(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
     let ask = async |app| {
         let pod = bookinfo.topology.pod(app, Version::V1);

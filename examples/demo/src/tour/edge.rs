@@ -1,4 +1,4 @@
-//! Checks what the gateway asks of clients outside the mesh, and what it shows them: users' tokens, and HTTPS.
+//! Checks ingress at the gateway: JWT authentication, and TLS termination.
 
 use std::{
     sync::Arc,
@@ -35,7 +35,7 @@ const HOST: &str = "bookinfo.example.com";
 const ISSUER: &str = "https://login.example.com";
 const API: &str = "/api/v1/products";
 
-/// The product API needs a user's token. The page stays open to all.
+/// The product API needs a JWT. The page stays open to all.
 pub(super) async fn token_required(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
     let key = EncodingKey::from_ec_der(&KeyPair::generate()?.serialize_der());
     let keys = json!({ "keys": [Jwk::from_encoding_key(&key, Algorithm::ES256)?] });
@@ -149,7 +149,7 @@ spec:
     )
 }
 
-/// The status of the page, if the gateway shows a certificate that `root` vouches for.
+/// The status of the page, if the gateway presents a certificate that `root` verifies.
 async fn visit(bookinfo: &Bookinfo, root: &CertificateDer<'_>) -> anyhow::Result<StatusCode> {
     let mut roots = RootCertStore::empty();
     roots.add(root.clone().into_owned())?;

@@ -12,7 +12,7 @@ use crate::{
     topology::WORKLOADS,
 };
 
-/// Visits that show who serves.
+/// Visits that show which cluster serves.
 const SAMPLE: usize = 30;
 
 /// While the own reviews are healthy, no request leaves the cluster.
@@ -21,7 +21,7 @@ pub(super) async fn local_first(visitors: &Visitors) -> Row {
     row("both clusters serve reviews", "only the east's", &visits, remote(&visits) == 0)
 }
 
-/// The sidecars get SIGKILL, so they can tell nobody.
+/// The sidecars get SIGKILL, so they cannot deregister.
 pub(super) async fn killed(east: &mut Bookinfo, visitors: &Visitors) -> anyhow::Result<Row> {
     let (visits, ()) = during(visitors, async |mut visited| {
         visited.more().await?;

@@ -28,10 +28,11 @@ use crate::{
 };
 
 const DEADLINE: Duration = Duration::from_secs(10);
-/// Who owned the certificate.
+/// The workload whose certificate is stolen.
 const ROBBED: App = App::Productpage;
 
-/// A thief calls details with a copied certificate. Its open connection ends, it gets no other, and no visit fails.
+/// A thief calls details with a copied certificate. Its open connection is closed, new ones are rejected, and no visit
+/// fails.
 pub(super) async fn under_traffic(bookinfo: &mut Bookinfo, visitors: &Visitors) -> anyhow::Result<Row> {
     let (visits, exited) = during(visitors, async |mut visited| {
         visited.more().await?;
@@ -71,7 +72,7 @@ async fn connect(directory: &Path, to: SocketAddr) -> anyhow::Result<TlsStream<T
     Ok(TlsConnector::from(config).connect(ServerName::try_from("details")?, stream).await?)
 }
 
-/// Whether a request on the connection is answered with status 200.
+/// Whether a request on the connection gets status 200.
 async fn answers(stream: &mut TlsStream<TcpStream>) -> anyhow::Result<bool> {
     stream.write_all(b"GET /details/0 HTTP/1.1\r\nhost: details:9080\r\n\r\n").await?;
     let mut response = vec![0; 4096];

@@ -1,4 +1,4 @@
-//! Replaces the CA under traffic.
+//! Rotates the CA under traffic.
 
 use std::time::{Duration, Instant};
 

@@ -27,7 +27,7 @@ const SPLIT_VISITS: usize = 2_000;
 const DELAYED_VISITS: usize = 24;
 /// The delay in `ratings-delay.yaml`.
 const DELAY: Duration = Duration::from_secs(2);
-/// Responses of one version in a row that rule out chance, if three versions answered before: (1/3)^20.
+/// Responses of one version in a row that rule out chance, if three versions responded before: (1/3)^20.
 const STREAK_OF_ALL: usize = 20;
 
 /// Routes all requests to version 1.
@@ -115,7 +115,7 @@ pub(super) async fn delay(bookinfo: &mut Bookinfo, visitors: &Visitors, jason: &
     })
 }
 
-/// Applies a route for reviews. Returns the time until `pod` answers requests of the productpage.
+/// Applies a route for reviews. Returns the time until `pod` serves requests of the productpage.
 pub(super) async fn reviews_change(
     bookinfo: &Bookinfo,
     example: Example,
