@@ -34,7 +34,7 @@ pub use credential::{Certificate, Credential};
 pub use ledger_clock::keep_ledger_time;
 pub(crate) use proving::Proof;
 pub use revocation::Revoked;
-pub use rotation::{CaStatus, LaggingProxies, run_rotation};
+pub use rotation::{CaStatus, LaggingProxies, LaggingUnknown, run_rotation};
 pub use server_identity::{ServerIdentity, ServerIdentityError};
 pub use trust::TrustSnapshot;
 pub use trust_feed::publish_trust;

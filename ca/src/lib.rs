@@ -41,8 +41,8 @@ mod token;
 pub use csr::CsrError;
 pub use grpc::{ca_admin_service, certificate_service, proof_service, token_service};
 pub use issuer::{
-    CaStatus, Certificate, Credential, IssueError, Issuer, LaggingProxies, Limits, Revoked, ServerIdentity,
-    ServerIdentityError, TrustSnapshot, keep_ledger_time, publish_trust, run_rotation,
+    CaStatus, Certificate, Credential, IssueError, Issuer, LaggingProxies, LaggingUnknown, Limits, Revoked,
+    ServerIdentity, ServerIdentityError, TrustSnapshot, keep_ledger_time, publish_trust, run_rotation,
 };
 pub use ledger::{
     Admit, AdvanceRotation, CaPhase, Caller, ClaimApp, CreateToken, DecodeError, DeleteToken, EntryNumber, Genesis,

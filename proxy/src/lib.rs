@@ -69,6 +69,6 @@ pub use listener::listen;
 pub use run::run;
 pub use servers::ServersUnreachable;
 pub use settings::{
-    AccessLogTarget, Capture, Config, HealthCheck, InboundPort, JoinToken, Limits, Program, Role, ServerAddress,
-    SocketRequest, TcpOutbound,
+    AccessLogTarget, Capture, Config, HealthCheck, InboundPort, InvalidHealthCheck, InvalidServerAddress, JoinToken,
+    Limits, Program, Role, ServerAddress, SocketRequest, TcpOutbound,
 };

@@ -79,9 +79,9 @@ pub(crate) async fn run(
 async fn converse(mut io: impl AsyncRead + AsyncWrite + Unpin, send: &[u8], expect: &[u8]) -> Result<(), Failure> {
     io.write_all(send).await?;
     io.flush().await?;
-    let (mut io, mut answer) = (io.take(RESPONSE_BYTES_MAX.into()), Vec::new());
-    while memchr::memmem::find(&answer, expect).is_none() {
-        if io.read_buf(&mut answer).await? == 0 {
+    let (mut io, mut response) = (io.take(RESPONSE_BYTES_MAX.into()), Vec::new());
+    while memchr::memmem::find(&response, expect).is_none() {
+        if io.read_buf(&mut response).await? == 0 {
             return Err(Failure::Text);
         }
     }
@@ -115,12 +115,12 @@ async fn exchange<F: Future>(
     }
 }
 
-/// Waits for `answer`, which needs the connection to be polled. The connection's own errors reach the response, too.
-async fn while_connected<T>(connection: impl Future, answer: impl Future<Output = T>) -> T {
-    let (mut connection, mut answer) = (pin!(connection), pin!(answer));
+/// Waits for `response`, which needs the connection to be polled. The connection's own errors reach the response, too.
+async fn while_connected<T>(connection: impl Future, response: impl Future<Output = T>) -> T {
+    let (mut connection, mut response) = (pin!(connection), pin!(response));
     tokio::select! {
-        answer = &mut answer => answer,
-        _ended = &mut connection => answer.await,
+        response = &mut response => response,
+        _ended = &mut connection => response.await,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use ca::LaggingProxies;
+use ca::{LaggingProxies, LaggingUnknown};
 use observe::ObserveService;
 use proto::mesh::ProxiesResponse;
 
@@ -23,9 +23,9 @@ pub(super) fn all_proxies(observe: ObserveService) -> federation::AllProxies {
 }
 
 /// The names of the connected proxies with older roots than those of a ledger with so many entries.
-fn without(all: ProxiesResponse, entries: u64) -> Result<Vec<String>, String> {
+fn without(all: ProxiesResponse, entries: u64) -> Result<Vec<String>, LaggingUnknown> {
     if let Some(member) = all.members.iter().find(|member| !member.problem.is_empty()) {
-        return Err(format!("member {} {}", member.name, member.problem));
+        return Err(LaggingUnknown::Member { name: member.name.clone(), problem: member.problem.clone() });
     }
     // Beside an Envoy, one stream gets the configuration and another one the roots.
     let mut versions = BTreeMap::<(String, String), i64>::new();

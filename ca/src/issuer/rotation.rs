@@ -37,7 +37,23 @@ const REPORT: Duration = Duration::from_hours(1);
 
 /// Lists the connected proxies, of all members, that have not acknowledged the trust bundle at a given ledger size. On
 /// an error the rotation waits, because an unreachable member may have lagging proxies.
-pub type LaggingProxies = Arc<dyn Fn(u64) -> BoxFuture<'static, Result<Vec<String>, String>> + Send + Sync>;
+pub type LaggingProxies = Arc<dyn Fn(u64) -> BoxFuture<'static, Result<Vec<String>, LaggingUnknown>> + Send + Sync>;
+
+/// Why [`LaggingProxies`] cannot tell which proxies lag.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LaggingUnknown {
+    /// A member has not reported its proxies.
+    #[error("member {name} {problem}")]
+    Member {
+        /// The member's name.
+        name: String,
+        /// What is wrong with it, such as "does not respond".
+        problem: String,
+    },
+    /// This member cannot query the peer clusters now.
+    #[error("{0}")]
+    Peers(String),
+}
 
 /// A CA, and what its next step waits for.
 #[derive(Clone, Debug)]
@@ -66,7 +82,9 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
             let Some(latest) = trusted.last() else { return Ok(None) };
             if latest.phase == CaPhase::Published {
                 // A bundle's version is a ledger size, so the first one with this root is the entry's number plus one.
-                let lagging = proxies(latest.entry_number.get() + 1).await.map_err(IssueError::Invalid)?;
+                let lagging = proxies(latest.entry_number.get() + 1)
+                    .await
+                    .map_err(|unknown| IssueError::Invalid(unknown.to_string()))?;
                 // One lagging proxy restarts the settling time.
                 let since = known_since.take().filter(|_| lagging.is_empty()).unwrap_or_else(Instant::now);
                 known_since = lagging.is_empty().then_some(since);
@@ -180,7 +198,9 @@ impl Issuer {
         for ca in self.ledger.trusted_cas()? {
             let waits_for = match ca.phase {
                 CaPhase::Active => Vec::new(),
-                CaPhase::Published => proxies(ca.entry_number.get() + 1).await.unwrap_or_else(|unknown| vec![unknown]),
+                CaPhase::Published => {
+                    proxies(ca.entry_number.get() + 1).await.unwrap_or_else(|unknown| vec![unknown.to_string()])
+                }
                 CaPhase::Draining => {
                     let in_use = self.in_use(ca.issuer_key).await?;
                     in_use.iter().map(|one| format!("{} until {}", one.spiffe_id, one.not_after.rfc3339())).collect()

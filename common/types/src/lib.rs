@@ -32,7 +32,7 @@ pub use identity::{
     is_dns_name,
 };
 pub use key_range::KeyRange;
-pub use limits::{Limit, LimitValue, Limits, limit_name};
+pub use limits::{Limit, LimitError, LimitValue, Limits, limit_name};
 pub use network::host_network;
 pub use printable::printable;
 pub use rate_limiter::RateLimiter;

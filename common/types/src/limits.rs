@@ -5,7 +5,21 @@
 
 use std::time::Duration;
 
-use crate::duration::{parse_duration, show_duration};
+use crate::duration::{DurationError, parse_duration, show_duration};
+
+/// Why a text is not a value of a limit.
+#[derive(Debug, thiserror::Error)]
+pub enum LimitError {
+    /// The limit is a number or a size, and the text is malformed or out of range.
+    #[error("{0:?} is not a number such as 100, or a size in KiB, MiB or GiB")]
+    Number(String),
+    /// The limit is a flag.
+    #[error("{0:?} is neither true nor false")]
+    Flag(String),
+    /// The limit is a duration.
+    #[error(transparent)]
+    Duration(#[from] DurationError),
+}
 
 /// A limit, as users see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,7 +41,7 @@ pub trait Limits {
     ///
     /// # Errors
     /// If `value` cannot be parsed.
-    fn set(&mut self, name: &str, value: &str) -> Option<Result<(), String>>;
+    fn set(&mut self, name: &str, value: &str) -> Option<Result<(), LimitError>>;
 }
 
 /// The type of a limit: a number, a number of bytes, a time, or whether something is allowed.
@@ -35,8 +49,8 @@ pub trait LimitValue: Sized {
     /// Parses `10000`, `64KiB` or `1m30s`.
     ///
     /// # Errors
-    /// A text for people.
-    fn parse(text: &str) -> Result<Self, String>;
+    /// If `text` is not a value of this type.
+    fn parse(text: &str) -> Result<Self, LimitError>;
 
     /// `is_bytes`: the value is a number of bytes.
     fn show(&self, is_bytes: bool) -> String;
@@ -47,8 +61,8 @@ const BYTE_UNITS: [(&str, u64); 3] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB"
 macro_rules! number {
     ($($number:ty)*) => {
         $(impl LimitValue for $number {
-            fn parse(text: &str) -> Result<Self, String> {
-                let malformed = || format!("{text:?} is not a number such as 100, or a size in KiB, MiB or GiB");
+            fn parse(text: &str) -> Result<Self, LimitError> {
+                let malformed = || LimitError::Number(text.to_owned());
                 let unit = BYTE_UNITS.iter().find_map(|(name, unit)| Some((text.strip_suffix(name)?, *unit)));
                 let (digits, unit) = unit.unwrap_or((text, 1));
                 let number = digits.parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
@@ -68,8 +82,8 @@ macro_rules! number {
 number!(usize u32 u64);
 
 impl LimitValue for bool {
-    fn parse(text: &str) -> Result<Self, String> {
-        text.parse().map_err(|_| format!("{text:?} is neither true nor false"))
+    fn parse(text: &str) -> Result<Self, LimitError> {
+        text.parse().map_err(|_| LimitError::Flag(text.to_owned()))
     }
 
     fn show(&self, _is_bytes: bool) -> String {
@@ -78,8 +92,8 @@ impl LimitValue for bool {
 }
 
 impl LimitValue for Duration {
-    fn parse(text: &str) -> Result<Self, String> {
-        parse_duration(text).map_err(|error| error.to_string())
+    fn parse(text: &str) -> Result<Self, LimitError> {
+        Ok(parse_duration(text)?)
     }
 
     fn show(&self, _is_bytes: bool) -> String {
@@ -121,7 +135,7 @@ macro_rules! limits {
                 }),+]
             }
 
-            fn set(&mut self, name: &str, value: &str) -> Option<Result<(), String>> {
+            fn set(&mut self, name: &str, value: &str) -> Option<Result<(), $crate::LimitError>> {
                 $(if name == $crate::limit_name(stringify!($field)) {
                     return Some($crate::LimitValue::parse(value).map(|value| self.$field = value));
                 })+

@@ -11,7 +11,9 @@ use proto::federation::{
 };
 use tonic::{Request, Response, Status};
 
-use crate::{Config, Statuses, confirmation, dial, invitation, ledger, status::Record, unavailable};
+use crate::{
+    Config, Statuses, confirmation, dial, error::VerifyError, invitation, ledger, status::Record, unavailable,
+};
 
 pub(crate) struct Service(pub(crate) Arc<Config>);
 
@@ -43,23 +45,26 @@ impl Federation for Service {
 
     async fn verify(&self, request: Request<VerifyRequest>) -> Result<Response<VerifyResponse>, Status> {
         require_admin(&request)?;
-        verify(&self.0, request.get_ref()).await.map(Response::new).map_err(Status::failed_precondition)
+        verify(&self.0, request.get_ref())
+            .await
+            .map(Response::new)
+            .map_err(|error| Status::failed_precondition(error.to_string()))
     }
 }
 
 /// Verifies that a certificate is valid, and in the same ledger that its cluster has shown so far.
-async fn verify(config: &Config, request: &VerifyRequest) -> Result<VerifyResponse, String> {
+async fn verify(config: &Config, request: &VerifyRequest) -> Result<VerifyResponse, VerifyError> {
     let chain: Vec<_> = request.chain.iter().map(|der| der.to_vec().into()).collect();
-    let id = tls::peer_id(&chain).map_err(|error| error.to_string())?;
+    let id = tls::peer_id(&chain)?;
     let peer = config.configuration.clone().current().await.peer_of(id.trust_domain().as_str());
-    let peer = peer.ok_or_else(|| format!("{id} belongs to no peer of this cluster"))?;
-    let roots = peer.bundle().map_err(|error| error.to_string())?;
-    roots.check(&chain, SystemTime::now()).map_err(|error| error.to_string())?;
-    let known = Record::read(&config.store, &peer).await.map_err(|error| error.to_string())?.ledger;
-    let serial = proof::serial(&chain[0]).map_err(|error| error.to_string())?;
+    let peer = peer.ok_or_else(|| VerifyError::UnknownPeer(Box::new(id.clone())))?;
+    let roots = peer.bundle()?;
+    roots.check(&chain, SystemTime::now())?;
+    let known = Record::read(&config.store, &peer).await?.ledger;
+    let serial = proof::serial(&chain[0])?;
     let mut client = ProofsClient::new(dial::peer(config, &peer, peer.learned().servers).await?);
     let proven = dial::response_of(client.prove(ProveRequest { serial, first_tree_size: known.size })).await?;
-    ledger::check_included(&chain[0], &proven, &roots, &known).map_err(|error| error.to_string())?;
+    ledger::check_included(&chain[0], &proven, &roots, &known)?;
     let (peer, spiffe_id) = (peer.name().to_owned(), id.to_string());
     Ok(VerifyResponse { peer, spiffe_id, entry_number: proven.leaf_index, ledger_size: proven.tree_size })
 }

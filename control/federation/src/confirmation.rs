@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use tonic::Status;
 use types::Revision;
 
-use crate::{Config, dial};
+use crate::{Config, dial, error::Unconfirmed};
 
 /// Asks all peers.
 pub(crate) async fn lagging(config: &Config) -> Result<ListLaggingResponse, Status> {
@@ -22,22 +22,22 @@ pub(crate) async fn lagging(config: &Config) -> Result<ListLaggingResponse, Stat
     }
     config.catch_up().await?;
     let digest = config.own_trust().await?.digest;
-    let answers =
+    let responses =
         join_all(peers.iter().map(|peer| timeout(dial::COMMAND_TIMEOUT, confirm(config, peer, &digest)))).await;
-    let lagging = peers.iter().zip(answers).filter_map(|(peer, response_of)| {
-        let reason = response_of.unwrap_or_else(|_| Err("it does not respond".to_owned())).err()?;
+    let lagging = peers.iter().zip(responses).filter_map(|(peer, response)| {
+        let reason = response.unwrap_or(Err(Unconfirmed::Timeout)).err()?.to_string();
         Some(LaggingPeer { name: peer.name().to_owned(), reason })
     });
     Ok(ListLaggingResponse { lagging: lagging.collect() })
 }
 
-async fn confirm(config: &Config, peer: &Peer, digest: &str) -> Result<(), String> {
+async fn confirm(config: &Config, peer: &Peer, digest: &str) -> Result<(), Unconfirmed> {
     let mut client = PeeringClient::new(dial::peer(config, peer, peer.learned().servers).await?);
-    let response_of = dial::response_of(client.confirm_trust(ConfirmTrustRequest {})).await?;
-    match (response_of.digest == digest, response_of.in_force) {
+    let response = dial::response_of(client.confirm_trust(ConfirmTrustRequest {})).await?;
+    match (response.digest == digest, response.in_force) {
         (true, true) => Ok(()),
-        (true, false) => Err("some of its proxies have not acknowledged the change".to_owned()),
-        (false, _) => Err("it has not received the change".to_owned()),
+        (true, false) => Err(Unconfirmed::NotAcknowledged),
+        (false, _) => Err(Unconfirmed::NotReceived),
     }
 }
 

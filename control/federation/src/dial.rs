@@ -13,7 +13,7 @@ use tonic::{
 };
 use types::{Namespace, ServiceAccount, SpiffeId};
 
-use crate::{Config, excerpt};
+use crate::{Config, error::PeerCallError, excerpt};
 
 /// Timeout of a call to a peer.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -22,7 +22,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Connects to any server of `peer`, by mutual TLS. `learned`: the servers that the peer has named.
-pub(crate) async fn peer(config: &Config, peer: &Peer, learned: Vec<String>) -> Result<Channel, String> {
+pub(crate) async fn peer(config: &Config, peer: &Peer, learned: Vec<String>) -> Result<Channel, PeerCallError> {
     let server = Expect::OneOf(vec![SpiffeId::server(peer.trust_domain().clone())]);
     // `Connector::mesh` would trust a peer that calls our own certificate revoked.
     let connector = Connector::tls(tls::client_config(&config.credentials, server, tls::H2));
@@ -30,16 +30,18 @@ pub(crate) async fn peer(config: &Config, peer: &Peer, learned: Vec<String>) -> 
 }
 
 /// Connects to any server of a cluster that is known by its invitation only.
-pub(crate) async fn inviting(servers: Vec<String>, ca_cert_hash: CaCertHash) -> Result<Channel, String> {
+pub(crate) async fn inviting(servers: Vec<String>, ca_cert_hash: CaCertHash) -> Result<Channel, PeerCallError> {
     let connector =
         Connector::tls(tls::pinned_client_config(ca_cert_hash, Namespace::system(), ServiceAccount::server(), tls::H2));
-    let silent = format!("{} does not respond: is a firewall blocking it?", servers.join(", "));
-    timeout(COMMAND_TIMEOUT, any(servers, &connector)).await.map_err(|_| excerpt(&silent))?
+    let silent = PeerCallError::Unreachable(excerpt(&servers.join(", ")));
+    timeout(COMMAND_TIMEOUT, any(servers, &connector)).await.map_err(|_| silent)?
 }
 
 /// The response to a call, or why it failed.
-pub(crate) async fn response_of<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, String> {
-    in_time(call).await.map_err(|status| reason(&status))
+pub(crate) async fn response_of<T>(
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, PeerCallError> {
+    in_time(call).await.map_err(|status| PeerCallError::Status(reason(&status)))
 }
 
 /// The response to a call.
@@ -52,18 +54,20 @@ pub(crate) fn reason(status: &Status) -> String {
     excerpt(&net::call_error(status))
 }
 
-async fn any(mut servers: Vec<String>, connector: &Connector) -> Result<Channel, String> {
+async fn any(mut servers: Vec<String>, connector: &Connector) -> Result<Channel, PeerCallError> {
     servers.sort();
     servers.dedup();
     // A member without a leader accepts connections, too. It must not be the first each time.
     servers.shuffle(&mut rand::rng());
     let connected = net::first_to_connect(servers, |server| connect(server, connector.clone())).await;
-    connected.map_err(|mut failures| failures.pop().unwrap_or_else(|| "no server is known".to_owned()))
+    connected.map_err(|mut failures| failures.pop().unwrap_or(PeerCallError::NoServer))
 }
 
-async fn connect(server: String, connector: Connector) -> Result<Channel, String> {
+async fn connect(server: String, connector: Connector) -> Result<Channel, PeerCallError> {
     // The connector makes the TLS handshake, whatever the scheme says.
-    let endpoint =
-        Endpoint::from_shared(format!("http://{server}")).map_err(|_| format!("{server:?} is not HOST:PORT"))?;
-    endpoint.connect_with_connector(connector).await.map_err(|error| excerpt(&net::connect_error(&error)))
+    let endpoint = Endpoint::from_shared(format!("http://{server}")).map_err(|_| PeerCallError::Address(server))?;
+    endpoint
+        .connect_with_connector(connector)
+        .await
+        .map_err(|error| PeerCallError::Connect(excerpt(&net::connect_error(&error))))
 }

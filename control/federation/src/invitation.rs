@@ -68,12 +68,12 @@ pub(crate) async fn join(
     check_name(&name)?;
     check_free(config, &name, &trust_domain).await?;
     let request = AcceptRequest { secret, introduction: Some(introduction(config, own).await?) };
-    let failed = |reason| Status::failed_precondition(format!("cannot join {name}: {reason}"));
-    let channel = dial::inviting(servers, ca_cert_hash).await.map_err(failed)?;
+    let failed = |reason: &dyn std::fmt::Display| Status::failed_precondition(format!("cannot join {name}: {reason}"));
+    let channel = dial::inviting(servers, ca_cert_hash).await.map_err(|error| failed(&error))?;
     let mut inviting = InvitationsClient::new(channel).max_decoding_message_size(BYTES_MAX);
-    let other = dial::response_of(inviting.accept(request)).await.map_err(failed)?;
+    let other = dial::response_of(inviting.accept(request)).await.map_err(|error| failed(&error))?;
     if other.trust_domain != trust_domain {
-        return Err(failed("it has another trust domain than its invitation says".to_owned()));
+        return Err(failed(&"it has another trust domain than its invitation says"));
     }
     add_peer(config, &name, &other).await?;
     Ok(JoinResponse { name, trust_domain })

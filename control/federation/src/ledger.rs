@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tls::TrustBundle;
 use tonic::{Code, transport::Channel};
 
-use crate::dial;
+use crate::{dial, error::PeerCallError};
 
 /// The last verified tree of a peer's ledger.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,7 +27,7 @@ pub(crate) struct KnownLedger {
 
 impl KnownLedger {
     /// Asks the peer for its present tree, and for the proof that it continues this one.
-    pub(crate) async fn advance(&self, peer: Channel, roots: &TrustBundle) -> Result<Self, String> {
+    pub(crate) async fn advance(&self, peer: Channel, roots: &TrustBundle) -> Result<Self, PeerCallError> {
         let mut client = ProofsClient::new(peer);
         let since = ProveRequest { first_tree_size: self.size, ..ProveRequest::default() };
         let proven = match dial::in_time(client.prove(since)).await {
@@ -35,9 +35,9 @@ impl KnownLedger {
             Err(status) if status.code() == Code::NotFound => {
                 dial::response_of(client.prove(ProveRequest::default())).await?
             }
-            response_of => response_of.map_err(|status| dial::reason(&status))?,
+            response => response.map_err(|status| PeerCallError::Status(dial::reason(&status)))?,
         };
-        let head = signed_head(&proven, roots).map_err(|error| error.to_string())?;
+        let head = signed_head(&proven, roots)?;
         let problem = match self.check_continued(&head, &proven) {
             Ok(()) => self.problem.clone(),
             Err(error) => format!("at {}, {error}", Time::now().rfc3339()),

@@ -12,6 +12,7 @@
 mod administration;
 mod confirmation;
 mod dial;
+mod error;
 mod feed;
 mod invitation;
 mod ledger;
@@ -141,7 +142,9 @@ impl Federation {
             Box::pin(async move {
                 let mut lagging = own.await?;
                 if !config.has_waited_for_peers() {
-                    let peers = confirmation::lagging(&config).await.map_err(|status| status.message().to_owned())?;
+                    let peers = confirmation::lagging(&config)
+                        .await
+                        .map_err(|status| LaggingUnknown::Peers(status.message().to_owned()))?;
                     lagging.extend(peers.lagging.iter().map(|peer| format!("cluster {} ({})", peer.name, peer.reason)));
                 }
                 Ok(lagging)

@@ -18,6 +18,17 @@ use types::SpiffeId;
 /// Maximum size of another member's response.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
+/// Why another member's part of a response is missing. The message follows the member's name.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum MemberQueryError {
+    #[error("{0} is not HOST:PORT")]
+    Address(String),
+    #[error("does not respond within {0:?}")]
+    Timeout(Duration),
+    #[error("does not respond: {}", call_error(.0))]
+    Status(Box<Status>),
+}
+
 /// The connections to other members.
 pub(crate) struct MemberClients {
     connector: Connector,
@@ -44,45 +55,35 @@ impl MemberClients {
     {
         self.channels.lock().retain(|address, _| members.iter().any(|member| member.address == *address));
         join_all(members.into_iter().map(async |member| {
-            let answer = match self.client(&member.address) {
-                Ok(client) => {
-                    let answer = timeout(
-                        self.member_query_timeout,
-                        ask(client, ObserveRequest { this_member: true, ..request.clone() }),
-                    )
-                    .await;
-                    answer.map_or_else(
-                        |_| Err(format!("does not respond within {:?}", self.member_query_timeout)),
-                        |answer| {
-                            answer
-                                .map(Response::into_inner)
-                                .map_err(|status| format!("does not respond: {}", call_error(&status)))
-                        },
-                    )
-                }
-                Err(problem) => Err(problem),
+            let query = async {
+                let call = ask(self.client(&member.address)?, ObserveRequest { this_member: true, ..request.clone() });
+                let limit = self.member_query_timeout;
+                let response = timeout(limit, call).await.map_err(|_| MemberQueryError::Timeout(limit))?;
+                response.map(Response::into_inner).map_err(|status| MemberQueryError::Status(Box::new(status)))
             };
-            let (answer, problem) =
-                answer.map_or_else(|problem| (None, problem), |answer| (Some(answer), String::new()));
+            let (response, problem) = match query.await {
+                Ok(response) => (Some(response), String::new()),
+                Err(error) => (None, error.to_string()),
+            };
             let (name, address) = (member.name, member.address);
-            (ObservedMember { name, address, problem, ..ObservedMember::default() }, answer)
+            (ObservedMember { name, address, problem, ..ObservedMember::default() }, response)
         }))
         .await
     }
 
     /// A client for one member.
-    pub(crate) fn client(&self, address: &str) -> Result<ObserveClient<Channel>, String> {
+    pub(crate) fn client(&self, address: &str) -> Result<ObserveClient<Channel>, MemberQueryError> {
         Ok(ObserveClient::new(self.channel(address)?).max_decoding_message_size(RESPONSE_BYTES_MAX))
     }
 
     /// The connection to a member. It is opened at the first call, and again after a failure.
-    fn channel(&self, address: &str) -> Result<Channel, String> {
+    fn channel(&self, address: &str) -> Result<Channel, MemberQueryError> {
         let mut channels = self.channels.lock();
         if let Some(channel) = channels.get(address) {
             return Ok(channel.clone());
         }
         let endpoint = Endpoint::from_shared(format!("https://{address}"));
-        let endpoint = endpoint.map_err(|_| format!("{address} is not HOST:PORT"))?;
+        let endpoint = endpoint.map_err(|_| MemberQueryError::Address(address.to_owned()))?;
         // A call that finds the other host gone closes the connection, so that the next call opens another one.
         let endpoint = endpoint
             .http2_keep_alive_interval(self.member_query_timeout / 2)

@@ -48,14 +48,14 @@ impl ObserveState {
         let mut all = self.own_proxies();
         let ask = |mut client: ObserveClient<Channel>, request| async move { client.proxies(request).await };
         let mut revisions: BTreeSet<_> = all.revisions.drain(..).collect();
-        for (mut member, answer) in self.others.ask(self.other_members(), &ObserveRequest::default(), ask).await {
-            if let Some(answer) = answer {
-                if let Some(answering) = answer.members.into_iter().next() {
+        for (mut member, response) in self.others.ask(self.other_members(), &ObserveRequest::default(), ask).await {
+            if let Some(response) = response {
+                if let Some(answering) = response.members.into_iter().next() {
                     (member.problem, member.urls) = (answering.problem, answering.urls);
                 }
-                revisions.extend(answer.revisions);
-                all.proxies.extend(answer.proxies);
-                all.backends.extend(answer.backends);
+                revisions.extend(response.revisions);
+                all.proxies.extend(response.proxies);
+                all.backends.extend(response.backends);
             }
             all.members.push(member);
         }
@@ -96,13 +96,13 @@ impl ObserveState {
             Box::pin(self.others.ask(self.other_members(), &request, ask))
         );
         let mut all = own?;
-        for (member, answer) in others {
+        for (member, response) in others {
             all.members.push(member);
-            if let Some(answer) = answer {
-                all.edges.extend(answer.edges);
-                all.reporting.extend(answer.reporting);
-                all.uncounted += answer.uncounted;
-                all.seconds = all.seconds.max(answer.seconds);
+            if let Some(response) = response {
+                all.edges.extend(response.edges);
+                all.reporting.extend(response.reporting);
+                all.uncounted += response.uncounted;
+                all.seconds = all.seconds.max(response.seconds);
             }
         }
         all.members.sort_by(|left, right| left.name.cmp(&right.name));

@@ -19,6 +19,7 @@ use proto::{
 use tokio::sync::mpsc;
 use tonic::Status;
 use types::names::ROOTS_SECRET;
+use xds::Invalid;
 
 use crate::{
     ads,
@@ -58,20 +59,20 @@ async fn receive(node: &Node, trust: &TrustStore, link: &Link) -> Result<(), Sta
     let mut responses =
         api.delta_aggregated_resources(stream::poll_fn(move |cx| queue.poll_recv(cx))).await?.into_inner();
     while let Some(response) = responses.message().await? {
-        let answer = DeltaDiscoveryRequest {
+        let acknowledgement = DeltaDiscoveryRequest {
             type_url: response.type_url.clone(),
             response_nonce: response.nonce.clone(),
-            error_detail: accept(trust, response).err().map(refusal),
+            error_detail: accept(trust, response).err().map(|error| refusal(error.to_string())),
             ..DeltaDiscoveryRequest::default()
         };
-        requests.try_send(answer).map_err(stuck)?;
+        requests.try_send(acknowledgement).map_err(stuck)?;
     }
     Ok(())
 }
 
-fn accept(trust: &TrustStore, response: DeltaDiscoveryResponse) -> Result<(), String> {
+fn accept(trust: &TrustStore, response: DeltaDiscoveryResponse) -> Result<(), Invalid> {
     let roots = response.resources.into_iter().filter_map(|resource| resource.resource);
-    roots.into_iter().try_for_each(|any| ads::accept_roots(trust, &any)).map_err(|error| error.to_string())
+    roots.into_iter().try_for_each(|any| ads::accept_roots(trust, &any))
 }
 
 fn refusal(message: String) -> rpc::Status {

@@ -3,8 +3,8 @@
 //! - Files are read again by a handshake, at most once a second. While they are unusable, their last good content serves.
 
 use std::{
-    fmt, fs,
-    path::Path,
+    fmt, fs, io,
+    path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
@@ -80,7 +80,7 @@ impl Loaded {
         }
         match load(files) {
             Ok(content) => (self.content, self.stamps) = (Some(content), stamps),
-            Err(error) => tracing::warn!(?files, error, "the TLS files of a listener are unusable"),
+            Err(error) => tracing::warn!(?files, %error, "the TLS files of a listener are unusable"),
         }
     }
 }
@@ -94,7 +94,18 @@ fn stamps(files: &SecretFiles) -> Vec<Option<(SystemTime, u64)>> {
     paths.into_iter().flatten().map(stamp).collect()
 }
 
-fn load(files: &SecretFiles) -> Result<SecretContent, String> {
+/// Why the files of a secret are unusable.
+#[derive(Debug, thiserror::Error)]
+enum SecretFileError {
+    #[error("{} is not a regular file of at most {FILE_BYTES_MAX} bytes", .0.display())]
+    NotRegular(PathBuf),
+    #[error("cannot read {}: {source}", path.display())]
+    Read { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Content(Box<dyn std::error::Error + Send + Sync>),
+}
+
+fn load(files: &SecretFiles) -> Result<SecretContent, SecretFileError> {
     let content = match files {
         SecretFiles::Certificate { chain, key } => SecretContent::certificate_of_pem(&read(chain)?, &read(key)?),
         SecretFiles::CaCertificates { roots, revocations } => {
@@ -102,14 +113,14 @@ fn load(files: &SecretFiles) -> Result<SecretContent, String> {
             SecretContent::ca_certificates_of_pem(&read(roots)?, revocations.as_deref())
         }
     };
-    content.map_err(|error| error.to_string())
+    content.map_err(|error| SecretFileError::Content(error.into()))
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, String> {
+fn read(path: &Path) -> Result<Vec<u8>, SecretFileError> {
     if fs::metadata(path).is_ok_and(|file| !file.is_file() || file.len() > FILE_BYTES_MAX) {
-        return Err(format!("{} is not a regular file of at most {FILE_BYTES_MAX} bytes", path.display()));
+        return Err(SecretFileError::NotRegular(path.to_owned()));
     }
-    fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+    fs::read(path).map_err(|source| SecretFileError::Read { path: path.to_owned(), source })
 }
 
 #[cfg(test)]

@@ -47,6 +47,21 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 #[error("no mesh server responds: {}", .0.join("; "))]
 pub struct ServersUnreachable(Vec<String>);
 
+/// Why one server cannot be reached.
+#[derive(Debug, thiserror::Error)]
+enum ConnectError {
+    #[error("{0}: the DNS lookup takes too long")]
+    DnsTimeout(ServerAddress),
+    #[error("{server}: {source}")]
+    Dns { server: ServerAddress, source: io::Error },
+    #[error("{0}: the name has no address")]
+    NoAddress(ServerAddress),
+    #[error("{}", net::connect_error(.0))]
+    Transport(tonic::transport::Error),
+    #[error("{0} does not respond")]
+    Timeout(SocketAddr),
+}
+
 /// The known servers. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Servers(Arc<Inner>);
@@ -94,7 +109,8 @@ impl Servers {
 
     /// Connects to the server that accepts first.
     pub(crate) async fn connect(&self) -> Result<Connection, ServersUnreachable> {
-        net::first_to_connect(self.in_order(), |server| self.try_server(server)).await.map_err(ServersUnreachable)
+        let connected = net::first_to_connect(self.in_order(), |server| self.try_server(server)).await;
+        connected.map_err(|failures| ServersUnreachable(failures.iter().map(ConnectError::to_string).collect()))
     }
 
     /// All known servers.
@@ -112,18 +128,19 @@ impl Servers {
         servers
     }
 
-    async fn try_server(&self, server: ServerAddress) -> Result<Connection, String> {
+    async fn try_server(&self, server: ServerAddress) -> Result<Connection, ConnectError> {
         let found = timeout(STEP_TIMEOUT, tokio::net::lookup_host((server.host.as_str(), server.port))).await;
-        let found = found.map_err(|_| format!("{server}: the DNS lookup takes too long"))?;
-        let mut addresses: Vec<_> = found.map_err(|error| format!("{server}: {error}"))?.collect();
+        let found = found.map_err(|_| ConnectError::DnsTimeout(server.clone()))?;
+        let mut addresses: Vec<_> =
+            found.map_err(|source| ConnectError::Dns { server: server.clone(), source })?.collect();
         addresses.shuffle(&mut rand::rng());
-        let mut failure = format!("{server}: the name has no address");
+        let mut failure = ConnectError::NoAddress(server.clone());
         for address in addresses {
             let expires = self.0.credentials.svid().map(|svid| svid.validity().not_after);
             match timeout(STEP_TIMEOUT, self.open(address)).await {
                 Ok(Ok(channel)) => return Ok(Connection { channel, server, address, expires }),
-                Ok(Err(error)) => failure = net::connect_error(&error),
-                Err(_) => failure = format!("{address} does not respond"),
+                Ok(Err(error)) => failure = ConnectError::Transport(error),
+                Err(_) => failure = ConnectError::Timeout(address),
             }
         }
         Err(failure)
@@ -141,7 +158,7 @@ impl Servers {
     /// skipped.
     pub(crate) async fn await_proxies(&self, revision: i64) {
         let ask = |server| async move {
-            let connection = self.try_server(server).await?;
+            let connection = self.try_server(server).await.map_err(|error| error.to_string())?;
             let response =
                 WorkloadsClient::new(connection.channel).await_proxies(AwaitProxiesRequest { revision }).await;
             response.map(drop).map_err(|status| net::call_error(&status))

@@ -30,16 +30,17 @@ pub enum HealthCheck {
     },
 }
 
+/// The text is not a [`HealthCheck`].
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is not one of none, tcp, tcp:PORT, http:/PATH, http:PORT/PATH, grpc and grpc:PORT/SERVICE")]
+pub struct InvalidHealthCheck(String);
+
 /// Parses `none`, `tcp`, `tcp:PORT`, `http:/PATH`, `http:PORT/PATH`, `grpc`, `grpc:PORT` or `grpc:PORT/SERVICE`.
 impl FromStr for HealthCheck {
-    type Err = String;
+    type Err = InvalidHealthCheck;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let invalid = || {
-            format!(
-                "{text:?} is not one of none, tcp, tcp:PORT, http:/PATH, http:PORT/PATH, grpc and grpc:PORT/SERVICE"
-            )
-        };
+    fn from_str(text: &str) -> Result<Self, InvalidHealthCheck> {
+        let invalid = || InvalidHealthCheck(text.to_owned());
         let port = |text: &str| text.parse::<u16>().ok().filter(|port| *port != 0).ok_or_else(invalid);
         match text.split_once(':') {
             None if text == "none" => Ok(Self::None),

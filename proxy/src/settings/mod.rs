@@ -21,7 +21,10 @@ use types::{ClusterDomain, Namespace, ServiceAccount, SpiffeId, TrustDomain};
 
 use crate::handover::Handover;
 
-pub use self::{health_check::HealthCheck, server_address::ServerAddress};
+pub use self::{
+    health_check::{HealthCheck, InvalidHealthCheck},
+    server_address::{InvalidServerAddress, ServerAddress},
+};
 
 /// The kind of proxy. It decides which configuration the server sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -26,12 +26,17 @@ impl From<SocketAddr> for ServerAddress {
     }
 }
 
+/// The text is not a [`ServerAddress`].
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is not HOST:PORT, for example 10.0.0.1:15012 or mesh-1.example:15012")]
+pub struct InvalidServerAddress(String);
+
 /// Parses `HOST:PORT`, or `HOST` for the usual port 15012.
 impl FromStr for ServerAddress {
-    type Err = String;
+    type Err = InvalidServerAddress;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let invalid = || format!("{text:?} is not HOST:PORT, for example 10.0.0.1:15012 or mesh-1.example:15012");
+    fn from_str(text: &str) -> Result<Self, InvalidServerAddress> {
+        let invalid = || InvalidServerAddress(text.to_owned());
         if let Ok(address) = text.parse::<SocketAddr>() {
             return Ok(address.into());
         }

@@ -260,7 +260,7 @@ impl ClusterBuilder {
         let tls = match &settings.transport {
             Transport::Plain => Ok(None),
             Transport::Web(context) => web_tls::connector(context, &self.certificates).map(Some).inspect_err(|error| {
-                tracing::warn!(error, "cannot set up TLS origination for an external service");
+                tracing::warn!(%error, "cannot set up TLS origination for an external service");
             }),
             Transport::Tls(context) => {
                 let alpn: Vec<&[u8]> = context.alpn.iter().map(Vec::as_slice).collect();

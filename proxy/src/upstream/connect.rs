@@ -95,7 +95,8 @@ impl Endpoint {
             proxy_protocol::write(&mut tcp, version, client).await?;
         }
         let tls = self.connector.tls.as_ref();
-        let Some((connector, name)) = tls.map_err(|reason| ConnectFailure::Tls(io::Error::other(reason.clone())))?
+        let Some((connector, name)) =
+            tls.map_err(|reason| ConnectFailure::Tls(io::Error::other(reason.to_string())))?
         else {
             return Ok(Connected { io: Io::Plain(tcp), peer: None });
         };

@@ -14,7 +14,7 @@ use tls::Credentials;
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 use xds::{Keepalive, PeerLabels, Protocol, ProxyProtocol, Service, Transport, Workload};
 
-use super::{outlier::Health, pool::Pool};
+use super::{outlier::Health, pool::Pool, web_tls::TlsOriginationError};
 use crate::{
     app_network::AppNetwork,
     telemetry::{PeerLabelsId, Telemetry},
@@ -25,7 +25,7 @@ use crate::{
 pub(crate) struct Connector {
     pub(crate) settings: ConnectionSettings,
     /// `Err`: why no connection can be made, such as a missing file.
-    pub(crate) tls: Result<Option<(TlsConnector, ServerName<'static>)>, String>,
+    pub(crate) tls: Result<Option<(TlsConnector, ServerName<'static>)>, TlsOriginationError>,
     /// Closes connections to endpoints whose certificates are revoked.
     pub(crate) credentials: Credentials,
     /// The network namespace of the endpoints. Only the workload's own ports may be in another one.

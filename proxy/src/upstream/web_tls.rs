@@ -1,12 +1,22 @@
 //! TLS origination: the TLS client for servers outside the mesh.
 
-use std::{collections::HashMap, fs, path::Path, sync::Arc};
+use std::{
+    collections::HashMap,
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use parking_lot::Mutex;
 use tls::web::ServerVerification;
 use tokio_rustls::{
     TlsConnector,
-    rustls::{SignatureScheme, client::ResolvesClientCert, pki_types::ServerName, sign::CertifiedKey},
+    rustls::{
+        SignatureScheme,
+        client::ResolvesClientCert,
+        pki_types::{InvalidDnsNameError, ServerName},
+        sign::CertifiedKey,
+    },
 };
 use xds::{SecretContent, WebTls};
 
@@ -43,25 +53,37 @@ impl ResolvesClientCert for OfSecret {
     }
 }
 
+/// Why a cluster's TLS settings allow no connection.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TlsOriginationError {
+    #[error("{}: {source}", path.display())]
+    Read { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Credentials(#[from] tls::CredentialsError),
+    #[error("the server's name: {0}")]
+    ServerName(#[from] InvalidDnsNameError),
+}
+
 /// The client and its SNI, or why there is none. Files are read now.
 pub(super) fn connector(
     context: &WebTls,
     certificates: &ClientCertificates,
-) -> Result<(TlsConnector, ServerName<'static>), String> {
+) -> Result<(TlsConnector, ServerName<'static>), TlsOriginationError> {
     let identity = context.identity.as_ref().map(|(certificate, key)| (certificate.as_path(), key.as_path()));
     let alpn: Vec<&[u8]> = context.alpn.iter().map(Vec::as_slice).collect();
     let config = tls::web::client_config_for(&context.names, &trust(context)?, identity, &alpn);
-    let mut config = config.map_err(|error| error.to_string())?;
+    let mut config = config?;
     if let Some(name) = &context.secret {
         Arc::make_mut(&mut config).client_auth_cert_resolver = Arc::new(OfSecret(certificates.clone(), name.clone()));
     }
     let name = context.sni.clone().or_else(|| context.names.first().cloned()).unwrap_or_default();
-    let name = ServerName::try_from(name).map_err(|error| format!("the server's name: {error}"))?;
+    let name = ServerName::try_from(name)?;
     Ok((TlsConnector::from(config), name))
 }
 
-fn trust(context: &WebTls) -> Result<ServerVerification, String> {
-    let read = |path: &Path| fs::read(path).map_err(|error| format!("{}: {error}", path.display()));
+fn trust(context: &WebTls) -> Result<ServerVerification, TlsOriginationError> {
+    let read =
+        |path: &Path| fs::read(path).map_err(|source| TlsOriginationError::Read { path: path.to_owned(), source });
     Ok(match (&context.trust, &context.revocations) {
         (ServerVerification::File(roots), Some(lists)) => {
             ServerVerification::Pem { authorities: read(roots)?, revocations: read(lists)? }

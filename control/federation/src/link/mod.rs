@@ -25,7 +25,7 @@ use tonic::transport::Channel;
 use tracing::{debug, error, warn};
 use types::RateLimiter;
 
-use crate::{Config, dial, ledger::KnownLedger, status::Record};
+use crate::{Config, dial, error::PeerCallError, ledger::KnownLedger, status::Record};
 
 /// The delays after a failure of the store.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(2));
@@ -109,7 +109,7 @@ async fn run_once(
 }
 
 impl Link<'_> {
-    async fn connect(&self) -> Result<Channel, String> {
+    async fn connect(&self) -> Result<Channel, PeerCallError> {
         let servers = self.learned.borrow().servers.clone();
         dial::peer(self.config, self.peer, servers).await
     }
@@ -175,17 +175,17 @@ impl Link<'_> {
                     change(&self.record, |record| record.ledger = ledger);
                 }
                 Err(error) if self.record.borrow().connected => {
-                    warn!(peer = self.peer.name(), error, "cannot check a peer's ledger");
+                    warn!(peer = self.peer.name(), %error, "cannot check a peer's ledger");
                 }
-                Err(error) => debug!(peer = self.peer.name(), error, "cannot check a peer's ledger"),
+                Err(error) => debug!(peer = self.peer.name(), %error, "cannot check a peer's ledger"),
             }
             sleep(AUDIT_PAUSE).await;
         }
     }
 
-    async fn audit(&self, known: &KnownLedger) -> Result<KnownLedger, String> {
+    async fn audit(&self, known: &KnownLedger) -> Result<KnownLedger, PeerCallError> {
         let roots = TrustBundle::from_pem(self.learned.borrow().trust.roots.as_bytes());
-        known.advance(self.connect().await?, &roots.map_err(|error| error.to_string())?).await
+        known.advance(self.connect().await?, &roots?).await
     }
 }
 

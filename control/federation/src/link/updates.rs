@@ -23,7 +23,12 @@ use tonic::Streaming;
 use tracing::{info, warn};
 
 use super::{Link, LinkError, change};
-use crate::{HEARTBEAT, MESSAGE_BYTES_MAX, dial, excerpt, status::now};
+use crate::{
+    HEARTBEAT, MESSAGE_BYTES_MAX, dial,
+    error::{PeerCallError, UpdateRejection},
+    excerpt,
+    status::now,
+};
 
 /// A stream without an update for this time is broken.
 const SILENCE_MAX: Duration = HEARTBEAT.saturating_mul(4);
@@ -74,7 +79,7 @@ impl Receiver<'_> {
     async fn receive(&mut self) -> Result<String, LinkError> {
         let mut updates = match self.open().await {
             Ok(updates) => updates,
-            Err(reason) => return Ok(reason),
+            Err(error) => return Ok(error.to_string()),
         };
         self.refused.clear();
         loop {
@@ -87,7 +92,7 @@ impl Receiver<'_> {
         }
     }
 
-    async fn open(&self) -> Result<Streaming<Update>, String> {
+    async fn open(&self) -> Result<Streaming<Update>, PeerCallError> {
         let mut client = PeeringClient::new(self.link.connect().await?).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let trust = self.link.learned.borrow().trust.digest.clone();
         let services = self.imports.iter().map(|(name, import)| (name.clone(), import.digest.clone())).collect();
@@ -126,14 +131,14 @@ impl Receiver<'_> {
         Ok(())
     }
 
-    fn take_trust(&self, trust: PeerTrust) -> Result<(), String> {
+    fn take_trust(&self, trust: PeerTrust) -> Result<(), UpdateRejection> {
         let Link { config, peer, learned, .. } = self.link;
         if trust.encoded_len() > config.limits.peer_trust_bytes_max {
-            return Err("they exceed the limit peer-trust-bytes-max".to_owned());
+            return Err(UpdateRejection::TrustTooLarge);
         }
         let bundle = TrustBundle::federated(peer.trust_domain(), trust.roots.as_bytes(), trust.revocations.as_bytes());
         // Proxies get only the certificates that were checked, without any text around them.
-        let roots = bundle.map_err(|error| error.to_string())?.to_pem();
+        let roots = bundle?.to_pem();
         change(learned, |learned| learned.trust = PeerTrust { roots, ..trust });
         Ok(())
     }
@@ -169,22 +174,22 @@ impl Receiver<'_> {
         changes
     }
 
-    fn take_service(&mut self, name: &str, service: ExportedService) -> Result<Change, String> {
+    fn take_service(&mut self, name: &str, service: ExportedService) -> Result<Change, UpdateRejection> {
         if !self.imports.contains_key(name) && self.imports.len() >= self.link.config.limits.peer_services_max {
-            return Err("it exceeds the limit peer-services-max".to_owned());
+            return Err(UpdateRejection::TooManyServices);
         }
-        let (import, put) = put_import(self.link.peer, service)?;
+        let (import, put) = put_import(self.link.peer, service).map_err(UpdateRejection::InvalidService)?;
         self.imports.insert(import.service.clone(), import);
         Ok(put)
     }
 
-    fn note(&mut self, part: &str, outcome: Result<(), String>) {
+    fn note(&mut self, part: &str, outcome: Result<(), UpdateRejection>) {
         let part = excerpt(part);
         self.refused.remove(&part);
         if let Err(reason) = outcome
             && self.refused.len() < REFUSALS_MAX
         {
-            self.refused.insert(part, excerpt(&reason));
+            self.refused.insert(part, excerpt(&reason.to_string()));
         }
     }
 }

@@ -1,5 +1,7 @@
 //! The interface that every kind of telemetry backend implements.
 
+use std::path::PathBuf;
+
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use proto::opentelemetry::collector::{logs::v1::ExportLogsServiceRequest, trace::v1::ExportTraceServiceRequest};
@@ -43,6 +45,27 @@ impl Data<'_> {
         };
         count as u64
     }
+}
+
+/// Why the settings of a backend are unusable. No variant holds the URL or the value of a header, which may be secrets.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SettingsError {
+    #[error("the URL is malformed")]
+    MalformedUrl,
+    #[error("the URL has no host")]
+    NoHost,
+    #[error("credentials belong in a header, not in the URL")]
+    CredentialsInUrl,
+    #[error("the URL must start with http:// or https://")]
+    Scheme,
+    #[error("{0:?} is not a valid header name")]
+    HeaderName(String),
+    #[error("the value of the header {0} has characters that are not allowed")]
+    HeaderValue(String),
+    #[error("{} is not a path below {}", path.display(), directory.display())]
+    Path { path: PathBuf, directory: PathBuf },
+    #[error(transparent)]
+    Tls(#[from] tls::CredentialsError),
 }
 
 /// Why a backend did not take a batch.

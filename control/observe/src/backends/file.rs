@@ -15,7 +15,7 @@ use futures_util::future::BoxFuture;
 use serde::Serialize;
 
 use super::{
-    exporter::{Data, ExportAck, ExportError, Exporter, Signal},
+    exporter::{Data, ExportAck, ExportError, Exporter, SettingsError, Signal},
     messages,
 };
 
@@ -23,10 +23,10 @@ pub(super) struct File(PathBuf);
 
 impl File {
     /// `path`: relative to `directory`.
-    pub(super) fn new(directory: &Path, path: &Path) -> Result<Self, String> {
+    pub(super) fn new(directory: &Path, path: &Path) -> Result<Self, SettingsError> {
         let mut parts = path.components().peekable();
         if parts.peek().is_none() || !parts.all(|part| matches!(part, Component::Normal(_))) {
-            return Err(format!("{} is not a path below {}", path.display(), directory.display()));
+            return Err(SettingsError::Path { path: path.to_owned(), directory: directory.to_owned() });
         }
         Ok(Self(directory.join(path)))
     }

@@ -42,7 +42,7 @@ use tracing::{info, warn};
 pub(crate) use self::metrics::MetricsSource;
 use self::{
     delivery::Health,
-    exporter::{Data, Exporter},
+    exporter::{Data, Exporter, SettingsError},
     file::File,
     otlp::Otlp,
     queue::Queue,
@@ -167,7 +167,7 @@ impl Backends {
         queue.resize(settings.queue_bytes_max);
         let (secrets, health) = (Secrets::of(&settings.target), Health::default());
         let exporter = exporter(&settings.target, &self.settings.directory).map_err(|problem| {
-            let problem = secrets.hide(&problem);
+            let problem = secrets.hide(&problem.to_string());
             warn!(backend = name, %problem, "invalid telemetry backend configuration");
             health.set(0, problem);
         });
@@ -241,7 +241,7 @@ fn is_same_kind(one: &BackendTarget, other: &BackendTarget) -> bool {
 }
 
 /// The exporter of a target.
-fn exporter(target: &BackendTarget, directory: &Path) -> Result<Box<dyn Exporter>, String> {
+fn exporter(target: &BackendTarget, directory: &Path) -> Result<Box<dyn Exporter>, SettingsError> {
     Ok(match target {
         BackendTarget::Otlp { endpoint, headers } => Box::new(Otlp::new(endpoint, headers)?),
         BackendTarget::PrometheusRemoteWrite { url, headers } => Box::new(RemoteWrite::new(url, headers)?),

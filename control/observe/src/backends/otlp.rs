@@ -19,7 +19,7 @@ use tonic::{
 };
 
 use super::{
-    exporter::{Data, ExportAck, ExportError, Exporter, Signal},
+    exporter::{Data, ExportAck, ExportError, Exporter, SettingsError, Signal},
     messages,
     secrets::{sensitive_headers, url},
 };
@@ -31,9 +31,9 @@ pub(super) struct Otlp {
 
 impl Otlp {
     /// `endpoint`: for example `http://collector:4317`.
-    pub(super) fn new(endpoint: &str, headers: &BTreeMap<String, String>) -> Result<Self, String> {
+    pub(super) fn new(endpoint: &str, headers: &BTreeMap<String, String>) -> Result<Self, SettingsError> {
         let uri = url(endpoint)?;
-        let connector = Connector::for_url(&uri, tls::H2).map_err(|error| error.to_string())?;
+        let connector = Connector::for_url(&uri, tls::H2)?;
         let headers = MetadataMap::from_headers(sensitive_headers(headers)?);
         Ok(Self { channel: Endpoint::from(uri).connect_with_connector_lazy(connector), headers })
     }
@@ -43,8 +43,8 @@ impl Otlp {
         client.ready().await.map_err(|error| Status::unavailable(net::connect_error(&error)))?;
         let mut request = Request::new(batch);
         *request.metadata_mut() = self.headers.clone();
-        let answer = client.unary(request, PathAndQuery::from_static(path), EncodedCodec).await?.into_inner();
-        let partial = answer.partial_success.unwrap_or_default();
+        let response = client.unary(request, PathAndQuery::from_static(path), EncodedCodec).await?.into_inner();
+        let partial = response.partial_success.unwrap_or_default();
         Ok(ExportAck { rejected: u64::try_from(partial.rejected_spans).unwrap_or(0), reason: partial.error_message })
     }
 }
@@ -114,7 +114,7 @@ impl Decoder for EncodedCodec {
     type Error = Status;
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Self::Item>, Status> {
-        let answer = ExportTraceServiceResponse::decode(buffer);
-        answer.map(Some).map_err(|error| Status::internal(error.to_string()))
+        let response = ExportTraceServiceResponse::decode(buffer);
+        response.map(Some).map_err(|error| Status::internal(error.to_string()))
     }
 }

@@ -12,7 +12,7 @@ use prost::Message;
 use proto::prometheus::{Label, Sample, TimeSeries, WriteRequest};
 
 use super::{
-    exporter::{Data, ExportAck, ExportError, Exporter, Signal},
+    exporter::{Data, ExportAck, ExportError, Exporter, SettingsError, Signal},
     metrics::Metrics,
     secrets::{sensitive_headers, url},
 };
@@ -29,9 +29,9 @@ pub(super) struct RemoteWrite {
 
 impl RemoteWrite {
     /// `endpoint`: for example `http://prometheus:9090/api/v1/write`.
-    pub(super) fn new(endpoint: &str, headers: &BTreeMap<String, String>) -> Result<Self, String> {
+    pub(super) fn new(endpoint: &str, headers: &BTreeMap<String, String>) -> Result<Self, SettingsError> {
         let uri = url(endpoint)?;
-        let connector = Connector::for_url(&uri, &[b"http/1.1"]).map_err(|error| error.to_string())?;
+        let connector = Connector::for_url(&uri, &[b"http/1.1"])?;
         let mut all = sensitive_headers(headers)?;
         for (name, value) in [
             ("content-encoding", "snappy"),

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use resources::kinds::telemetry_backend::BackendTarget;
 
+use super::exporter::SettingsError;
+
 /// The shortest value that is hidden. Shorter ones would hide parts of ordinary words.
 const LENGTH_MIN: usize = 4;
 
@@ -31,25 +33,24 @@ impl Secrets {
 }
 
 /// Parses a URL. Credentials in it would appear in errors.
-pub(super) fn url(text: &str) -> Result<Uri, String> {
-    let uri: Uri = text.parse().map_err(|_| "the URL is malformed".to_owned())?;
-    let authority = uri.authority().ok_or("the URL has no host")?;
+pub(super) fn url(text: &str) -> Result<Uri, SettingsError> {
+    let uri: Uri = text.parse().map_err(|_| SettingsError::MalformedUrl)?;
+    let authority = uri.authority().ok_or(SettingsError::NoHost)?;
     if authority.as_str().contains('@') {
-        Err("credentials belong in a header, not in the URL".to_owned())
+        Err(SettingsError::CredentialsInUrl)
     } else if matches!(uri.scheme_str(), Some("http" | "https")) {
         Ok(uri)
     } else {
-        Err("the URL must start with http:// or https://".to_owned())
+        Err(SettingsError::Scheme)
     }
 }
 
 /// Parses headers, and marks their values so that no library prints them.
-pub(super) fn sensitive_headers(headers: &BTreeMap<String, String>) -> Result<HeaderMap, String> {
+pub(super) fn sensitive_headers(headers: &BTreeMap<String, String>) -> Result<HeaderMap, SettingsError> {
     let mut all = HeaderMap::new();
     for (name, value) in headers {
-        let key = HeaderName::try_from(name).map_err(|_| format!("{name:?} is not a valid header name"))?;
-        let mut value = HeaderValue::try_from(value)
-            .map_err(|_| format!("the value of the header {name} has characters that are not allowed"))?;
+        let key = HeaderName::try_from(name).map_err(|_| SettingsError::HeaderName(name.clone()))?;
+        let mut value = HeaderValue::try_from(value).map_err(|_| SettingsError::HeaderValue(name.clone()))?;
         value.set_sensitive(true);
         all.insert(key, value);
     }

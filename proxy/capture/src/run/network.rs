@@ -142,7 +142,7 @@ impl Network {
         // The namespace holder reads the end of its standard input.
         let _gone = shutdown(&*self.socket, Shutdown::Both);
         if !matches!(timeout(CLOSE_DEADLINE, self.holder.wait()).await, Ok(Ok(status)) if status.success()) {
-            // Somebody has killed it.
+            // It was killed from outside.
             let identity = self.identity.clone();
             let _ended = tokio::task::spawn_blocking(move || processes::end_all(&identity)).await;
         }

@@ -1,0 +1,73 @@
+//! Why a call to a peer cluster failed, and why a part of its update was rejected.
+
+use ca::proof::ProofError;
+use tls::CredentialsError;
+use types::SpiffeId;
+
+/// Why a request to a peer cluster failed. Text that the peer has supplied is already shortened and escaped.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PeerCallError {
+    #[error("no server is known")]
+    NoServer,
+    #[error("{0:?} is not HOST:PORT")]
+    Address(String),
+    /// None of these servers accepted a connection in time.
+    #[error("{0} does not respond: is a firewall blocking it?")]
+    Unreachable(String),
+    /// The TCP connection or the TLS handshake failed.
+    #[error("{0}")]
+    Connect(String),
+    /// The peer returned an error status, or the call timed out.
+    #[error("{0}")]
+    Status(String),
+    /// The peer's stored roots are unusable.
+    #[error(transparent)]
+    Roots(#[from] CredentialsError),
+    /// The peer's proof of its ledger does not hold.
+    #[error(transparent)]
+    Proof(#[from] ProofError),
+}
+
+/// Why a peer has not confirmed this cluster's trust bundle.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Unconfirmed {
+    #[error(transparent)]
+    Call(#[from] PeerCallError),
+    #[error("it does not respond")]
+    Timeout,
+    #[error("it has not received the change")]
+    NotReceived,
+    #[error("some of its proxies have not acknowledged the change")]
+    NotAcknowledged,
+}
+
+/// Why a certificate was not verified against a peer's ledger.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum VerifyError {
+    #[error(transparent)]
+    Identity(#[from] tls::PeerError),
+    #[error("{0} belongs to no peer of this cluster")]
+    UnknownPeer(Box<SpiffeId>),
+    #[error(transparent)]
+    Certificate(#[from] CredentialsError),
+    #[error(transparent)]
+    Store(#[from] client::ClientError),
+    #[error(transparent)]
+    Call(#[from] PeerCallError),
+    #[error(transparent)]
+    Proof(#[from] ProofError),
+}
+
+/// Why a part of a peer's update was rejected. The other parts still apply.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UpdateRejection {
+    #[error("they exceed the limit peer-trust-bytes-max")]
+    TrustTooLarge,
+    #[error(transparent)]
+    Trust(#[from] CredentialsError),
+    #[error("it exceeds the limit peer-services-max")]
+    TooManyServices,
+    /// The service does not make a valid `ServiceImport`.
+    #[error("{0}")]
+    InvalidService(String),
+}
