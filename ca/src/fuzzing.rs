@@ -52,7 +52,8 @@ pub fn request(bytes: &[u8]) {
 /// If not.
 pub fn ledger(bytes: &[u8]) {
     let commands = commands(bytes);
-    let (mut batched, mut alone) = (Kept::new(), Kept::new());
+    let mut batched = Kept::new();
+    let mut alone = Kept::new();
     let mut group = Vec::new();
     for (entry_number, (joins, command)) in commands.iter().enumerate() {
         group.push(command.clone());
@@ -91,17 +92,21 @@ fn one(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<LedgerCommand
     Some(match kind % 11 {
         0 => LedgerCommand::Tick { time },
         1 => {
-            let (token_hash, spiffe_id) = (hash(next()), account(next()));
-            let (expires, labels) = (expires(next()), labels(next()));
+            let token_hash = hash(next());
+            let spiffe_id = account(next());
+            let expires = expires(next());
+            let labels = labels(next());
             LedgerCommand::CreateToken(CreateToken { time, token_hash, spiffe_id, expires, labels })
         }
         2 => LedgerCommand::Issue(order(time, next)),
         3 => {
-            let (token_hash, name) = (hash(next()), "m".repeat(usize::from(next())));
+            let token_hash = hash(next());
+            let name = "m".repeat(usize::from(next()));
             LedgerCommand::Invite(Invite { time, token_hash, name, learner: next() % 2 == 1, expires: expires(next()) })
         }
         4 => {
-            let (token_hash, nonce) = (hash(next()), [next() % 3; 32]);
+            let token_hash = hash(next());
+            let nonce = [next() % 3; 32];
             LedgerCommand::Admit(Admit { time, token_hash, nonce, member: next().into() })
         }
         5 => LedgerCommand::PublishCa(PublishCa {
@@ -125,7 +130,8 @@ fn one(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<LedgerCommand
             })
         }
         6 => {
-            let (spiffe_id, app) = (account(next()), "x".repeat((next() % 4).into()));
+            let spiffe_id = account(next());
+            let app = "x".repeat((next() % 4).into());
             LedgerCommand::ClaimApp(ClaimApp { time, spiffe_id, app })
         }
         7 if next() % 2 == 1 => LedgerCommand::DeleteToken(DeleteToken { time, token_hash: hash(next()) }),
@@ -137,8 +143,10 @@ fn one(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<LedgerCommand
                 2 => RevocationTarget::Key(Sha256::digest(spki(&key_bits(next()))).into()),
                 _ => RevocationTarget::Token(TokenId::of(&hash(next()))),
             };
-            let (found, searched) = ((0..next() % 4).map(u64::from).map(EntryNumber::new).collect(), next() % 8);
-            let (reason, administrator) = ("stolen".to_owned(), "admin".to_owned());
+            let found = (0..next() % 4).map(u64::from).map(EntryNumber::new).collect();
+            let searched = next() % 8;
+            let reason = "stolen".to_owned();
+            let administrator = "admin".to_owned();
             let searched = EntryNumber::new(searched.into());
             LedgerCommand::Revoke(Revoke { time, target, reason, administrator, found, searched })
         }
@@ -147,7 +155,9 @@ fn one(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<LedgerCommand
 }
 
 fn order(time: Time, next: &mut impl FnMut() -> u8) -> Issue {
-    let (caller, asked, names) = (next(), next(), next());
+    let caller = next();
+    let asked = next();
+    let names = next();
     let caller = match caller % 7 {
         0 => Caller::Token(hash(caller / 4)),
         1 => Caller::Svid(account(caller / 4)),

@@ -284,7 +284,8 @@ impl Issuer {
     ) -> Result<(JoinToken, SpiffeId, Time), IssueError> {
         let ttl = self.token_ttl(ttl)?;
         let spiffe_id = SpiffeId::new(self.trust_domain()?, namespace, service_account);
-        let (token, time) = (JoinToken::random()?, Time::now());
+        let token = JoinToken::random()?;
+        let time = Time::now();
         let expires = time.plus(ttl);
         // A new cluster accepts only the basic commands until its members have agreed on a cluster version.
         let labels = Some(labels).filter(|labels| !labels.is_empty() || self.log.release() >= WITH_LABELS);

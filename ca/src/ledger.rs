@@ -122,7 +122,8 @@ impl Ledger {
     /// Reads the ledger's state.
     pub fn open(engine: Engine) -> Result<(Self, LedgerView), LedgerError> {
         let view = LedgerView::new(engine.clone());
-        let (head, genesis) = (view::head(&engine)?, view::genesis(&engine)?);
+        let head = view::head(&engine)?;
+        let genesis = view::genesis(&engine)?;
         Ok((Self { rows: Rows::new(engine), head, genesis, view: view.clone(), trust_changed: false }, view))
     }
 

@@ -72,7 +72,8 @@ impl SignedTreeHead {
     /// The bytes to be signed: `TreeHeadSignature` of RFC 6962, section 3.5. They cannot be taken for a certificate, which begins
     /// with 0x30.
     pub(crate) fn signed_bytes(head: &TreeHead, timestamp: u64) -> Vec<u8> {
-        let (version, tree_hash) = ([0], [1]);
+        let version = [0];
+        let tree_hash = [1];
         [&version[..], &tree_hash, &timestamp.to_be_bytes(), &head.size.to_be_bytes(), &head.root].concat()
     }
 
@@ -154,7 +155,9 @@ pub fn verify_inclusion(head: &TreeHead, index: u64, entry: &[u8], path: &[Hash]
     if index >= head.size {
         return Err(ProofError::NotIncluded);
     }
-    let (mut first, mut last, mut hash) = (index, head.size - 1, leaf(entry));
+    let mut first = index;
+    let mut last = head.size - 1;
+    let mut hash = leaf(entry);
     for sibling in path {
         if last == 0 {
             return Err(ProofError::NotIncluded);
@@ -186,10 +189,12 @@ pub fn verify_consistency(first: &TreeHead, second: &TreeHead, path: &[Hash]) ->
     // A perfect tree is a part of the later one, so that its hash is not repeated in the path.
     let start = if first.size.is_power_of_two() { Some(&first.root) } else { path.next() };
     let Some(&start) = start else { return Err(refused) };
-    let (mut one, mut other) = (first.size - 1, second.size - 1);
+    let mut one = first.size - 1;
+    let mut other = second.size - 1;
     let shared = one.trailing_ones();
     (one, other) = (one >> shared, other >> shared);
-    let (mut earlier, mut later) = (start, start);
+    let mut earlier = start;
+    let mut later = start;
     for hash in path {
         if other == 0 {
             return Err(refused);

@@ -120,7 +120,8 @@ pub struct CaSigner {
 impl CaSigner {
     /// Decrypts this member's keys.
     pub fn open(keys: &KeyStore, ledger: LedgerView) -> Result<Self, CaError> {
-        let (key, shared) = (keys.issuing_key()?, keys.shared_secret()?);
+        let key = keys.issuing_key()?;
+        let shared = keys.shared_secret()?;
         let (_, key_id) = public_half(&key)?;
         let keys = Mutex::new(BTreeMap::from([(key_id, Arc::new(key))]));
         Ok(Self { shared, keys, ledger, signed: Mutex::default() })

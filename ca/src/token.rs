@@ -66,7 +66,8 @@ mod tests {
 
     #[test]
     fn a_token_is_long_random_and_hidden() {
-        let (one, other) = (JoinToken::random().unwrap(), JoinToken::random().unwrap());
+        let one = JoinToken::random().unwrap();
+        let other = JoinToken::random().unwrap();
         assert_ne!(one.reveal(), other.reveal());
         assert_eq!(one.reveal().len(), PREFIX.len() + 43);
         assert_eq!(JoinToken::parse(one.reveal()).unwrap().hash(), one.hash());

@@ -145,7 +145,8 @@ impl Observer {
             let batch = batch?;
             match batch.events.into_iter().last() {
                 Some(Event::Put { kv, .. }) => {
-                    let (header, revision) = (batch.header, batch.revision);
+                    let header = batch.header;
+                    let revision = batch.revision;
                     return Ok(Some(GetResponse { header, revision, kvs: vec![kv], more: false, count: 1 }));
                 }
                 Some(Event::Delete { .. }) => return Ok(None),

@@ -225,7 +225,8 @@ impl LeaseKeepAlive {
 
 /// Renews after a third of the TTL, and retries failed renewals until the TTL is over.
 async fn keep(client: Client, id: LeaseId, sent: Instant, ttl: Duration, state: watch::Sender<State>) {
-    let (mut sent, mut ttl) = (sent, ttl);
+    let mut sent = sent;
+    let mut ttl = ttl;
     loop {
         sleep_until(sent + ttl / 3).await;
         match renew_within(&client, id, sent + ttl).await {

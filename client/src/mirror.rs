@@ -40,7 +40,8 @@ impl Mirror {
         (destination, destination_prefix): (Client, impl Into<Bytes>),
         txn_ops_max: usize,
     ) -> Self {
-        let (prefix, destination_prefix) = (prefix.into(), destination_prefix.into());
+        let prefix = prefix.into();
+        let destination_prefix = destination_prefix.into();
         Self { source, destination, prefix, destination_prefix, txn_ops_max: txn_ops_max.max(1) }
     }
 
@@ -109,7 +110,9 @@ impl Mirror {
     async fn write(&self, ops: Vec<Op>) -> Result<(), ClientError> {
         let mut ops = ops.into_iter().peekable();
         while ops.peek().is_some() {
-            let (mut txn, mut count, mut bytes) = (Txn::new(), 0, 0);
+            let mut txn = Txn::new();
+            let mut count = 0;
+            let mut bytes = 0;
             while let Some(op) =
                 ops.next_if(|op| count == 0 || (count < self.txn_ops_max && bytes + size(op) <= TXN_BYTES_MAX))
             {

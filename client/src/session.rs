@@ -87,7 +87,8 @@ impl Session {
             OpResponse::Get(found) => found.kvs.into_iter().next(),
             _ => None,
         });
-        let (own, front) = (found.next().flatten(), found.next().flatten());
+        let own = found.next().flatten();
+        let front = found.next().flatten();
         let created = own.map_or(response.revision, |own| own.create_revision);
         let is_first = front.is_none_or(|front| front.create_revision == created);
         let position = Position { header: response.header, revision: response.revision };

@@ -173,7 +173,8 @@ impl Transport {
     {
         let deadline = Instant::now() + self.shared.request_timeout;
         let mut backoff = RETRY;
-        let (mut attempts, mut renewed) = (0_usize, false);
+        let mut attempts = 0_usize;
+        let mut renewed = false;
         loop {
             let preferred = self.preferred();
             let error = match self.log_in(&preferred, deadline).await {

@@ -22,7 +22,8 @@ fn unused_endpoint() -> String {
 
 #[tokio::test]
 async fn the_same_calls_work_in_process_and_over_a_socket() {
-    let (here, there) = (Fake::new(), Fake::new());
+    let here = Fake::new();
+    let there = Fake::new();
     let node = Node::start(&there);
     for client in [Client::in_process(here.routes()), client([node.endpoint()])] {
         assert_eq!(client.put(Put::new("a", "x")).await.unwrap().revision, Revision::new(2).unwrap());
@@ -53,7 +54,8 @@ async fn the_same_calls_work_in_process_and_over_a_socket() {
 #[tokio::test]
 async fn calls_move_to_another_endpoint() {
     let fake = Fake::new();
-    let (mut first, second) = (Node::start(&fake), Node::start(&fake));
+    let mut first = Node::start(&fake);
+    let second = Node::start(&fake);
     let client = client([unused_endpoint(), first.endpoint(), second.endpoint()]);
     client.put(Put::new("a", "1")).await.unwrap();
     first.kill();
@@ -104,7 +106,8 @@ async fn without_a_server_the_error_has_the_reason() {
 #[tokio::test]
 async fn a_write_with_an_unknown_outcome_is_not_retried() {
     let fake = Fake::new();
-    let (first, second) = (Node::start(&fake), Node::start(&fake));
+    let first = Node::start(&fake);
+    let second = Node::start(&fake);
     let client = client([first.endpoint(), second.endpoint()]);
     let text = "etcdserver: request timed out".to_owned();
     fake.state().put_faults.push_back(PutFault::AnswerWith(Code::Unavailable, text.clone()));
@@ -116,7 +119,8 @@ async fn a_write_with_an_unknown_outcome_is_not_retried() {
 #[tokio::test]
 async fn a_write_is_not_retried_after_a_lost_connection() {
     let fake = Fake::new();
-    let (mut first, second) = (Node::start(&fake), Node::start(&fake));
+    let mut first = Node::start(&fake);
+    let second = Node::start(&fake);
     let client = client([first.endpoint(), second.endpoint()]);
     client.get(Get::key("warm-up")).await.unwrap();
     fake.state().put_faults.push_back(PutFault::NeverAnswer);

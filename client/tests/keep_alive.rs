@@ -48,7 +48,8 @@ async fn a_lease_without_renewals_is_lost_within_its_ttl() {
 #[tokio::test]
 async fn a_keeper_survives_the_loss_of_one_endpoint() {
     let fake = Fake::new();
-    let (mut first, second) = (Node::start(&fake), Node::start(&fake));
+    let mut first = Node::start(&fake);
+    let second = Node::start(&fake);
     let client = Client::connect(&Config::new([first.endpoint(), second.endpoint()])).unwrap();
     client.lease_grant(TTL, Some(lease())).await.unwrap();
     let mut keep_alive = client.lease_keep_alive(lease()).await.unwrap();

@@ -96,7 +96,8 @@ impl tower::Service<http::Request<Body>> for FakeAuth {
 
 /// Starts a fake server with authentication, and returns its endpoint.
 async fn serve(fake: &Fake, auth: &FakeAuth) -> String {
-    let (kv, watch) = (auth.clone(), auth.clone());
+    let kv = auth.clone();
+    let watch = auth.clone();
     let routes = Routes::new(KvServer::with_interceptor(fake.clone(), move |request| kv.check(request)))
         .add_service(WatchServer::with_interceptor(fake.clone(), move |request| watch.check(request)))
         .add_service(auth.clone());
@@ -114,7 +115,8 @@ fn client(endpoint: String, password: &str) -> Client {
 
 #[tokio::test]
 async fn a_client_logs_in_once_and_again_after_a_refused_token() {
-    let (fake, auth) = (Fake::new(), FakeAuth::default());
+    let fake = Fake::new();
+    let auth = FakeAuth::default();
     auth.set_token("one");
     let client = client(serve(&fake, &auth).await, "secret");
     client.put(Put::new("a", "1")).await.unwrap();
@@ -131,7 +133,8 @@ async fn a_client_logs_in_once_and_again_after_a_refused_token() {
 
 #[tokio::test]
 async fn with_authentication_disabled_there_is_one_login_attempt() {
-    let (fake, auth) = (Fake::new(), FakeAuth::default());
+    let fake = Fake::new();
+    let auth = FakeAuth::default();
     let client = client(serve(&fake, &auth).await, "secret");
     client.put(Put::new("a", "1")).await.unwrap();
     client.put(Put::new("a", "2")).await.unwrap();
@@ -143,7 +146,8 @@ async fn with_authentication_disabled_there_is_one_login_attempt() {
 
 #[tokio::test]
 async fn a_login_with_a_wrong_password_is_not_retried() {
-    let (fake, auth) = (Fake::new(), FakeAuth::default());
+    let fake = Fake::new();
+    let auth = FakeAuth::default();
     auth.set_token("one");
     let client = client(serve(&fake, &auth).await, "wrong");
     let refused = client.put(Put::new("a", "1")).await;
@@ -154,7 +158,8 @@ async fn a_login_with_a_wrong_password_is_not_retried() {
 
 #[tokio::test]
 async fn a_watch_logs_in_again_too() {
-    let (fake, auth) = (Fake::new(), FakeAuth::default());
+    let fake = Fake::new();
+    let auth = FakeAuth::default();
     auth.set_token("one");
     let client = client(serve(&fake, &auth).await, "secret");
     client.get(Get::key("a")).await.unwrap();

@@ -29,7 +29,8 @@ async fn read_until(watch: &mut Watch, last: i64) -> Vec<(i64, Vec<String>)> {
         assert_eq!(batch.events.last().map(Event::revision), Some(batch.revision));
         let before = seen.last().map_or(0, |(revision, _)| *revision);
         for event in batch.events {
-            let (revision, key) = (event.revision().get(), String::from_utf8(event.key().to_vec()).unwrap());
+            let revision = event.revision().get();
+            let key = String::from_utf8(event.key().to_vec()).unwrap();
             assert!(revision > before, "revision {revision} was spread over two batches, or came again");
             match seen.last_mut() {
                 Some((last, keys)) if *last == revision => keys.push(key),
@@ -63,7 +64,8 @@ async fn a_watch_from_now_that_breaks_before_any_event_still_misses_none() {
 #[tokio::test]
 async fn a_watch_goes_on_at_another_endpoint() {
     let fake = Fake::new();
-    let (mut first, second) = (Node::start(&fake), Node::start(&fake));
+    let mut first = Node::start(&fake);
+    let second = Node::start(&fake);
     let client = Client::connect(&Config::new([first.endpoint(), second.endpoint()])).unwrap();
     let mut watch = watch_from(&client, Some(2)).await;
     fake.write(&["a"]);
@@ -217,7 +219,8 @@ proptest! {
                 fake.write(&keys[..count]);
             }
             let mut watch = watch_from(&Client::in_process(fake.routes()), Some(2)).await;
-            let (writer, rest) = (fake.clone(), writes[early..].to_vec());
+let writer = fake.clone();
+let rest = writes[early..].to_vec();
             let late = tokio::spawn(async move {
                 for count in rest {
                     writer.write(&keys[..count]);

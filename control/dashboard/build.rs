@@ -26,7 +26,8 @@ fn embed(name: &str, content: &[u8], out: &str) -> io::Result<String> {
     encoder.write_all(content)?;
     encoder.finish()?;
     let path = if name == "index.html" { "" } else { name };
-    let (content_type, etag) = (content_type(name), format!("\"{:016x}\"", hash(content)));
+    let content_type = content_type(name);
+    let etag = format!("\"{:016x}\"", hash(content));
     let gzip = format!("include_bytes!(concat!(env!(\"OUT_DIR\"), \"/{name}.gz\"))");
     Ok(format!("({path:?}, File {{ content_type: {content_type:?}, etag: {etag:?}, gzip: {gzip} }}),\n"))
 }

@@ -84,7 +84,8 @@ impl HealthChecker {
         if self.check == HealthCheck::None {
             return std::future::pending().await;
         }
-        let (mut failures, mut is_reported) = (0, false);
+        let mut failures = 0;
+        let mut is_reported = false;
         let mut starts_until = self.is_starting.then(|| Instant::now() + START);
         loop {
             let outcome = timeout(self.limits.health_timeout, self.attempt()).await;

@@ -16,7 +16,8 @@ pub(crate) fn node(config: &Config, address: IpAddr) -> Node {
         Role::Sidecar => "sidecar",
         Role::Gateway => "router",
     };
-    let (name, namespace) = (&config.name, &config.namespace);
+    let name = &config.name;
+    let namespace = &config.namespace;
     let app = config.labels.get("app").unwrap_or(name);
     Node {
         id: format!("{role}~{address}~{name}.{namespace}~{namespace}.svc.{}", config.cluster_domain),

@@ -79,7 +79,8 @@ pub(crate) async fn run(
 async fn converse(mut io: impl AsyncRead + AsyncWrite + Unpin, send: &[u8], expect: &[u8]) -> Result<(), Failure> {
     io.write_all(send).await?;
     io.flush().await?;
-    let (mut io, mut response) = (io.take(RESPONSE_BYTES_MAX.into()), Vec::new());
+    let mut io = io.take(RESPONSE_BYTES_MAX.into());
+    let mut response = Vec::new();
     while memchr::memmem::find(&response, expect).is_none() {
         if io.read_buf(&mut response).await? == 0 {
             return Err(Failure::Text);
@@ -117,7 +118,8 @@ async fn exchange<F: Future>(
 
 /// Waits for `response`, which needs the connection to be polled. The connection's own errors reach the response, too.
 async fn while_connected<T>(connection: impl Future, response: impl Future<Output = T>) -> T {
-    let (mut connection, mut response) = (pin!(connection), pin!(response));
+    let mut connection = pin!(connection);
+    let mut response = pin!(response);
     tokio::select! {
         response = &mut response => response,
         _ended = &mut connection => response.await,

@@ -91,7 +91,8 @@ impl Readiness {
             return std::future::pending().await;
         };
         let seconds = |seconds: u32| Duration::from_secs(seconds.into());
-        let (limit, mut streak) = (seconds(probe.timeout_seconds), ResultStreak::default());
+        let limit = seconds(probe.timeout_seconds);
+        let mut streak = ResultStreak::default();
         let mut next = start + seconds(probe.initial_delay_seconds);
         loop {
             sleep_until(next).await;

@@ -91,7 +91,8 @@ impl Registration {
         let mut is_listed = false;
         let mut left_revision = 0;
         let mut backoff = BACKOFF;
-        let (mut was_registered, mut name_taken) = (false, None::<Instant>);
+        let mut was_registered = false;
+        let mut name_taken = None::<Instant>;
         loop {
             if !is_listed && stop.run_until_cancelled(self.until_serving(ready, true)).await.is_none() {
                 return Ok(left_revision);
@@ -127,7 +128,9 @@ impl Registration {
 
     /// Waits until the workload serves, or until it does not.
     async fn until_serving(&self, ready: &watch::Receiver<bool>, wanted: bool) {
-        let (mut open, mut healthy, mut ready) = (self.open.clone(), self.healthy.clone(), ready.clone());
+        let mut open = self.open.clone();
+        let mut healthy = self.healthy.clone();
+        let mut ready = ready.clone();
         loop {
             let is_open = {
                 let open = open.borrow_and_update();
@@ -215,7 +218,8 @@ fn workload(config: &Config, server: SocketAddr) -> Workload {
     let address = config.address_towards(server);
     for port in &config.inbound {
         if port.bind.ip().is_loopback() && !address.is_loopback() {
-            let (name, any) = (&port.name, if address.is_ipv4() { "0.0.0.0" } else { "[::]" });
+            let name = &port.name;
+            let any = if address.is_ipv4() { "0.0.0.0" } else { "[::]" };
             tracing::warn!(
                 "inbound port {name} listens on {}, where other hosts do not reach it: listen on {address} or {any}",
                 port.bind

@@ -110,7 +110,9 @@ fn reports(
     }
     let start = State { waiting: VecDeque::new(), is_first: true, told_stop: false };
     stream::unfold(start, move |mut state| {
-        let (shared, own, stop) = (shared.clone(), own.clone(), stop.clone());
+        let shared = shared.clone();
+        let own = own.clone();
+        let stop = stop.clone();
         async move {
             if state.waiting.is_empty() {
                 if !std::mem::take(&mut state.is_first) {
@@ -155,7 +157,8 @@ impl ProxyShared {
 
     /// Endpoints of other workloads that get no requests now. One that serves several clusters is named once.
     fn unhealthy(&self) -> Vec<UnhealthyEndpoint> {
-        let (now, snapshot) = (Instant::now(), self.snapshot.load());
+        let now = Instant::now();
+        let snapshot = self.snapshot.load();
         let clusters = snapshot.clusters.values().filter(|cluster| !cluster.config.is_inbound());
         let unhealthy = clusters.flat_map(|cluster| {
             let service = &cluster.config.service.host;

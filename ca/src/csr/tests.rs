@@ -39,7 +39,8 @@ fn weak_foreign_and_broken_requests_are_refused() {
 
 #[test]
 fn a_request_signed_by_another_key_is_refused() {
-    let (ours, theirs) = (request_der(&csr()).unwrap(), request_der(&csr()).unwrap());
+    let ours = request_der(&csr()).unwrap();
+    let theirs = request_der(&csr()).unwrap();
     let (_, ours) = X509CertificationRequest::from_der(&ours).unwrap();
     let (_, theirs) = X509CertificationRequest::from_der(&theirs).unwrap();
     let mixed = crate::profile::certificate(ours.certification_request_info.raw, &theirs.signature_value.data);

@@ -54,7 +54,8 @@ fn identity(issuer: &Issuer, text: &str) -> Result<SpiffeId, Status> {
         Status::invalid_argument(format!("{text:?} is neither a SPIFFE ID nor NAMESPACE/SERVICE_ACCOUNT"))
     })?;
     let trust_domain = issuer.trust_domain().map_err(status)?;
-    let (namespace, account) = (Namespace::parse(namespace), ServiceAccount::parse(account));
+    let namespace = Namespace::parse(namespace);
+    let account = ServiceAccount::parse(account);
     Ok(SpiffeId::new(trust_domain, namespace.map_err(invalid)?, account.map_err(invalid)?))
 }
 

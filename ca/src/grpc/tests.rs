@@ -88,7 +88,8 @@ fn policy() -> RegistrationPolicy {
 }
 
 fn for_reviews() -> CreateJoinTokenRequest {
-    let (namespace, service_account) = ("default".into(), "reviews".into());
+    let namespace = "default".into();
+    let service_account = "reviews".into();
     CreateJoinTokenRequest { namespace, service_account, ..CreateJoinTokenRequest::default() }
 }
 
@@ -213,7 +214,8 @@ fn csr_naming(key: &KeyPair, identity: &SpiffeId) -> String {
 #[tokio::test]
 async fn a_token_for_another_account_is_not_used_up() {
     let served = Served::start().await;
-    let (token, key) = (served.token().await, KeyPair::generate().unwrap());
+    let token = served.token().await;
+    let key = KeyPair::generate().unwrap();
     let wrong = csr_naming(&key, &id("default", "ratings"));
     let status = served.ask(asking(wrong, Some(&token)), None).await.unwrap_err();
     assert_eq!(status.code(), Code::PermissionDenied);

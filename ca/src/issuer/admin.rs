@@ -31,7 +31,8 @@ impl Issuer {
         if is_system {
             return Err(Refusal::IdentityNotAllowed(id).into());
         }
-        let (shortest, longest) = (self.limits.svid_ttl_min, self.limits.admin_ttl);
+        let shortest = self.limits.svid_ttl_min;
+        let longest = self.limits.admin_ttl;
         let ttl = ttl.unwrap_or(self.limits.svid_ttl);
         if !(shortest..=longest).contains(&ttl) {
             let seconds = ttl.as_secs();

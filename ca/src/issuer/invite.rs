@@ -27,7 +27,8 @@ impl Issuer {
         for (token_hash, _) in self.ledger().open_invitations()?.into_iter().filter(|(_, open)| open.name == name) {
             self.withdraw(token_hash).await?;
         }
-        let (token, time) = (JoinToken::random()?, Time::now());
+        let token = JoinToken::random()?;
+        let time = Time::now();
         let expires = time.plus(ttl);
         let invite = Invite { time, token_hash: token.hash(), name: name.clone(), learner, expires };
         self.log.propose(LedgerCommand::Invite(invite)).await??;

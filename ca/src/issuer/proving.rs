@@ -35,7 +35,8 @@ impl Issuer {
     /// [`IssueError::NotFound`] if the ledger does not have the certificate or the hashes for the proof.
     pub(crate) async fn prove(&self, serial: Option<[u8; 16]>, first_size: u64) -> Result<Proof, IssueError> {
         self.log.catch_up().await?;
-        let (ca, ledger) = (self.ca.clone(), self.ledger.clone());
+        let ca = self.ca.clone();
+        let ledger = self.ledger.clone();
         let prove = move || {
             let tree_head = ca.sign_tree_head()?;
             let size = tree_head.head.size;
@@ -54,7 +55,8 @@ impl Issuer {
                     ))
                 })?;
                 let entry_number = issued.record.entry_number;
-                let (entry, path) = (ledger.entry(entry_number)?, ledger.inclusion_proof(entry_number, size)?);
+let entry = ledger.entry(entry_number)?;
+let path = ledger.inclusion_proof(entry_number, size)?;
                 let (Some(entry), Some(path)) = (entry, path) else {
                     return Err(IssueError::NotFound(format!(
                         "the ledger cannot prove entry {entry_number}: its record or its hashes were pruned"

@@ -48,7 +48,8 @@ impl IssueRateLimits {
 
     /// Admits a request with a join token from this address.
     pub(super) fn admit_token(&self, address: IpAddr) -> Result<(), IssueError> {
-        let (network, now) = (host_network(address), Instant::now());
+        let network = host_network(address);
+        let now = Instant::now();
         let taken = self.requests.lock().take(&Requester::Address(network), 1, now);
         taken.map_err(|wait| too_many(format!("{address} sends too many join tokens"), wait, "certificates-per-minute"))
     }

@@ -68,7 +68,9 @@ pub struct CaStatus {
 pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingProxies) {
     let mut ticks = interval(PERIOD);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut stored, mut known_since, mut reported) = (Vec::new(), None, None);
+    let mut stored = Vec::new();
+    let mut known_since = None;
+    let mut reported = None;
     let mut next_search = Instant::now();
     loop {
         ticks.tick().await;
@@ -134,9 +136,11 @@ impl Issuer {
     /// # Errors
     /// [`Refusal::RotationUnderWay`] if there is one already; otherwise see [`IssueError`].
     pub async fn publish_ca(&self, asked: bool, reason: String) -> Result<(), IssueError> {
-        let (genesis, ca) = (self.genesis()?, Arc::clone(&self.ca));
+        let genesis = self.genesis()?;
+        let ca = Arc::clone(&self.ca);
         let new = self.compute(move || ca.successor(&genesis, Time::now(), asked, reason)).await??;
-        let (key, reason) = (const_hex::encode(new.issuer_key), new.reason.clone());
+        let key = const_hex::encode(new.issuer_key);
+        let reason = new.reason.clone();
         self.log.propose(LedgerCommand::PublishCa(new)).await??;
         info!(ca = key, reason, "new CA published");
         Ok(())
@@ -149,14 +153,16 @@ impl Issuer {
     /// See [`IssueError`].
     pub async fn adopt_newer_ca(&self, keys: &KeyStore) -> Result<(), IssueError> {
         let find = |active| {
-            let (ca, keys) = (Arc::clone(&self.ca), keys.clone());
+            let ca = Arc::clone(&self.ca);
+            let keys = keys.clone();
             self.compute(move || ca.later_on_disk(&keys, &active, Time::now()))
         };
         if find(self.genesis()?).await??.is_some() {
             // This member may only be behind.
             self.log.catch_up().await?;
             if let Some(new) = find(self.genesis()?).await?? {
-                let (later, reason) = (new.issuer_key, new.reason.clone());
+                let later = new.issuer_key;
+                let reason = new.reason.clone();
                 if !self.ledger.trusted_cas()?.iter().any(|one| one.issuer_key == later) {
                     self.log.propose(LedgerCommand::PublishCa(new)).await??;
                 }
@@ -212,7 +218,8 @@ impl Issuer {
     }
 
     async fn store_keys(&self, keys: &KeyStore, trusted: Vec<TrustedCa>) -> Result<(), IssueError> {
-        let (ca, keys) = (Arc::clone(&self.ca), keys.clone());
+        let ca = Arc::clone(&self.ca);
+        let keys = keys.clone();
         Ok(self.compute(move || ca.keep_active(&keys, &trusted)).await??)
     }
 
@@ -227,7 +234,8 @@ impl Issuer {
     /// Why the active CA must be rotated now; `None` if it need not.
     fn is_due(&self, active: &TrustedCa) -> Option<String> {
         let now = Time::now();
-        let (age, left) = (now.since(active.since), active.issuer_not_after.since(now));
+        let age = now.since(active.since);
+        let left = active.issuer_not_after.since(now);
         if age >= self.limits.ca_ttl {
             return Some("it is old".to_owned());
         }

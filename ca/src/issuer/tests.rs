@@ -41,7 +41,8 @@ async fn a_token_can_be_asked_with_at_the_same_time_and_one_wins() {
     let token = token(&setup, "reviews").await;
     let mut asking = tokio::task::JoinSet::new();
     for _ in 0..8 {
-        let (issuer, token) = (setup.issuer.clone(), token.clone());
+        let issuer = setup.issuer.clone();
+        let token = token.clone();
         asking.spawn(async move { issuer.join(&token, HERE, csr(), None).await.is_ok() });
     }
     let won = asking.join_all().await.into_iter().filter(|&won| won).count();
@@ -365,7 +366,8 @@ async fn a_restored_ledger_continues_with_the_authority_that_all_trust() {
                 reason: String::new(),
             })
         };
-        let (activate, remove) = (RotationStep::Activate, RotationStep::Remove);
+        let activate = RotationStep::Activate;
+        let remove = RotationStep::Remove;
         let all = [step(later.issuer_key, activate), step(first.issuer_key, remove)];
         for command in [LedgerCommand::PublishCa(later)].into_iter().chain(all).take(entries) {
             log.apply_one(command).unwrap();

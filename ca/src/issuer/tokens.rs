@@ -44,8 +44,10 @@ impl Issuer {
         self.rates.admit_request(proxy)?;
         let _request = self.request()?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        let (sub, exp) = (identity.to_string(), now + self.limits.jwt_svid_ttl.as_secs());
-        let (ca, to) = (self.ca.clone(), audience.join(" "));
+        let sub = identity.to_string();
+        let exp = now + self.limits.jwt_svid_ttl.as_secs();
+        let ca = self.ca.clone();
+        let to = audience.join(" ");
         let signed = move || ca.token_key()?.sign(&Claims { sub, aud: &audience, exp, iat: now });
         let token = self.compute(signed).await??;
         info!(%proxy, spiffe_id = %identity, audience = to, entry, "JWT-SVID issued");

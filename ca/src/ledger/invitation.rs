@@ -49,7 +49,9 @@ impl Invitation {
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut input = Reader::new(bytes, "invitation row");
-        let (name, learner, expires) = (input.text()?, input.flag()?, input.time()?);
+        let name = input.text()?;
+        let learner = input.flag()?;
+        let expires = input.time()?;
         let admitted = if input.flag()? { Some((input.array()?, input.u64()?)) } else { None };
         input.finish().map(|()| Self { name, learner, expires, admitted })
     }

@@ -110,7 +110,8 @@ impl Ledger {
             Caller::Program(_) => self.put_own_app(batch, &issue.spiffe_id, &record.labels),
             Caller::Svid(_) | Caller::Admin | Caller::Administrator(_) => {}
         }
-        let (entry_number, tbs_hash) = (position.entry_number, record.tbs_hash());
+        let entry_number = position.entry_number;
+        let tbs_hash = record.tbs_hash();
         self.rows.put(batch, key::serial(&record.serial), entry_number.encode());
         self.rows.put(batch, key::request(&record.request), entry_number.encode());
         self.rows.put(batch, key::issued_expiry(record.not_after, entry_number), Bytes::new());

@@ -162,14 +162,18 @@ impl LedgerView {
         for (key, allowed) in &bound {
             let found = labels.get(key);
             if found != Some(allowed) {
-                let (id, key, allowed, found) = (id.clone(), key.clone(), allowed.clone(), found.cloned());
+                let id = id.clone();
+                let key = key.clone();
+                let allowed = allowed.clone();
+                let found = found.cloned();
                 return Ok(LabelVerdict::Refused(LabelRefusal::Bound { id, key, allowed, found }));
             }
         }
         let (Some((namespace, account)), Some(app)) = (id.account(), labels.get(APP)) else {
             return Ok(LabelVerdict::Allowed);
         };
-        let (namespace, account) = (namespace.as_str(), account.as_str());
+        let namespace = namespace.as_str();
+        let account = account.as_str();
         if bound.contains_key(APP) || app == account || engine.get(SPACE, &key::app(namespace, app, account))?.is_some()
         {
             return Ok(LabelVerdict::Allowed);

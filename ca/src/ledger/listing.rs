@@ -83,7 +83,8 @@ impl LedgerView {
         let engine = self.engine();
         let now = head(&engine)?.time;
         let end = query.before.map_or_else(|| vec![key::ISSUED + 1], key::issued);
-        let (mut page, mut rows) = (IssuedPage::default(), 0);
+        let mut page = IssuedPage::default();
+        let mut rows = 0;
         let mut cursor = engine.cursor(SPACE)?;
         cursor.seek_back(&end);
         while let Some((found, row)) = cursor.entry().filter(|(found, _)| found[0] == key::ISSUED) {

@@ -105,7 +105,8 @@ mod tests {
 
     #[test]
     fn the_frontier_gives_the_root_of_the_rfc() {
-        let (mut tree, mut entries) = (Tree::default(), Vec::new());
+        let mut tree = Tree::default();
+        let mut entries = Vec::new();
         for number in 0..130_u32 {
             assert_eq!(tree.head(), TreeHead { size: number.into(), root: by_definition(&entries) });
             let entry = number.to_be_bytes().to_vec();

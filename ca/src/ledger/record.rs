@@ -151,7 +151,8 @@ impl Token {
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut input = Reader::new(bytes, "token row");
-        let (spiffe_id, expires) = (input.spiffe_id()?, input.time()?);
+        let spiffe_id = input.spiffe_id()?;
+        let expires = input.time()?;
         let used = input.flag()?;
         let labels = if input.is_empty() { Labels::new() } else { input.labels()? };
         input.finish().map(|()| Self { spiffe_id, expires, used, labels })

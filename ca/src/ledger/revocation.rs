@@ -102,9 +102,12 @@ impl Revoke {
     }
 
     pub(super) fn read(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let (time, target) = (input.time()?, RevocationTarget::read(input)?);
-        let (reason, administrator) = (input.text()?, input.text()?);
-        let (searched, found) = (EntryNumber::new(input.u64()?), input.bytes()?);
+        let time = input.time()?;
+        let target = RevocationTarget::read(input)?;
+        let reason = input.text()?;
+        let administrator = input.text()?;
+        let searched = EntryNumber::new(input.u64()?);
+        let found = input.bytes()?;
         let found = found.chunks(size_of::<u64>()).map(EntryNumber::decode).collect::<Result<_, _>>()?;
         Ok(Self { time, target, reason, administrator, found, searched })
     }
@@ -133,7 +136,10 @@ impl Revocation {
 
     fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut input = Reader::new(bytes, "revocation row");
-        let (time, reason, administrator, left) = (input.time()?, input.text()?, input.text()?, input.u32()?);
+        let time = input.time()?;
+        let reason = input.text()?;
+        let administrator = input.text()?;
+        let left = input.u32()?;
         input.finish().map(|()| Self { time, reason, administrator, left })
     }
 }
@@ -159,7 +165,9 @@ impl RevokedCertificate {
     fn decode(found: &[u8], row: &[u8]) -> Result<Self, DecodeError> {
         let serial = found[1..].try_into().map_err(|_| DecodeError("key of a revoked certificate"))?;
         let mut input = Reader::new(row, "row of a revoked certificate");
-        let (issuer_key, time, entry_number) = (input.array()?, input.time()?, EntryNumber::new(input.u64()?));
+        let issuer_key = input.array()?;
+        let time = input.time()?;
+        let entry_number = EntryNumber::new(input.u64()?);
         input.finish().map(|()| Self { serial, issuer_key, time, entry_number })
     }
 }
@@ -175,7 +183,8 @@ impl LedgerView {
 
     /// All revoked certificates.
     pub(crate) fn revoked(&self) -> Result<Vec<RevokedCertificate>, LedgerError> {
-        let (engine, mut all) = (self.engine(), Vec::new());
+        let engine = self.engine();
+        let mut all = Vec::new();
         let mut cursor = engine.cursor(SPACE)?;
         cursor.seek(&[key::REVOKED]);
         while let Some((found, row)) = cursor.entry().filter(|(found, _)| found[0] == key::REVOKED) {
@@ -188,7 +197,8 @@ impl LedgerView {
 
     /// The certificates that a revocation concerns, and the entry up to which they were searched. Reads the whole ledger.
     pub(crate) fn find(&self, target: &RevocationTarget) -> Result<(Vec<EntryNumber>, EntryNumber), LedgerError> {
-        let (engine, mut found) = (self.engine(), Vec::new());
+        let engine = self.engine();
+        let mut found = Vec::new();
         let end = EntryNumber::new(super::view::head(&engine)?.tree.size());
         let mut cursor = engine.cursor(SPACE)?;
         cursor.seek(&[key::ISSUED]);
@@ -284,7 +294,8 @@ impl Ledger {
             self.rows.delete(batch, key::token_expiry(*expires, hash));
         }
         let count = |length: usize| u32::try_from(length).unwrap_or(u32::MAX);
-        let (certificates, tokens) = (count(matching.len()), count(tokens.len()));
+        let certificates = count(matching.len());
+        let tokens = count(tokens.len());
         let mut left = certificates;
         if let RevocationTarget::Key(hash) = &revoke.target {
             self.rows.put(batch, key::revoked_key(hash), entry_number.encode());

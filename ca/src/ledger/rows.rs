@@ -31,7 +31,8 @@ impl Rows {
     }
 
     pub(super) fn put(&mut self, batch: &mut Batch, key: Vec<u8>, value: impl Into<Bytes>) {
-        let (key, value) = (Bytes::from(key), value.into());
+        let key = Bytes::from(key);
+        let value = value.into();
         batch.put(SPACE, key.clone(), value.clone());
         self.changed.insert(key, Some(value));
     }

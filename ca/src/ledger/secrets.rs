@@ -40,7 +40,8 @@ impl LedgerView {
     /// # Errors
     /// [`LedgerError`] if the ledger cannot be read.
     pub fn open_secrets(&self, now: Time) -> Result<OpenSecrets, LedgerError> {
-        let (engine, mut open) = (self.engine(), OpenSecrets::default());
+        let engine = self.engine();
+        let mut open = OpenSecrets::default();
         let mut cursor = engine.cursor(SPACE)?;
         cursor.seek(&[key::TOKEN]);
         while let Some((_, row)) = cursor.entry().filter(|(found, _)| found[0] == key::TOKEN) {
@@ -82,7 +83,8 @@ impl Ledger {
         kind: u8,
         mut visit: impl FnMut(&mut Self, &Bytes) -> Result<(), LedgerError>,
     ) -> Result<(), LedgerError> {
-        let (mut from, to) = (vec![kind], [kind + 1]);
+        let mut from = vec![kind];
+        let to = [kind + 1];
         loop {
             let page = self.rows.keys(&from, &to, PAGE)?;
             let Some(last) = page.last() else { return Ok(()) };

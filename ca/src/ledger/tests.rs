@@ -22,7 +22,8 @@ fn with_token() -> (TestLog, LedgerView) {
 
 pub(super) fn create_token() -> LedgerCommand {
     let (time, expires) = (time(START), time(START + 3600));
-    let (token_hash, spiffe_id) = (HASH, id("default", "reviews"));
+    let token_hash = HASH;
+    let spiffe_id = id("default", "reviews");
     LedgerCommand::CreateToken(CreateToken { time, token_hash, spiffe_id, expires, labels: None })
 }
 
@@ -129,7 +130,8 @@ fn what_is_not_allowed_is_refused_and_changes_nothing() {
             labels: None,
         })
     };
-    let (admin, server) = (id(SYSTEM_NAMESPACE, "admin"), id(SYSTEM_NAMESPACE, "server"));
+    let admin = id(SYSTEM_NAMESPACE, "admin");
+    let server = id(SYSTEM_NAMESPACE, "server");
     let by_admin = Caller::Administrator;
     let foreign = SpiffeId::parse("spiffe://other/ns/default/sa/reviews").unwrap();
     let not_allowed = |id: &SpiffeId| Refusal::IdentityNotAllowed(id.clone());
@@ -520,9 +522,11 @@ proptest! {
         commands in vec(any_command(), 0..60),
         cuts in vec(1..8_usize, 60),
     ) {
-        let (one_by_one, in_batches) = (ledger_with_ca().0, ledger_with_ca().0);
+let one_by_one = ledger_with_ca().0;
+let in_batches = ledger_with_ca().0;
         let expected: Vec<_> = commands.iter().cloned().map(|command| one_by_one.apply_one(command)).collect();
-        let (mut rest, mut outcomes) = (&commands[..], Vec::new());
+let mut rest = &commands[..];
+let mut outcomes = Vec::new();
         for cut in cuts {
             let (batch, later) = rest.split_at(cut.min(rest.len()));
             outcomes.extend(in_batches.apply(batch.to_vec()));

@@ -74,12 +74,14 @@ impl LedgerView {
         now: Time,
     ) -> Result<(Vec<UnusedToken>, Option<TokenId>), LedgerError> {
         let engine = self.engine();
-        let (mut found, mut rows) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut rows = 0;
         let mut cursor = engine.cursor(SPACE)?;
         cursor.seek(&after.map_or_else(|| vec![key::TOKEN], |after| key::after_token(&after.0)));
         while let Some((row_key, row)) = cursor.entry().filter(|(row_key, _)| row_key[0] == key::TOKEN) {
             let hash = row_key[1..].try_into().map_err(|_| DecodeError("token key"))?;
-            let (id, Token { spiffe_id, expires, used, labels }) = (TokenId::of(&hash), Token::decode(row)?);
+            let id = TokenId::of(&hash);
+            let Token { spiffe_id, expires, used, labels } = Token::decode(row)?;
             if !used && expires > now {
                 found.push(UnusedToken { id, spiffe_id, labels, expires });
             }

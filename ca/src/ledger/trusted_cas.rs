@@ -100,7 +100,8 @@ impl LedgerView {
     /// # Errors
     /// [`LedgerError`] if the ledger cannot be read.
     pub fn in_use(&self, issuer_key: [u8; 20]) -> Result<Vec<IssuedRecord>, LedgerError> {
-        let (mut found, mut renewed) = (Vec::new(), BTreeSet::new());
+        let mut found = Vec::new();
+        let mut renewed = BTreeSet::new();
         let mut query = IssuedQuery::newest(usize::MAX);
         loop {
             let page = self.list_issued(&query)?;

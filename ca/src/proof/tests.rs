@@ -11,7 +11,8 @@ use crate::{
 fn add(log: &TestLog, number: u32, at: u64) {
     let mut token_hash = [0; 32];
     token_hash[..4].copy_from_slice(&number.to_be_bytes());
-    let (spiffe_id, expires) = (id("default", "reviews"), time(at + 60));
+    let spiffe_id = id("default", "reviews");
+    let expires = time(at + 60);
     let token = CreateToken { time: time(at), token_hash, spiffe_id, expires, labels: Some(Labels::new()) };
     log.apply_one(LedgerCommand::CreateToken(token)).unwrap();
 }
@@ -59,7 +60,8 @@ async fn a_certificate_is_proven_to_be_in_the_ledger() {
     let roots = [issued[0].roots[0].clone()];
     for (number, certificate) in (1..).zip(&issued) {
         let proof = setup.issuer.prove(Some(certificate.record.serial), number).await.unwrap();
-        let (head, inclusion) = (proof.tree_head.head, proof.inclusion.unwrap());
+        let head = proof.tree_head.head;
+        let inclusion = proof.inclusion.unwrap();
         proof.tree_head.verify(&roots).unwrap();
         verify_entry(&inclusion.entry, &certificate.leaf).unwrap();
         let index = inclusion.entry_number.get();

@@ -115,7 +115,8 @@ impl KeyStore {
         if genesis.trust_domain == *trust_domain {
             return Ok(genesis);
         }
-        let (found, asked) = (genesis.trust_domain, trust_domain.clone());
+        let found = genesis.trust_domain;
+        let asked = trust_domain.clone();
         Err(CaError::TrustDomain { path: self.dir.clone(), found, asked })
     }
 
@@ -217,7 +218,8 @@ impl KeyStore {
     pub(super) fn genesis(&self) -> Result<Genesis, CaError> {
         let directory = self.current()?;
         let read = |name| read_private(&directory.join(name)).map(|bytes| Bytes::copy_from_slice(&bytes));
-        let (root, issuing) = (read(ROOT_CERTIFICATE)?, read(ISSUING_CERTIFICATE)?);
+        let root = read(ROOT_CERTIFICATE)?;
+        let issuing = read(ISSUING_CERTIFICATE)?;
         let malformed = |name| CaError::Content { path: self.dir.join(name), expected: "our certificate" };
         let issuer = IssuerFacts::of(&issuing).ok_or_else(|| malformed(ISSUING_CERTIFICATE))?;
         let bundle = tls::TrustBundle::from_pem(tls::certificate_pem(&root).as_bytes());

@@ -132,7 +132,8 @@ mod tests {
     #[test]
     fn what_is_handed_over_signs_for_the_same_roots() {
         let dir = tempfile::tempdir().unwrap();
-        let (here, there) = (key_store(dir.path(), "here"), key_store(dir.path(), "there"));
+        let here = key_store(dir.path(), "here");
+        let there = key_store(dir.path(), "there");
         let cluster = cluster("cdf81819.members");
         let first = MemberCa::create(&here, &cluster, Time::now()).unwrap();
         assert!(MemberCa::open(&there).unwrap().is_none());
@@ -160,8 +161,9 @@ mod tests {
     #[test]
     fn a_key_that_is_not_the_certificates_is_not_taken() {
         let dir = tempfile::tempdir().unwrap();
-        let (here, other, there) =
-            (key_store(dir.path(), "here"), key_store(dir.path(), "other"), key_store(dir.path(), "there"));
+        let here = key_store(dir.path(), "here");
+        let other = key_store(dir.path(), "other");
+        let there = key_store(dir.path(), "there");
         MemberCa::create(&here, &cluster("one.members"), Time::now()).unwrap();
         MemberCa::create(&other, &cluster("one.members"), Time::now()).unwrap();
         let mixed = CaKeys { issuing_key: other.export().unwrap().issuing_key, ..here.export().unwrap() };

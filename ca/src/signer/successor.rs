@@ -25,9 +25,11 @@ impl CaSigner {
         asked: bool,
         reason: String,
     ) -> Result<PublishCa, CaError> {
-        let ((root_key, _), (issuing_key, pkcs8)) = (generate()?, generate()?);
+        let (root_key, _) = generate()?;
+        let (issuing_key, pkcs8) = generate()?;
         let certificate = |tier| ca_certificate(tier, &active.trust_domain, now, &root_key, &issuing_key);
-        let (root, issuing) = (certificate(Tier::Root)?, certificate(Tier::Issuing)?);
+        let root = certificate(Tier::Root)?;
+        let issuing = certificate(Tier::Issuing)?;
         let facts = IssuerFacts::of(&issuing).ok_or(CaError::Crypto("read a certificate of our own"))?;
         let own = self.key(&active.issuer_key).map_err(|_| CaError::Crypto("read the issuing key"))?;
         Ok(PublishCa {

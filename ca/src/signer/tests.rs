@@ -102,7 +102,8 @@ fn a_place_without_a_certificate_is_not_signed() {
 
 #[tokio::test]
 async fn what_another_key_is_to_sign_is_not_signed() {
-    let (setup, other) = (TestCa::new(), TestCa::new());
+    let setup = TestCa::new();
+    let other = TestCa::new();
     let admin = types::SpiffeId::admin(trust_domain());
     let issued = setup.issuer.issue_own(admin, vec![], vec![], Duration::from_hours(1)).await.unwrap();
     let outsider = CaSigner::open(&other.keys, setup.ledger.clone()).unwrap();
@@ -131,7 +132,8 @@ async fn keys_leave_no_trace() {
 
 #[test]
 fn confidential_values_are_read_only_under_their_name_and_by_their_authority() {
-    let (setup, other) = (TestCa::new(), TestCa::new());
+    let setup = TestCa::new();
+    let other = TestCa::new();
     let ca = CaSigner::open(&setup.keys, setup.ledger.clone()).unwrap();
     let encrypted = ca.encrypt("shop", b"a private key").unwrap();
     assert!(!encrypted.windows(7).any(|part| part == b"private"));

@@ -105,7 +105,8 @@ mod tests {
     #[tokio::test]
     async fn the_thread_with_more_connections_waits() {
         let balance = AcceptBalance::default();
-        let (one, other) = (balance.join(), balance.join());
+        let one = balance.join();
+        let other = balance.join();
         let wait = |thread: &AcceptThread| thread.poll(&mut Context::from_waker(Waker::noop()));
         assert!(wait(&one).is_ready() && wait(&other).is_ready(), "both may take the first");
         let first = one.count();

@@ -69,7 +69,8 @@ pub enum ConnectorError {
 
 /// Why a client with a [`Connector`] could not connect. `tonic` and hyper wrap the [`ConnectorError`], and do not print it.
 pub fn connect_error(error: &(dyn Error + 'static)) -> String {
-    let (mut text, mut cause) = (error.to_string(), Some(error));
+    let mut text = error.to_string();
+    let mut cause = Some(error);
     while let Some(error) = cause {
         text = error.to_string();
         if error.is::<ConnectorError>() {

@@ -204,8 +204,8 @@ impl Worker {
             Some((thread, connections)) => incoming.balanced(thread, connections),
             None => incoming,
         };
-        let (for_clients, for_unauthenticated) =
-            (protocols(http2), self.budget.as_ref().map(unauthenticated_protocols));
+        let for_clients = protocols(http2);
+        let for_unauthenticated = self.budget.as_ref().map(unauthenticated_protocols);
         let connections = TaskTracker::new();
         while let Some(Some(accepted)) = self.stop.run_until_cancelled(incoming.next()).await {
             let connection = accepted?;

@@ -31,7 +31,8 @@ impl TrustBundle {
         let (leaf, others) = chain.split_first().ok_or(peer::PeerError::Missing)?;
         let id = peer::leaf_id(&peer::parse(leaf)?)?;
         if id.trust_domain() != self.trust_domain() {
-            let (found, expected) = (id.trust_domain().clone(), self.trust_domain().clone());
+            let found = id.trust_domain().clone();
+            let expected = self.trust_domain().clone();
             return Err(CredentialsError::TrustDomain { found, expected });
         }
         let now = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
@@ -64,7 +65,8 @@ mod tests {
 
     #[test]
     fn a_certificate_is_valid_by_its_own_roots_and_in_its_time() {
-        let (ours, others) = (TestCa::new("cluster.local"), TestCa::new("cluster.local"));
+        let ours = TestCa::new("cluster.local");
+        let others = TestCa::new("cluster.local");
         let (chain, _) = ours.issue("a", |_| ()).der();
         let now = SystemTime::now();
         assert!(ours.bundle().check(&chain, now).is_ok_and(|id| id.to_string().ends_with("/sa/a")));

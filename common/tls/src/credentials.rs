@@ -46,7 +46,8 @@ pub(crate) struct State {
 impl State {
     fn new(bundles: TrustBundles, svid: Option<Svid>, revocations: Revocations) -> Result<Self, CredentialsError> {
         if let Some(svid) = &svid {
-            let (found, expected) = (svid.id().trust_domain(), bundles.own().trust_domain());
+            let found = svid.id().trust_domain();
+            let expected = bundles.own().trust_domain();
             if found != expected {
                 return Err(CredentialsError::TrustDomain { found: found.clone(), expected: expected.clone() });
             }
@@ -121,7 +122,8 @@ impl Credentials {
     /// [`CredentialsError::TrustDomain`] if they are another domain's; nothing is replaced then.
     pub fn replace_bundle(&self, bundle: &TrustBundle) -> Result<(), CredentialsError> {
         self.change(|state| {
-            let (found, expected) = (bundle.trust_domain(), state.bundles.own().trust_domain());
+            let found = bundle.trust_domain();
+            let expected = state.bundles.own().trust_domain();
             if found != expected {
                 return Err(CredentialsError::TrustDomain { found: found.clone(), expected: expected.clone() });
             }

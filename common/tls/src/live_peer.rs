@@ -103,7 +103,8 @@ mod tests {
             let issued = test_ca.issue("client", |params| params.serial_number = Some([number; 16].to_vec().into()));
             Credentials::new(test_ca.bundle(), Some(issued.svid())).unwrap()
         };
-        let (stolen, honest) = (client(1), client(2));
+        let stolen = client(1);
+        let honest = client(2);
         let connect = |client| {
             let server = server_config(&server, ClientAuth::Required, Expect::OwnTrustDomain, H2);
             handshake(server, client_config(client, Expect::OwnTrustDomain, H2)).map(drop)
@@ -122,7 +123,8 @@ mod tests {
 
     #[test]
     fn another_trust_domain_revokes_only_its_own_certificates() {
-        let (ours, theirs) = (TestCa::new("east"), TestCa::new("west"));
+        let ours = TestCa::new("east");
+        let theirs = TestCa::new("west");
         let server = ours.credentials("server");
         let revoking = |test_ca: &TestCa, serial| {
             let mut bundle = test_ca.bundle();
@@ -131,7 +133,9 @@ mod tests {
         };
         server.replace_federated(&[theirs.bundle()]);
         let live = |test_ca: &TestCa, serial| server.live_peer_by(test_ca.bundle().trust_domain(), [serial; 16]);
-        let (own, stolen, honest) = (live(&ours, 1), live(&theirs, 1), live(&theirs, 2));
+        let own = live(&ours, 1);
+        let stolen = live(&theirs, 1);
+        let honest = live(&theirs, 2);
 
         server.replace_federated(&[revoking(&theirs, 1), revoking(&TestCa::new("east"), 1)]);
         assert!(stolen.is_revoked() && !own.is_revoked() && !honest.is_revoked());

@@ -92,7 +92,8 @@ impl ServerCertVerifier for Pinned {
         let pinned = pinned.ok_or(Error::InvalidCertificate(CertificateError::UnknownIssuer))?;
         let mut anchor = RootCertStore::empty();
         anchor.add(pinned.clone())?;
-        let (parsed, algorithms) = (ParsedCertificate::try_from(leaf)?, provider());
+        let parsed = ParsedCertificate::try_from(leaf)?;
+        let algorithms = provider();
         let algorithms = algorithms.signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&parsed, &anchor, &[], now, algorithms)?;
         let refused = |error| Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(error))));
@@ -126,7 +127,8 @@ mod tests {
 
     #[test]
     fn only_the_account_that_is_meant_of_the_authority_that_is_pinned_is_accepted() {
-        let (ours, theirs) = (TestCa::new("cluster.local"), TestCa::new("cluster.local"));
+        let ours = TestCa::new("cluster.local");
+        let theirs = TestCa::new("cluster.local");
         let (credentials, hash) = server(&ours, "server");
         let (_, other) = server(&theirs, "server");
         let (workload, _) = server(&ours, "reviews");

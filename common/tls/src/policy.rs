@@ -44,7 +44,8 @@ impl Policy {
     /// # Errors
     /// [`CredentialsError::Policy`] if it allows nothing, or names an unknown suite.
     pub fn check(&self) -> Result<(), CredentialsError> {
-        let (provider, versions) = (self.provider()?, self.versions()?);
+        let provider = self.provider()?;
+        let versions = self.versions()?;
         let speaks = |suite: &SupportedCipherSuite| versions.contains(&suite.version());
         if provider.cipher_suites.iter().any(speaks) {
             return Ok(());
@@ -106,7 +107,8 @@ mod tests {
     fn a_policy_that_allows_nothing_is_refused() {
         use Version::{Tls12, Tls13};
         let suites = |suites: &[&str]| suites.iter().map(ToString::to_string).collect();
-        let (old, new) = ("TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384");
+        let old = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256";
+        let new = "TLS_AES_256_GCM_SHA384";
         for (min, max, named, expected) in [
             (Tls12, Tls13, suites(&[]), true),
             (Tls13, Tls12, suites(&[]), false),

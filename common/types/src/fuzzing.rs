@@ -34,7 +34,8 @@ impl Naive<'_> {
 /// # Panics
 /// If they differ.
 pub fn key_ranges(one: Naive<'_>, other: Naive<'_>, key: &[u8]) {
-    let (first, second) = (one.range(), other.range());
+    let first = one.range();
+    let second = other.range();
     assert_eq!(first.contains(key), one.contains(key));
     assert_eq!(first.to_wire(), (Bytes::copy_from_slice(one.key), Bytes::copy_from_slice(one.range_end)));
     assert_eq!(first.is_empty(), !one.contains(one.key), "a range that holds anything holds its start");

@@ -70,7 +70,8 @@ mod tests {
 
     #[test]
     fn a_bucket_is_empty_after_its_limit_and_fills_again() {
-        let (mut limiter, start) = (RateLimiter::new(10, SECOND * 10, 8), Instant::now());
+        let mut limiter = RateLimiter::new(10, SECOND * 10, 8);
+        let start = Instant::now();
         assert_eq!(limiter.take(&"a", 10, start), Ok(()));
         assert_eq!(limiter.take(&"a", 2, start), Err(SECOND * 2));
         assert_eq!(limiter.take(&"b", 1, start), Ok(()), "another key has its own bucket");
@@ -82,7 +83,8 @@ mod tests {
 
     #[test]
     fn the_number_of_buckets_is_bounded() {
-        let (mut limiter, start) = (RateLimiter::new(10, SECOND * 10, 2), Instant::now());
+        let mut limiter = RateLimiter::new(10, SECOND * 10, 2);
+        let start = Instant::now();
         limiter.take(&1, 10, start).expect("full");
         for key in 2..100 {
             limiter.take(&key, 1, start).expect("full");

@@ -296,10 +296,11 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn any_text_is_an_expression_or_not(text in r"([a-z/.*+?|(){}\[\]^$\\-]|\\[dwsbpxu]){0,24}") {
-            let (whole, part) = (whole_regex(&text), part_regex(&text));
-            prop_assert_eq!(whole.is_ok(), part.is_ok());
+            #[test]
+            fn any_text_is_an_expression_or_not(text in r"([a-z/.*+?|(){}\[\]^$\\-]|\\[dwsbpxu]){0,24}") {
+    let whole = whole_regex(&text);
+    let part = part_regex(&text);
+                prop_assert_eq!(whole.is_ok(), part.is_ok());
+            }
         }
-    }
 }

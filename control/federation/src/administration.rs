@@ -65,6 +65,7 @@ async fn verify(config: &Config, request: &VerifyRequest) -> Result<VerifyRespon
     let mut client = ProofsClient::new(dial::peer(config, &peer, peer.learned().servers).await?);
     let proven = dial::response_of(client.prove(ProveRequest { serial, first_tree_size: known.size })).await?;
     ledger::check_included(&chain[0], &proven, &roots, &known)?;
-    let (peer, spiffe_id) = (peer.name().to_owned(), id.to_string());
+    let peer = peer.name().to_owned();
+    let spiffe_id = id.to_string();
     Ok(VerifyResponse { peer, spiffe_id, entry_number: proven.leaf_index, ledger_size: proven.tree_size })
 }

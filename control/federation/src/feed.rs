@@ -46,7 +46,8 @@ enum Cause {
 
 impl Feed {
     pub(crate) fn new(config: Arc<Config>, caller: SpiffeId, known: FollowRequest) -> Self {
-        let (configuration, trust_changes) = (config.configuration.clone(), config.issuer.ledger().trust_changes());
+        let configuration = config.configuration.clone();
+        let trust_changes = config.issuer.ledger().trust_changes();
         Self { config, caller, configuration, trust_changes, known, topology: None, next_comparison: Instant::now() }
     }
 
@@ -84,7 +85,8 @@ impl Feed {
         let mut topology = Topology { servers: self.config.own_servers(), ..self.topology.clone().unwrap_or_default() };
         if matches!(cause, Cause::Start | Cause::Configuration) {
             let view = self.configuration.current().await;
-            let (peer, begun) = (peer_of(&view, &self.caller)?, Instant::now());
+            let peer = peer_of(&view, &self.caller)?;
+            let begun = Instant::now();
             topology.gateways = view.gateways();
             let known = mem::take(&mut self.known.services);
             let compared = spawn_blocking(move || compare(view.exports(&peer), known));
@@ -108,9 +110,11 @@ pub(crate) fn peer_of(view: &FederationView, caller: &SpiffeId) -> Result<Peer, 
 
 /// The update that leads from the `known` digests to `exports`, and the digests after it.
 fn compare(exports: Vec<ExportedService>, mut known: HashMap<String, String>) -> (Update, HashMap<String, String>) {
-    let (mut services, mut digests) = (Vec::new(), HashMap::new());
+    let mut services = Vec::new();
+    let mut digests = HashMap::new();
     for service in exports {
-        let (name, digest) = (format!("{}/{}", service.namespace, service.name), digest(&service.encode_to_vec()));
+        let name = format!("{}/{}", service.namespace, service.name);
+        let digest = digest(&service.encode_to_vec());
         if known.remove(&name).as_ref() != Some(&digest) {
             services.push(ExportedService { digest: digest.clone(), ..service });
         }

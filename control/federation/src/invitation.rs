@@ -84,8 +84,10 @@ pub(crate) struct Service(pub(crate) Arc<Config>);
 #[tonic::async_trait]
 impl Invitations for Service {
     async fn accept(&self, request: Request<AcceptRequest>) -> Result<Response<Introduction>, Status> {
-        let (config, request) = (&*self.0, request.into_inner());
-        let (key, other) = (key(&request.secret), request.introduction.unwrap_or_default());
+        let config = &*self.0;
+        let request = request.into_inner();
+        let key = key(&request.secret);
+        let other = request.introduction.unwrap_or_default();
         let unknown = || Status::permission_denied("the invitation was used or has expired: ask for another");
         let found = config.store.get(Get::key(key.clone())).await.map_err(unavailable)?;
         let invited = found.kvs.first().and_then(|kv| unexpired(&kv.value)).ok_or_else(unknown)?;

@@ -138,7 +138,8 @@ impl Federation {
     pub fn with_lagging_peers(&self, own: LaggingProxies) -> LaggingProxies {
         let config = self.0.clone();
         Arc::new(move |entries| {
-            let (config, own) = (config.clone(), own(entries));
+            let config = config.clone();
+            let own = own(entries);
             Box::pin(async move {
                 let mut lagging = own.await?;
                 if !config.has_waited_for_peers() {

@@ -59,7 +59,8 @@ impl Statuses {
 
     /// All peers, and this cluster's own gateways. It asks no peer.
     pub async fn read(&self) -> Result<ListPeersResponse, ClientError> {
-        let (view, mut peers) = (self.configuration.clone().current().await, Vec::new());
+        let view = self.configuration.clone().current().await;
+        let mut peers = Vec::new();
         for peer in view.peers() {
             let Record { trust_domain, connected, problem, heard_at, ledger } =
                 Record::read(&self.store, &peer).await?;

@@ -21,7 +21,8 @@ const LOCK_TTL: Duration = Duration::from_secs(3);
 
 /// Keeps the roots and revocations of the peers in the server's credentials.
 pub(crate) async fn trust_peers(config: Arc<Config>) {
-    let (mut configuration, mut trusted) = (config.configuration.clone(), Vec::new());
+    let mut configuration = config.configuration.clone();
+    let mut trusted = Vec::new();
     loop {
         let peers = configuration.current().await.peers();
         let versions: Vec<_> = peers.iter().map(Peer::changed_at).collect();
@@ -55,7 +56,8 @@ fn has_work(view: &FederationView) -> bool {
 /// Runs one link for each peer, until nothing of any peer is left.
 async fn run_links(config: &Arc<Config>, fence: Comparison) -> Result<(), ClientError> {
     info!("this member runs the links to peer clusters");
-    let (mut configuration, mut links) = (config.configuration.clone(), BTreeMap::new());
+    let mut configuration = config.configuration.clone();
+    let mut links = BTreeMap::new();
     loop {
         let view = configuration.current().await;
         if !has_work(&view) {

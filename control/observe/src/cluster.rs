@@ -65,7 +65,8 @@ impl MemberClients {
                 Ok(response) => (Some(response), String::new()),
                 Err(error) => (None, error.to_string()),
             };
-            let (name, address) = (member.name, member.address);
+            let name = member.name;
+            let address = member.address;
             (ObservedMember { name, address, problem, ..ObservedMember::default() }, response)
         }))
         .await

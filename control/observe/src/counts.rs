@@ -10,7 +10,8 @@ use types::Durations;
 #[expect(clippy::cast_precision_loss, reason = "an estimate")]
 pub fn quantile(durations: &[u64], share: f64) -> Option<Duration> {
     let rank = durations.iter().sum::<u64>() as f64 * share;
-    let (mut below, mut lower) = (0.0, Duration::ZERO);
+    let mut below = 0.0;
+    let mut lower = Duration::ZERO;
     for (index, count) in durations.iter().enumerate().filter(|(_, count)| **count > 0) {
         lower = index.checked_sub(1).and_then(|before| Durations::MESH.get(before)).copied().unwrap_or(Duration::ZERO);
         let Some(upper) = Durations::MESH.get(index) else { break };

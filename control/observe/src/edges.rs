@@ -76,13 +76,15 @@ mod tests {
     use super::*;
 
     fn traffic_peer(app: &str) -> TrafficPeer {
-        let (namespace, service_account) = ("default".to_owned(), app.to_owned());
+        let namespace = "default".to_owned();
+        let service_account = app.to_owned();
         TrafficPeer { namespace, service_account, app: app.to_owned(), ..TrafficPeer::default() }
     }
 
     fn edge(source: &str, inbound: bool, succeeded: u64) -> Edge {
         let traffic = Some(Traffic { succeeded, ..Traffic::default() });
-        let (source, destination) = (Some(traffic_peer(source)), Some(traffic_peer("orders")));
+        let source = Some(traffic_peer(source));
+        let destination = Some(traffic_peer("orders"));
         Edge { source, destination, inbound, traffic, mutual_tls: true, ..Edge::default() }
     }
 

@@ -95,7 +95,9 @@ fn services() -> Arc<Vec<ServiceDescription>> {
 #[ignore = "a measurement, which takes a minute"]
 fn two_hundred_proxies_with_ten_thousand_edges() {
     let capacity = Capacity { edges: 20_000, account_edges: 5000, bytes: 64 << 20 };
-    let (mut history, mut receiving, before) = (History::new(capacity), Duration::ZERO, memory());
+    let mut history = History::new(capacity);
+    let mut receiving = Duration::ZERO;
+    let before = memory();
     for second in 0..SECONDS {
         let reports: Vec<_> = (0..PROXIES).map(|proxy| report(proxy, second)).collect();
         let begun = cpu();

@@ -105,8 +105,8 @@ fn tcp(traffic: &Traffic, count: u64) -> Vec<(Labels, Sample)> {
 
 fn labels(edge: &Edge, domain: &TrustDomain) -> Labels {
     let unknown = TrafficPeer::default();
-    let (source, destination) =
-        (edge.source.as_ref().unwrap_or(&unknown), edge.destination.as_ref().unwrap_or(&unknown));
+    let source = edge.source.as_ref().unwrap_or(&unknown);
+    let destination = edge.destination.as_ref().unwrap_or(&unknown);
     let mut labels = vec![(istio_labels::REPORTER, if edge.inbound { "destination" } else { "source" }.to_owned())];
     if !edge.member.is_empty() {
         labels.push(("member", edge.member.clone()));

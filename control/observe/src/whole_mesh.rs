@@ -67,7 +67,8 @@ impl ObserveState {
 
     /// The traffic that the proxies of this member reported.
     pub(crate) async fn own_traffic(&self, request: ObserveRequest) -> Result<TrafficResponse, Status> {
-        let (mut reporting, members) = (self.reports.lock().accounts(), vec![self.this_member()]);
+        let mut reporting = self.reports.lock().accounts();
+        let members = vec![self.this_member()];
         reporting.extend(self.requests.envoys.names());
         let callers = if request.service.is_empty() { Vec::new() } else { self.workloads_of(&request.service) };
         let is_wanted = |edge: &EdgeKey| {

@@ -86,7 +86,8 @@ impl Bookinfo {
 
         let since = Instant::now();
         self.start_pods()?;
-        let (topology, client) = (&self.topology, &self.client);
+        let topology = &self.topology;
+        let client = &self.client;
         self.processes.watch(pods_ready(topology, client)).await?;
         terminal.done(&format!("{} apps, their sidecars and the gateway started", topology.pods.len()), since);
 
@@ -108,7 +109,8 @@ impl Bookinfo {
 
     /// Waits until the client port and the mesh API respond.
     async fn server_ready(&mut self) -> anyhow::Result<()> {
-        let (topology, admin) = (&self.topology, admin_client(self.admin.as_ref())?);
+        let topology = &self.topology;
+        let admin = admin_client(self.admin.as_ref())?;
         let answers = async {
             eventually("the server's etcd API", async || Ok(TcpStream::connect(topology.etcd).await.is_ok())).await?;
             eventually("the server's mesh port", async || Ok(TcpStream::connect(topology.mesh).await.is_ok())).await?;

@@ -129,7 +129,8 @@ pub(crate) fn app(topology: &Topology, pod: &Pod) -> CommandLine {
 
 /// The sidecar of a workload.
 pub(crate) fn sidecar(dir: &DemoDir, topology: &Topology, pod: &Pod) -> CommandLine {
-    let (name, account) = (pod.workload.name(), pod.workload.service_account());
+    let name = pod.workload.name();
+    let account = pod.workload.service_account();
     let before = WORKLOADS.iter().take_while(|workload| **workload != pod.workload);
     let token = dir.token(&account, before.filter(|workload| workload.service_account() == account).count());
     let labels = format!("app={},version={}", pod.workload.app.name(), pod.workload.version.name());

@@ -171,7 +171,8 @@ fn print_dashboard(bookinfo: &Bookinfo, terminal: Terminal, has_visitors: bool) 
 
 /// Prints the page's address, and commands to try.
 fn print_suggestions(bookinfo: &Bookinfo, terminal: Terminal) {
-    let (topology, dir) = (&bookinfo.topology, &bookinfo.dir);
+    let topology = &bookinfo.topology;
+    let dir = &bookinfo.dir;
     let flags = format!("--credentials {} --server {}", dir.credentials().display(), topology.mesh);
     let routes = dir.examples().join("routes");
     terminal.heading(&page_url(bookinfo));

@@ -17,7 +17,9 @@ const JASON: usize = 3;
 
 /// Opens the page repeatedly. Whether that succeeds is for the dashboard to say.
 pub(super) async fn visit(page: SocketAddr) -> anyhow::Result<()> {
-    let (client, host, mut next) = (Client::new(), page.to_string(), interval(INTERVAL));
+    let client = Client::new();
+    let host = page.to_string();
+    let mut next = interval(INTERVAL);
     next.set_missed_tick_behavior(MissedTickBehavior::Skip);
     for visitor in (0..JASON).cycle() {
         next.tick().await;

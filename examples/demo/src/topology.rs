@@ -97,10 +97,12 @@ impl Topology {
     ) -> anyhow::Result<Self> {
         let mut pods = Vec::with_capacity(WORKLOADS.len());
         for workload in WORKLOADS {
-            let (app, inbound) = (ports.pick()?, ports.pick()?);
+            let app = ports.pick()?;
+            let inbound = ports.pick()?;
             pods.push(Pod { workload, app, inbound, outbound: ports.pick()?, admin: ports.pick()? });
         }
-        let (etcd, mesh) = (ports.pick()?, ports.pick()?);
+        let etcd = ports.pick()?;
+        let mesh = ports.pick()?;
         Ok(Self { cluster, page, secure_page: ports.pick()?, gateway_admin: ports.pick()?, etcd, mesh, pods })
     }
 

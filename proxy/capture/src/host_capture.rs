@@ -102,7 +102,8 @@ fn inbound_port(config: &mut Config, app_port: u16) -> u16 {
         return given.bind.port();
     }
     let own = app_port.checked_add(PORT_OFFSET).unwrap_or_else(|| app_port - PORT_OFFSET);
-    let (name, bind) = (format!("auto-{app_port}"), (Ipv4Addr::UNSPECIFIED, own).into());
+    let name = format!("auto-{app_port}");
+    let bind = (Ipv4Addr::UNSPECIFIED, own).into();
     config.inbound.push(InboundPort { name, protocol: "auto".to_owned(), bind, app_port });
     own
 }

@@ -58,8 +58,9 @@ impl Admin {
 
     /// Serves until `stop`.
     pub(crate) async fn run(self, state: AdminState, stop: CancellationToken) {
-        let (state, open, tasks) =
-            (Arc::new(state), net::ConnectionTable::new("admin port", CONNECTIONS_MAX), TaskTracker::new());
+        let state = Arc::new(state);
+        let open = net::ConnectionTable::new("admin port", CONNECTIONS_MAX);
+        let tasks = TaskTracker::new();
         while let Some(accepted) = stop.run_until_cancelled(self.0.accept()).await {
             let (stream, peer) = match accepted {
                 Ok(accepted) => accepted,
@@ -70,7 +71,8 @@ impl Admin {
                 }
             };
             let Some((place, lost)) = open.enter(peer.ip()) else { continue };
-            let (state, stop) = (state.clone(), stop.clone());
+            let state = state.clone();
+            let stop = stop.clone();
             tasks.spawn(async move {
                 tokio::select! {
                     () = serve(&state, stream) => {}

@@ -37,7 +37,8 @@ mod tests {
 
     #[test]
     fn web_pages_are_told_from_programs() {
-        let (loopback, reachable) = ("127.0.0.1", "10.0.0.7");
+        let loopback = "127.0.0.1";
+        let reachable = "10.0.0.7";
         for (own, lines, expected) in [
             (loopback, "host: 127.0.0.1:15000", false),
             (loopback, "host: localhost:15000", false),

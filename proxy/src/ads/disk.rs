@@ -58,7 +58,8 @@ pub(crate) async fn keep_on_disk(dir: StateDir, resources: Resources, stop: Canc
             return;
         }
         changes.mark_unchanged();
-        let (dir, all) = (dir.clone(), resources.all());
+        let dir = dir.clone();
+        let all = resources.all();
         let written = tokio::task::spawn_blocking(move || save(&dir, all)).await;
         if let Ok(Err(error)) = written {
             tracing::warn!(%error, "cannot save the configuration to the state directory");

@@ -138,7 +138,8 @@ impl Session {
 
     /// Applies a response, and acknowledges or rejects it.
     fn acknowledge(&mut self, client: &mut Client, response: DeltaDiscoveryResponse) -> Result<(), SessionEnd> {
-        let (type_url, nonce) = (response.type_url.clone(), response.nonce.clone());
+        let type_url = response.type_url.clone();
+        let nonce = response.nonce.clone();
         self.awaits_hosts &= type_url != RouteConfiguration::type_url();
         client.builder.unanswered.remove(type_url.as_str());
         let refused = match ResourceType::find(&type_url) {

@@ -40,7 +40,8 @@ mod tests {
     use super::*;
 
     fn decoded(text: &str, size: usize) -> Option<Vec<u8>> {
-        let (mut decoder, mut all) = (Base64Decoder::default(), Vec::new());
+        let mut decoder = Base64Decoder::default();
+        let mut all = Vec::new();
         for part in text.as_bytes().chunks(size) {
             let frame = Frame::data(Bytes::copy_from_slice(part));
             all.extend(decoder.decode(Some(frame)).ok()??.into_data().unwrap());

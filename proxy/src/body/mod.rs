@@ -198,7 +198,8 @@ pub(crate) struct Upload {
 impl Upload {
     /// `pause_max`: the longest pause; a gRPC client may be silent for as long as it likes.
     pub(crate) fn new(body: ClientBody, meter: Arc<Meter>, pause_max: Duration, grpc: bool) -> Self {
-        let (pause_max, messages) = ((!grpc).then_some(pause_max), grpc.then(GrpcMessages::default));
+        let pause_max = (!grpc).then_some(pause_max);
+        let messages = grpc.then(GrpcMessages::default);
         Self {
             body,
             ahead: VecDeque::new(),
@@ -320,7 +321,8 @@ impl Body for Upload {
         if self.base64.is_some() {
             return SizeHint::default();
         }
-        let (mut hint, ahead) = (SizeHint::new(), self.bytes_ahead() as u64);
+        let mut hint = SizeHint::new();
+        let ahead = self.bytes_ahead() as u64;
         let rest = if self.ended { SizeHint::with_exact(0) } else { self.body.size_hint() };
         hint.set_lower(rest.lower() + ahead);
         if let Some(upper) = rest.upper() {

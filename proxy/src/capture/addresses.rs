@@ -35,7 +35,8 @@ impl Addresses {
 
     /// The address of a host.
     pub(super) fn of(&self, host: &str) -> Ipv4Addr {
-        let (mut place, mut table) = (first_slot(host), self.table.lock());
+        let mut place = first_slot(host);
+        let mut table = self.table.lock();
         while table.hosts.get(&place).is_some_and(|holder| **holder != *host) {
             place = (place + 1) % RANGE;
         }
@@ -76,7 +77,8 @@ mod tests {
     #[test]
     fn an_address_outlives_the_table() {
         let addresses = Addresses::new(1);
-        let (a, b) = (addresses.of("a"), addresses.of("b"));
+        let a = addresses.of("a");
+        let b = addresses.of("b");
         let host = |address: Ipv4Addr, known: &[&str]| addresses.host(address.into(), known.iter().copied());
         assert_eq!(host(b, &[]).as_deref(), Some("b"));
         assert_eq!(host(a, &["b"]), None);

@@ -73,39 +73,42 @@ impl DnsServer {
         let (udp, tcp) = &self.network.sockets.dns;
         let udp = Arc::new(UdpSocket::from_std(udp.try_clone()?)?);
         let tcp = TcpListener::from_std(tcp.try_clone()?)?;
-        let (this, slots) = (Arc::new(self), Arc::new(Semaphore::new(FORWARDED_MAX)));
+        let this = Arc::new(self);
+        let slots = Arc::new(Semaphore::new(FORWARDED_MAX));
         let mut tasks = tokio::task::JoinSet::new();
         let mut query = vec![0; MESSAGE_BYTES_MAX];
         loop {
             tokio::select! {
-                received = udp.recv_from(&mut query) => {
-                    let Ok((length, client)) = received else { continue };
-                    let query = &query[..length];
-                    if let Some(response) = this.respond_to(query) {
-                        // If it is lost, the program retries.
-                        let _lost = udp.send_to(&response, client).await;
-                    } else if let Ok(slot) = slots.clone().try_acquire_owned() {
-                        let (this, udp, query) = (this.clone(), udp.clone(), query.to_vec());
-                        tasks.spawn(async move {
-                            let response = this.respond_later(&query, false).await;
-                            let _lost = udp.send_to(&response, client).await;
-                            drop(slot);
-                        });
-                    }
-                }
-                accepted = tcp.accept() => {
-                    if let (Ok((stream, _)), Ok(slot)) = (accepted, slots.clone().try_acquire_owned()) {
-                        let this = this.clone();
-                        tasks.spawn(async move {
-                            if let Err(error) = this.serve(stream).await {
-                                tracing::debug!(%error, "DNS connection ended");
+                            received = udp.recv_from(&mut query) => {
+                                let Ok((length, client)) = received else { continue };
+                                let query = &query[..length];
+                                if let Some(response) = this.respond_to(query) {
+                                    // If it is lost, the program retries.
+                                    let _lost = udp.send_to(&response, client).await;
+                                } else if let Ok(slot) = slots.clone().try_acquire_owned() {
+            let this = this.clone();
+            let udp = udp.clone();
+            let query = query.to_vec();
+                                    tasks.spawn(async move {
+                                        let response = this.respond_later(&query, false).await;
+                                        let _lost = udp.send_to(&response, client).await;
+                                        drop(slot);
+                                    });
+                                }
                             }
-                            drop(slot);
-                        });
-                    }
-                }
-                Some(_) = tasks.join_next() => {}
-            }
+                            accepted = tcp.accept() => {
+                                if let (Ok((stream, _)), Ok(slot)) = (accepted, slots.clone().try_acquire_owned()) {
+                                    let this = this.clone();
+                                    tasks.spawn(async move {
+                                        if let Err(error) = this.serve(stream).await {
+                                            tracing::debug!(%error, "DNS connection ended");
+                                        }
+                                        drop(slot);
+                                    });
+                                }
+                            }
+                            Some(_) = tasks.join_next() => {}
+                        }
         }
     }
 

@@ -53,7 +53,8 @@ impl Captured {
 
     /// The original destination of a connection. `None` if the program connected to the proxy's port itself.
     pub(crate) fn destination(&self, shared: &ProxyShared, stream: &TcpStream) -> Option<Destination> {
-        let (socket, local) = (SockRef::from(stream), stream.local_addr().ok()?);
+        let socket = SockRef::from(stream);
+        let local = stream.local_addr().ok()?;
         let original = if local.is_ipv4() { socket.original_dst_v4() } else { socket.original_dst_v6() };
         let original: SocketAddr = original.ok()?.as_socket()?;
         if original == local {

@@ -43,7 +43,8 @@ impl Bootstrap<'_> {
             });
             (format!("{name}.json"), json!({ "resources": [secret] }))
         };
-        let (identity, roots) = (file(identity::IDENTITY_FILE), file(identity::ROOTS_FILE));
+        let identity = file(identity::IDENTITY_FILE);
+        let roots = file(identity::ROOTS_FILE);
         let certificate =
             json!({ "certificate_chain": identity, "private_key": identity, "watched_directory": watched });
         let trust = json!({

@@ -162,7 +162,8 @@ mod tests {
         assert_eq!((write(&message), count(&message)), (bytes, 4));
         for field in 0..4 {
             for what in 0..7 {
-                let (mut message, mut field) = (message.clone(), field);
+                let mut message = message.clone();
+                let mut field = field;
                 change(&mut message, &mut field, (what, 4));
                 assert_eq!(read(&write(&message)), Some(message), "{field} {what}");
             }

@@ -90,7 +90,8 @@ pub(crate) fn cluster_builder() -> ClusterBuilder {
 }
 
 fn builder() -> SnapshotBuilder {
-    let (clusters, limits) = (cluster_builder(), Limits::default());
+    let clusters = cluster_builder();
+    let limits = Limits::default();
     let resolver = Resolver::new(Some(([127, 0, 0, 1], 53).into())).expect("a resolver needs only an address");
     let names = Names::new(resolver, TELEMETRY.clone(), limits.dns_endpoints_max);
     SnapshotBuilder::new(clusters, names, limits.warming_timeout)
@@ -118,7 +119,8 @@ fn request_routes(snapshot: &Snapshot, wire: &RouteConfiguration) {
 /// Finds the route of a request, and makes the route's changes to it.
 fn request_route(table: &RouteTable, authority: &str, path: &str) {
     let mut headers = HeaderMap::new();
-    let (method, query) = (Method::GET, Some("a=b&c"));
+    let method = Method::GET;
+    let query = Some("a=b&c");
     let request =
         RequestView { method: &method, scheme: "http", authority, path, query, headers: &headers, claims: None };
     let Some(route) = table.route(&request).cloned() else { return };

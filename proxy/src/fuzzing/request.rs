@@ -38,7 +38,8 @@ fn check(mut parts: Parts, rules: RequestRules) {
     if normalize(&mut parts, rules).is_err() {
         return;
     }
-    let (uri, headers) = (parts.uri.clone(), parts.headers.clone());
+    let uri = parts.uri.clone();
+    let headers = parts.headers.clone();
     assert_eq!(normalize(&mut parts, rules), Ok(()), "{uri:?}");
     assert_eq!((&parts.uri, &parts.headers), (&uri, &headers));
     assert!(uri.authority().is_none() && uri.scheme().is_none(), "{uri:?}");

@@ -36,7 +36,8 @@ impl HttpConnection {
     /// Serves the connection until it closes. An HTTP/1.1 connection that is idle when it drains is returned instead.
     /// `is_http1`: it was returned before.
     pub(crate) async fn serve(self, mut wire: Wire, is_http1: bool) -> Option<Wire> {
-        let (idle, peer) = (self.idle_timeout(), self.downstream.info.peer_address);
+        let idle = self.idle_timeout();
+        let peer = self.downstream.info.peer_address;
         let http2 = match self.config.codec {
             Codec::Http2 => Ok(true),
             Codec::Detect if wire.negotiated_h2() => Ok(true),

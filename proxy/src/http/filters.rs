@@ -85,7 +85,8 @@ async fn decide(
     request: &mut FilterRequest<'_>,
     body: &mut RequestBody,
 ) -> Result<Decision, Failure> {
-    let (shared, authorizer) = (&connection.shared, &query.authorizer);
+    let shared = &connection.shared;
+    let authorizer = &query.authorizer;
     let shown = match (authorizer.body, body) {
         (Some(rules), RequestBody::Streaming(upload)) => {
             let read = upload.peek(rules.bytes_max, rules.allow_partial).await;

@@ -27,7 +27,8 @@ pub(super) fn translate_request(body: &mut RequestBody, encoding: WebEncoding) {
 
 /// Makes a response readable for a client of gRPC-Web.
 pub(super) fn translate_response(response: &mut Response<ResponseBody>, encoding: WebEncoding) {
-    let (status, headers) = (response.status(), response.headers_mut());
+    let status = response.status();
+    let headers = response.headers_mut();
     // Some endpoints speak gRPC-Web themselves. Its binary form has the same messages.
     let is_web = headers.get(CONTENT_TYPE).and_then(WebEncoding::of) == Some(WebEncoding::Binary);
     let has_messages = status == StatusCode::OK && (is_web || is_grpc(headers));

@@ -138,7 +138,8 @@ async fn serve(
     if received.head.method == Method::CONNECT && !connection.config.upgrades.connect {
         return reply(&Failure::UpgradeRefused, grpc, report);
     }
-    let (routes, request) = (&connection.config.routes, RequestView::new(&received.head, &connection.downstream.info));
+    let routes = &connection.config.routes;
+    let request = RequestView::new(&received.head, &connection.downstream.info);
     let snapshot = match routes {
         Routes::Inline(_) => connection.shared.snapshot.load_full(),
         Routes::Named(_) => match connection.shared.load_host(request.authority).await {

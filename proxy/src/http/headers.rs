@@ -228,7 +228,8 @@ mod tests {
 
     #[test]
     fn a_request_id_is_a_uuid() {
-        let (one, two) = (request_id(), request_id());
+        let one = request_id();
+        let two = request_id();
         let text = one.to_str().expect("text");
         assert_eq!((text.len(), &text[14..15]), (36, "4"));
         assert!(matches!(&text[19..20], "8" | "9" | "a" | "b"), "{text}");

@@ -33,7 +33,8 @@ use crate::{
 
 /// Serves requests until the connection closes. Returns it if it drains between two requests.
 pub(crate) async fn serve(connection: Arc<HttpConnection>, wire: Wire) -> io::Result<Option<Wire>> {
-    let (drain, limits) = (connection.drain.clone(), &connection.shared.limits);
+    let drain = connection.drain.clone();
+    let limits = &connection.shared.limits;
     let linger = limits.lingering_close_timeout;
     let mut drained = pin!(drain.cancelled());
     let mut server = Server {
@@ -115,8 +116,10 @@ impl Drop for Server {
 
 impl Server {
     async fn read_head(&mut self, mut drained: Pin<&mut WaitForCancellationFuture<'_>>) -> io::Result<NextRequest> {
-        let (idle, limit) = (self.connection.idle_timeout(), self.connection.shared.limits.head_timeout);
-        let (shared, mut begun) = (self.shared.clone(), false);
+        let idle = self.connection.idle_timeout();
+        let limit = self.connection.shared.limits.head_timeout;
+        let shared = self.shared.clone();
+        let mut begun = false;
         self.timer.set(idle);
         poll_fn(|cx| {
             let mut state = shared.0.lock();

@@ -42,7 +42,9 @@ pub(super) async fn serve(connection: Arc<HttpConnection>, wire: Wire) -> Result
     if connection.config.upgrades.websocket {
         builder.enable_connect_protocol();
     }
-    let (drain, activity, idle) = (connection.drain.clone(), connection.activity.clone(), connection.idle_timeout());
+    let drain = connection.drain.clone();
+    let activity = connection.activity.clone();
+    let idle = connection.idle_timeout();
     let service = service_fn(move |request: Request<Incoming>| {
         let connection = connection.clone();
         async move {

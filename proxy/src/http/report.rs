@@ -84,7 +84,8 @@ impl Report {
             grpc: self.grpc,
             ..HttpRecord::default()
         };
-        let (direction, info) = (self.connection.config.direction, self.connection.downstream.info.clone());
+        let direction = self.connection.config.direction;
+        let info = self.connection.downstream.info.clone();
         self.record = Some(Box::new(Record::begin(direction, info, Some(http))));
     }
 
@@ -304,7 +305,8 @@ impl Report {
     fn finish(&self, record: Record, measured: &Measured) -> Record {
         let direction = self.connection.config.direction;
         let (source, destination) = self.telemetry().ends(direction, self.source, self.destination);
-        let (status, grpc_status) = (self.status, self.grpc_status);
+        let status = self.status;
+        let grpc_status = self.grpc_status;
         Record {
             source,
             destination,
@@ -327,7 +329,8 @@ impl Report {
 
     /// Logs the request and sends its spans.
     fn publish(&self, record: &Record) {
-        let (telemetry, config) = (self.telemetry(), &self.connection.config);
+        let telemetry = self.telemetry();
+        let config = &self.connection.config;
         telemetry.log(record, &config.logs);
         if let (Some(trace), Some(tracing)) = (&self.trace, &config.tracing) {
             telemetry.trace(tracing, record, trace, self.sent.as_ref());

@@ -156,8 +156,10 @@ mod tests {
 
     /// The body of `bytes`, which arrive in parts of `size`; `None` if it is not complete.
     fn decode(bytes: &[u8], size: usize) -> Result<Option<Whole>, Malformed> {
-        let (mut decoder, mut input) = (Decoder::ChunkLine, BytesMut::new());
-        let (mut body, mut trailers) = (Vec::new(), HeaderMap::new());
+        let mut decoder = Decoder::ChunkLine;
+        let mut input = BytesMut::new();
+        let mut body = Vec::new();
+        let mut trailers = HeaderMap::new();
         let mut parts = bytes.chunks(size);
         loop {
             match decoder.decode(&mut input)? {
@@ -208,14 +210,15 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn any_split_of_any_bytes_gives_the_same(bytes in proptest::collection::vec(prop_oneof![Just(b'\r'), Just(b'\n'), Just(b'0'), Just(b'1'), Just(b';'), any::<u8>()], 0..60), size in 1_usize..9) {
-            // An error may come earlier or later, but it comes.
-            let (whole, parts) = (decode(&bytes, 100), decode(&bytes, size));
-            prop_assert_eq!(whole.is_err(), parts.is_err());
-            if whole.is_ok() {
-                prop_assert_eq!(whole, parts);
+            #[test]
+            fn any_split_of_any_bytes_gives_the_same(bytes in proptest::collection::vec(prop_oneof![Just(b'\r'), Just(b'\n'), Just(b'0'), Just(b'1'), Just(b';'), any::<u8>()], 0..60), size in 1_usize..9) {
+                // An error may come earlier or later, but it comes.
+    let whole = decode(&bytes, 100);
+    let parts = decode(&bytes, size);
+                prop_assert_eq!(whole.is_err(), parts.is_err());
+                if whole.is_ok() {
+                    prop_assert_eq!(whole, parts);
+                }
             }
         }
-    }
 }

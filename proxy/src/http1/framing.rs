@@ -100,7 +100,9 @@ impl BodyLength {
 fn chunked_only(headers: &HeaderMap) -> Result<(), Malformed> {
     let lines = headers.get_all(TRANSFER_ENCODING).iter();
     let codings = lines.flat_map(|value| value.as_bytes().split(|byte| *byte == b',')).map(<[u8]>::trim_ascii);
-    let (mut count, mut chunked, mut last) = (0, 0, false);
+    let mut count = 0;
+    let mut chunked = 0;
+    let mut last = false;
     for coding in codings {
         last = coding.eq_ignore_ascii_case(b"chunked");
         count += 1;

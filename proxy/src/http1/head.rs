@@ -305,7 +305,8 @@ mod tests {
     #[test]
     fn a_head_is_read_once_complete() {
         let text = "\r\nPOST /a?b HTTP/1.1\r\nHost: h\r\nContent-Length: 3\r\n\r\nabc";
-        let (mut input, mut searched) = (BytesMut::new(), 0);
+        let mut input = BytesMut::new();
+        let mut searched = 0;
         for byte in &text.as_bytes()[..text.len() - 4] {
             input.extend_from_slice(&[*byte]);
             assert!(take_request(&mut input, &mut searched, LIMITS).expect("well formed").is_none());

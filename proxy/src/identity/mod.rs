@@ -164,7 +164,8 @@ impl Identity {
         let expected = config.spiffe_id(bundle.trust_domain());
         let saved = dir.read(IDENTITY_FILE)?.as_deref().and_then(readable_certificate);
         if let Some(found) = saved.as_ref().map(Svid::id).filter(|found| **found != expected) {
-            let (dir, found) = (dir.path().to_owned(), Box::new(found.clone()));
+            let dir = dir.path().to_owned();
+            let found = Box::new(found.clone());
             return Err(IdentityError::OtherWorkload { dir, found, expected: Box::new(expected) });
         }
         let svid = saved.filter(|saved| saved.validity().not_after > SystemTime::now());
@@ -227,7 +228,8 @@ impl Identity {
     /// [`IdentityError`] if the certificate was revoked, and the join token brings no other.
     pub(crate) async fn renew(self, servers: &Servers, gauges: &Gauges) -> Result<Infallible, IdentityError> {
         let mut schedule = Schedule::saved(self.validity()?, SystemTime::now());
-        let (mut was_told, mut replaced_for) = (false, None);
+        let mut was_told = false;
+        let mut replaced_for = None;
         loop {
             tokio::select! {
                 () = self.revoked() => {
@@ -304,7 +306,8 @@ impl Identity {
 
     /// The root of the CA that issues now, if another one has issued this certificate. The mesh sends this root first.
     fn newer_ca(&self) -> Option<CertificateDer<'static>> {
-        let (bundle, svid) = (self.credentials.bundle(), self.credentials.svid()?);
+        let bundle = self.credentials.bundle();
+        let svid = self.credentials.svid()?;
         bundle.roots().first().filter(|root| !svid.is_issued_under(root)).cloned()
     }
 
@@ -329,7 +332,8 @@ impl Identity {
             if let IdentityError::Refused(status) = &error {
                 match (proof, status.code()) {
                     (Proof::Token(token), Code::Unauthenticated) => {
-                        let (file, id) = (token.file().map(ToOwned::to_owned), Box::new(self.id()));
+                        let file = token.file().map(ToOwned::to_owned);
+                        let id = Box::new(self.id());
                         return Err(IdentityError::TokenRefused { file, id });
                     }
                     (Proof::Token(_) | Proof::Program(_), Code::Unauthenticated | Code::PermissionDenied) => {
@@ -358,7 +362,8 @@ impl Identity {
     }
 
     async fn save(&self, issued: Issued) -> io::Result<()> {
-        let (dir, trust) = (self.dir.clone(), self.trust.clone());
+        let dir = self.dir.clone();
+        let trust = self.trust.clone();
         let saved = tokio::task::spawn_blocking(move || {
             trust.save()?;
             dir.write(IDENTITY_FILE, issued.pem.as_bytes())

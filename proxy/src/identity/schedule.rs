@@ -86,8 +86,11 @@ mod tests {
 
     /// The seconds between the certificates that a host gets within a day, if its clock is ahead by `ahead`.
     fn pauses(ahead: Duration) -> Vec<u64> {
-        let (start, mut instant, mut pauses) = (SystemTime::UNIX_EPOCH + 1000 * HOUR, Instant::now(), Vec::new());
-        let (end, begin) = (instant + 24 * HOUR, instant);
+        let start = SystemTime::UNIX_EPOCH + 1000 * HOUR;
+        let mut instant = Instant::now();
+        let mut pauses = Vec::new();
+        let end = instant + 24 * HOUR;
+        let begin = instant;
         let mut schedule = None;
         while instant < end {
             let issued = start + (instant - begin);

@@ -39,7 +39,8 @@ struct Inner {
 /// [`IdentityError::OtherMesh`] if the directory holds the roots of another mesh.
 pub(super) fn load(configured: &[u8], dir: &StateDir) -> Result<TrustBundle, IdentityError> {
     let read = |name| Ok::<_, io::Error>(dir.read(name)?.and_then(|saved| TrustBundle::from_pem(&saved).ok()));
-    let (saved, before) = (read(ROOTS_FILE)?, read(CONFIGURED_FILE)?);
+    let saved = read(ROOTS_FILE)?;
+    let before = read(CONFIGURED_FILE)?;
     let configured = TrustBundle::from_pem(configured)?;
     let Some(saved) = saved else { return Ok(configured) };
     let known = |root| saved.roots().contains(root) || before.as_ref().is_some_and(|old| old.roots().contains(root));
@@ -69,7 +70,8 @@ impl TrustStore {
     /// # Errors
     /// [`IdentityError`] if they cannot be read or saved.
     pub(crate) fn replace(&self, roots: &[u8], revocations: &[u8]) -> Result<(), IdentityError> {
-        let (bundle, revoked) = (TrustBundle::from_pem(roots)?, Revocations::from_pem(revocations)?);
+        let bundle = TrustBundle::from_pem(roots)?;
+        let revoked = Revocations::from_pem(revocations)?;
         self.0.credentials.replace_bundle(&bundle)?;
         self.0.credentials.replace_revocations(&revoked);
         self.0.dir.write(REVOCATIONS_FILE, revocations)?;
@@ -129,7 +131,8 @@ mod tests {
 
     #[test]
     fn roots_are_replaced_for_good() {
-        let (dir, [first, second, third]) = (tempfile::tempdir().expect("a directory"), [(); 3].map(|()| root()));
+        let dir = tempfile::tempdir().expect("a directory");
+        let [first, second, third] = [(); 3].map(|()| root());
         let trust = start(dir.path(), &first).expect("a new proxy");
         trust.add(first.as_bytes()).expect("known");
         trust.replace((first.clone() + &second).as_bytes(), b"").expect("valid");

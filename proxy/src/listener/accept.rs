@@ -86,7 +86,8 @@ impl Accept {
         stream.set_nodelay(true)?;
         let local = stream.local_addr()?;
         let generation = self.current.load_full();
-        let (config, limit) = (&generation.config, self.shared.limits.protocol_detection_timeout);
+        let config = &generation.config;
+        let limit = self.shared.limits.protocol_detection_timeout;
         if config.proxy_protocol {
             let client = timeout(limit, proxy_protocol::read_client(&mut stream)).await.map_err(io::Error::from)??;
             address = client.unwrap_or(address);
@@ -117,7 +118,8 @@ impl Accept {
         {
             attempt = Some(connected);
         }
-        let (chain, drain) = (chain.clone(), generation.drain.clone());
+        let chain = chain.clone();
+        let drain = generation.drain.clone();
         let mut admitted = Admitted { listener: self, place, start, downstream, chain, drain };
         let forwarded = pin!(admitted.serve(io, attempt));
         let Some(live) = live else {

@@ -40,7 +40,8 @@ pub(super) async fn detect(
         return Ok(DetectedProtocol::Tcp(connect(None).await));
     }
     let is_of_mesh = matches!(destination, Destination::Host(..));
-    let (mut spoken, mut early) = (pin!(transport_protocol(stream)), None);
+    let mut spoken = pin!(transport_protocol(stream));
+    let mut early = None;
     let mut first = timeout(limits.captured_protocol_detection_timeout, &mut spoken).await.ok();
     if first.is_none() {
         let server_decides = async {

@@ -130,11 +130,13 @@ mod tests {
     #[test]
     fn a_renewed_certificate_serves_once_its_key_is_there() {
         let directory = tempfile::tempdir().unwrap();
-        let (chain, key) = (directory.path().join("crt"), directory.path().join("key"));
+        let chain = directory.path().join("crt");
+        let key = directory.path().join("key");
         let files = SecretFiles::Certificate { chain: chain.clone(), key: key.clone() };
         let [old, new] =
             ["a.test", "a-longer-name.test"].map(|name| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap());
-        let (mut loaded, mut now) = (Loaded::default(), Instant::now());
+        let mut loaded = Loaded::default();
+        let mut now = Instant::now();
         for (of_chain, of_key, expected) in [(&old, &old, &old), (&new, &old, &old), (&new, &new, &new)] {
             fs::write(&chain, of_chain.cert.pem()).unwrap();
             fs::write(&key, of_key.signing_key.serialize_pem()).unwrap();

@@ -52,7 +52,8 @@ impl Admitted<'_> {
     }
 
     async fn serve_http(&mut self, io: Io) {
-        let (mut wire, mut is_http1) = (Wire::new(io), false);
+        let mut wire = Wire::new(io);
+        let mut is_http1 = false;
         while let TerminalFilter::Http(config) = &self.chain.terminal {
             let Some(idle) = self.http_connection(config).serve(wire, is_http1).await else { return };
             (wire, is_http1) = (idle, true);
@@ -86,7 +87,8 @@ impl Admitted<'_> {
     async fn serve_tcp(&mut self, config: &TcpConfig, io: Io, attempt: Attempt) {
         // The proxy cannot tell whether a silent connection is in use.
         let _active = self.place.activity().begin();
-        let (listener, downstream) = (self.listener, self.downstream.clone());
+        let listener = self.listener;
+        let downstream = self.downstream.clone();
         let must_close = async {
             self.drain.cancelled().await;
             while !listener.closed.is_cancelled() && self.readmit().await {

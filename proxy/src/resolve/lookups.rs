@@ -93,7 +93,8 @@ impl ResolvedName {
     }
 
     fn all(&self, dns: &Dns) -> Option<Vec<EndpointConfig>> {
-        let (mut endpoints, mut seen) = (Vec::new(), HashSet::new());
+        let mut endpoints = Vec::new();
+        let mut seen = HashSet::new();
         for endpoint in &dns.endpoints {
             let addresses = self.addresses.get(&endpoint.address.host)?.as_deref()?;
             for ip in addresses {
@@ -128,8 +129,8 @@ impl Results {
 /// Looks up one name periodically.
 async fn look_up(host: Arc<str>, results: Arc<Results>, shared: Arc<LookupContext>) {
     let dns = results.dns.clone();
-    let (mut interval, mut failure) =
-        (LookupInterval::new(dns.refresh), shared.telemetry.dns_failure(&results.cluster, &host));
+    let mut interval = LookupInterval::new(dns.refresh);
+    let mut failure = shared.telemetry.dns_failure(&results.cluster, &host);
     loop {
         let wait = match shared.resolver.lookup(&host, dns.family).await {
             Ok(DnsResponse::Addresses(addresses, ttl)) => {

@@ -145,7 +145,8 @@ fn host_and_port(authority: &str, usual_port: u16) -> (&str, u16) {
 
 /// Whether a connection to `address` would reach the listener at `own`. The unspecified address means this host.
 fn is_own(address: SocketAddr, own: SocketAddr) -> bool {
-    let (ip, own_ip) = (address.ip().to_canonical(), own.ip().to_canonical());
+    let ip = address.ip().to_canonical();
+    let own_ip = own.ip().to_canonical();
     address.port() == own.port() && (ip == own_ip || ip.is_unspecified())
 }
 

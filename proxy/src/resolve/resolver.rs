@@ -79,7 +79,8 @@ impl Resolver {
             }),
         };
         options.cache_size = 0;
-        let (search, ndots) = (config.search().to_vec(), options.ndots);
+        let search = config.search().to_vec();
+        let ndots = options.ndots;
         let servers = config.name_servers().iter().filter_map(address).collect();
         let provider = TokioRuntimeProvider::default();
         let dns = TokioResolver::builder_with_config(config, provider).with_options(options).build()?;
@@ -108,7 +109,8 @@ impl Resolver {
     }
 
     async fn family(&self, name: &Name, family: Family) -> Lookup {
-        let (v4, v6) = (|| self.query(name, RecordType::A), || self.query(name, RecordType::AAAA));
+        let v4 = || self.query(name, RecordType::A);
+        let v6 = || self.query(name, RecordType::AAAA);
         match family {
             Family::V4 => v4().await,
             Family::V6 => v6().await,

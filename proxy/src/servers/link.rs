@@ -94,7 +94,9 @@ async fn keep(servers: &Servers, publish: &watch::Sender<Option<Link>>) {
 
 /// Offers the connection to the proxy's streams until it is lost.
 async fn use_connection(servers: &Servers, publish: &watch::Sender<Option<Link>>, connection: Connection) {
-    let (channel, address, expires) = (connection.channel.clone(), connection.address, connection.expires);
+    let channel = connection.channel.clone();
+    let address = connection.address;
+    let expires = connection.expires;
     let link = Link { channel, address, lost: CancellationToken::new(), expires };
     let lost = link.lost.clone();
     tracing::info!(server = %connection.server, "connected to the mesh");

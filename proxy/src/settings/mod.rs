@@ -414,7 +414,8 @@ mod tests {
 
     #[test]
     fn the_address_is_one_that_others_reach() {
-        let (here, there) = ("127.0.0.1:15012", "192.0.2.1:15012");
+        let here = "127.0.0.1:15012";
+        let there = "192.0.2.1:15012";
         let cases = [
             (None, "0.0.0.0:1", here, "127.0.0.1"),
             (None, "127.0.0.1:1", here, "127.0.0.1"),

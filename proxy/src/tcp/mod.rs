@@ -76,7 +76,8 @@ struct Upstream {
 impl Attempt {
     /// Connects to an endpoint of the cluster, for this client.
     pub(crate) async fn connect(cluster: Result<Arc<Cluster>, Failure>, client: &ConnectionInfo) -> Self {
-        let (found, mut address) = (cluster.as_ref().ok().cloned(), None);
+        let found = cluster.as_ref().ok().cloned();
+        let mut address = None;
         let outcome = async {
             let cluster = cluster?;
             let limit = cluster.config.thresholds.connections;
@@ -128,7 +129,8 @@ pub(crate) async fn serve(
         Err(error) => {
             (report.key.destination, report.key.flags) = (service, error.flags());
             report.opened();
-            let (peer, destination) = (downstream.info.peer_address, &downstream.destination);
+            let peer = downstream.info.peer_address;
+            let destination = &downstream.destination;
             tracing::debug!(cluster = %name, %peer, ?destination, %error, "connection not forwarded");
         }
     }

@@ -36,7 +36,8 @@ impl<'a> Report<'a> {
         downstream: &'a Downstream,
         cluster: &'a str,
     ) -> Self {
-        let (source, destination) = (downstream.labels, PeerLabelsId::UNKNOWN);
+        let source = downstream.labels;
+        let destination = PeerLabelsId::UNKNOWN;
         let key = TcpKey {
             direction: config.direction,
             source,

@@ -49,7 +49,8 @@ impl DnsFailure {
     /// Records a lookup without an address.
     pub(crate) fn failed(&mut self, reason: &str) {
         self.telemetry.gauges.dns_failures.add();
-        let (cluster, name) = (self.cluster.clone(), self.name.clone());
+        let cluster = self.cluster.clone();
+        let name = self.name.clone();
         if self.forget() {
             tracing::debug!(%cluster, %name, reason, "DNS name still does not resolve");
         } else {

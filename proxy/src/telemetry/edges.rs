@@ -79,7 +79,8 @@ impl Telemetry {
     }
 
     fn edge(&self, (direction, source, destination): EdgeEnds, totals: Totals) -> ReportedEdge {
-        let (source, destination) = (self.peer(source), self.peer(destination));
+        let source = self.peer(source);
+        let destination = self.peer(destination);
         let inbound = direction == Direction::Inbound;
         let peer = if inbound { source } else { destination.clone() };
         ReportedEdge {
@@ -106,7 +107,8 @@ fn responses(((protocol, status, grpc_status, flags), count): (ResponseKey, u64)
 impl Totals {
     /// What was counted after `before`.
     fn since(&self, before: &Self) -> Self {
-        let (now, old) = (&self.traffic, &before.traffic);
+        let now = &self.traffic;
+        let old = &before.traffic;
         let traffic = Traffic {
             succeeded: now.succeeded - old.succeeded,
             client_errors: now.client_errors - old.client_errors,
@@ -220,7 +222,8 @@ mod tests {
     fn connections_are_reported_when_they_open_and_when_they_close() {
         let telemetry = Telemetry::new(OwnWorkload::default(), &Config::default()).expect("there is no log");
         let destination = telemetry.peer_labels(orders());
-        let (direction, source) = (Direction::Outbound, PeerLabelsId::UNKNOWN);
+        let direction = Direction::Outbound;
+        let source = PeerLabelsId::UNKNOWN;
         let key = TcpKey { direction, source, destination, flags: Flags::default(), tags: TagsId::default() };
         let reported = || {
             let traffic = telemetry.traffic_since_last().pop()?.traffic?;

@@ -27,7 +27,8 @@ impl<T: Eq + Hash> LabelTable<T> {
         if let Some(number) = self.numbers.get(&labels) {
             return *number;
         }
-        let (number, labels) = (u32::try_from(self.all.len()).unwrap_or(u32::MAX), Arc::new(labels));
+        let number = u32::try_from(self.all.len()).unwrap_or(u32::MAX);
+        let labels = Arc::new(labels);
         self.all.push(labels.clone());
         self.numbers.insert(labels, number);
         number

@@ -31,7 +31,8 @@ impl Telemetry {
         source: PeerLabelsId,
         destination: PeerLabelsId,
     ) -> (Arc<PeerLabels>, Arc<PeerLabels>) {
-        let (source, destination) = (self.peer(source), self.peer(destination));
+        let source = self.peer(source);
+        let destination = self.peer(destination);
         let own = Arc::new(PeerLabels {
             workload: self.own.workload.clone(),
             service: destination.service.clone(),

@@ -128,7 +128,8 @@ impl Balancer {
 
     /// Chooses an endpoint. `None` if none is healthy.
     pub(crate) fn pick(&self, now: Instant, preference: Preference<'_>) -> Option<&Arc<Endpoint>> {
-        let (plan, changes) = (self.plan.load(), self.changes.count.load(Ordering::Acquire));
+        let plan = self.plan.load();
+        let changes = self.changes.count.load(Ordering::Acquire);
         if let Some(plan) = plan.as_ref().filter(|plan| plan.holds(changes, now)) {
             return plan.pick(&self.slots, now, preference);
         }

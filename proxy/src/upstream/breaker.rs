@@ -66,7 +66,8 @@ impl Breakers {
     /// Counts a request for the retry budget. Its retries do not count.
     pub(crate) fn note_request(&self, thresholds: &Thresholds) {
         if let Some(RetryBudget { interval: Some(interval), .. }) = thresholds.retry_budget {
-            let (mut recent, now) = (self.recent.lock(), Instant::now());
+            let mut recent = self.recent.lock();
+            let now = Instant::now();
             *recent = RecentRequests { count: recent.at(now, interval) + 1.0, counted: Some(now) };
         }
     }

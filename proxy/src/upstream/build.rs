@@ -196,7 +196,9 @@ impl ClusterBuilder {
         let known: HashMap<SocketAddr, &Slot> =
             old.iter().flat_map(|old| &old.balancer.slots).map(|slot| (slot.endpoint.address, slot)).collect();
         let logical = old.and_then(|old| old.logical(config));
-        let (mut connectors, mut slots, now) = (HashMap::new(), Vec::with_capacity(endpoints.len()), Instant::now());
+        let mut connectors = HashMap::new();
+        let mut slots = Vec::with_capacity(endpoints.len());
+        let now = Instant::now();
         for wire in endpoints {
             let before = known.get(&wire.address).copied();
             let settings = self.connection_settings(config, config.transport_of(&wire.transport_labels));

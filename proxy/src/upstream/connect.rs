@@ -56,7 +56,8 @@ impl Endpoint {
         http: Option<HttpVersion>,
         client: Option<ClientAddresses>,
     ) -> Result<Connected, ConnectFailure> {
-        let (limit, mut handshake) = (self.connector.settings.connect_timeout, pin!(self.handshake(http, client)));
+        let limit = self.connector.settings.connect_timeout;
+        let mut handshake = pin!(self.handshake(http, client));
         let mut connected = timeout(limit.min(SLOW_CONNECT), &mut handshake).await;
         if connected.is_err() {
             self.health.mark_unreachable(SILENT);
@@ -112,7 +113,8 @@ impl Endpoint {
             return Ok(Connected { io: Io::Tls(Box::new(Revocable::new(tls.into(), None))), peer: None });
         }
         let shown = tls.get_ref().1.peer_certificates().unwrap_or_default();
-        let (peer, live) = (tls::peer_id(shown)?, self.connector.credentials.live_peer(shown));
+        let peer = tls::peer_id(shown)?;
+        let live = self.connector.credentials.live_peer(shown);
         if let Transport::Tls(context) = &self.connector.settings.transport
             && !context.peers.accept(&peer)
         {

@@ -61,7 +61,8 @@ async fn repeat(
     verdict: Arc<Mutex<HealthVerdict>>,
     changes: Arc<HealthChanges>,
 ) {
-    let (mut is_healthy, mut streak) = (None, ResultStreak::default());
+    let mut is_healthy = None;
+    let mut streak = ResultStreak::default();
     loop {
         // Boxed, so that the task is small while it sleeps.
         let outcome = timeout(settings.timeout, Box::pin(check(&settings.method, &endpoint))).await;
@@ -69,7 +70,8 @@ async fn repeat(
         let passes = outcome.is_ok();
         if is_healthy.is_none_or(|is_healthy| streak.reaches(threshold(&settings, &outcome), passes != is_healthy)) {
             if is_healthy.is_some() || !passes {
-                let (service, error) = (&endpoint.service.host, outcome.as_ref().err().map(ToString::to_string));
+                let service = &endpoint.service.host;
+                let error = outcome.as_ref().err().map(ToString::to_string);
                 tracing::info!(service, endpoint = %endpoint.address, healthy = passes, error, "endpoint's health changed");
             }
             let mut verdict = verdict.lock();

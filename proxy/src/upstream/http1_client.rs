@@ -101,7 +101,8 @@ impl Client {
         let length = length_of(&body);
         self.outgoing.request(&head, length);
         self.upload = Some(body);
-        let (mut searched, mut interim) = (0, 0);
+        let mut searched = 0;
+        let mut interim = 0;
         let read = poll_fn(|cx| self.poll_head(cx, &head.method, &mut searched, &mut interim)).await;
         let first = !std::mem::replace(&mut self.reused, true);
         let last_part = std::mem::take(&mut self.last_part);
@@ -271,8 +272,8 @@ mod tests {
     async fn used(headers: &str) -> (Client, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let stream = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connected");
-        let (mut client, (mut endpoint, _)) =
-            (Client::new(Io::Plain(stream), 1024), listener.accept().await.expect("accepted"));
+        let mut client = Client::new(Io::Plain(stream), 1024);
+        let (mut endpoint, _) = listener.accept().await.expect("accepted");
         endpoint.write_all(format!("HTTP/1.1 204 No Content\r\n{headers}\r\n").as_bytes()).await.expect("written");
         assert!(client.exchange(Request::new(RequestBody::Empty)).await.is_ok());
         (client, endpoint)

@@ -198,7 +198,8 @@ mod tests {
 
     #[test]
     fn only_consecutive_failures_count() {
-        let (health, outlier) = (Health::new(Instant::now()), outlier());
+        let health = Health::new(Instant::now());
+        let outlier = outlier();
         let status = |code| {
             RequestResult::of_response(
                 &http::Response::builder().status::<u16>(code).body(()).unwrap().into_parts().0,
@@ -220,7 +221,8 @@ mod tests {
     #[test]
     fn local_failures_can_count_apart() {
         use RequestResult::{NoResponse, ServerError};
-        let (health, outlier) = (Health::new(Instant::now()), OutlierDetection { splits_local: true, ..outlier() });
+        let health = Health::new(Instant::now());
+        let outlier = OutlierDetection { splits_local: true, ..outlier() };
         let over =
             [ServerError, NoResponse, ServerError, NoResponse, NoResponse].map(|result| health.note(&outlier, result));
         assert_eq!(over, [false, false, false, false, true]);
@@ -228,7 +230,8 @@ mod tests {
 
     #[test]
     fn ejections_get_longer_and_shorter_again() {
-        let (start, outlier) = (Instant::now(), outlier());
+        let start = Instant::now();
+        let outlier = outlier();
         let health = Health::new(start);
         let at = |seconds| start + Duration::from_secs(seconds);
         health.eject(&outlier, at(1));

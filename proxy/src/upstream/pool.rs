@@ -137,7 +137,8 @@ pub(crate) enum CheckoutFailure {
 impl Pool {
     /// Closes connections that have been idle for too long, and those that the endpoint has closed.
     pub(crate) fn sweep(&self, now: Instant, settings: &ConnectionSettings) {
-        let (mut state, idle) = (self.state.lock(), settings.idle_timeout);
+        let mut state = self.state.lock();
+        let idle = settings.idle_timeout;
         let expired = |connection: &H1| now.saturating_duration_since(connection.since) >= idle;
         state.idle.retain_mut(|connection| !expired(connection) && connection.is_usable(settings));
         state.h2.retain(|connection| !connection.is_idle(now, idle) && connection.is_usable(settings));
@@ -145,8 +146,8 @@ impl Pool {
 
     /// An open connection that can take another request.
     fn reuse(&self, version: HttpVersion, settings: &ConnectionSettings) -> Option<Checkout> {
-        let (shared, idle) =
-            (|| self.share_h2(settings).map(Checkout::H2), || self.take_idle(settings).map(Checkout::H1));
+        let shared = || self.share_h2(settings).map(Checkout::H2);
+        let idle = || self.take_idle(settings).map(Checkout::H1);
         match version {
             HttpVersion::H1 => idle(),
             HttpVersion::H2 => shared(),

@@ -74,7 +74,9 @@ pub(crate) async fn send(
                     return Err(SendFailure::Connect(request, failure));
                 }
             };
-        let (reused, labels, address) = (held.is_reused(), held.labels(), held.address());
+        let reused = held.is_reused();
+        let labels = held.labels();
+        let address = held.address();
         match held.exchange(request).await {
             Ok((parts, body)) => {
                 cluster.note_response(endpoint, &parts);

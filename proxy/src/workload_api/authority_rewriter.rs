@@ -199,7 +199,8 @@ mod tests {
 
     /// The bytes after they arrived in pieces of `size`.
     fn rewritten(bytes: &[u8], size: usize) -> Vec<u8> {
-        let (mut authorities, mut bytes) = (AuthorityRewriter::default(), bytes.to_vec());
+        let mut authorities = AuthorityRewriter::default();
+        let mut bytes = bytes.to_vec();
         bytes.chunks_mut(size).for_each(|piece| authorities.rewrite(piece));
         bytes
     }
@@ -211,7 +212,8 @@ mod tests {
             [&[0x83, 0x04, 6], &b"/a%2Fb"[..], &[0x41, 10], authority, &[0x40, 3], b"x/y", &[2], b"%/", &[0x86]]
                 .concat()
         };
-        let (sent, expected) = (fields(b"tmp%2Fsock"), fields(b"tmp-2Fsock"));
+        let sent = fields(b"tmp%2Fsock");
+        let expected = fields(b"tmp-2Fsock");
         let connection = |fields: &[u8]| {
             let (first, second) = fields.split_at(14);
             let padded = [&[2, 0, 0, 0, 0, 0], fields, &[0x41, 1]].concat();

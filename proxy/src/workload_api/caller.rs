@@ -22,7 +22,8 @@ impl Caller {
     /// Reads some short files.
     pub(super) fn of(socket: &UnixStream) -> io::Result<Self> {
         let peer = socket.peer_cred()?;
-        let (uid, gid) = (peer.uid(), peer.gid());
+        let uid = peer.uid();
+        let gid = peer.gid();
         let path = peer.pid().and_then(|pid| executable(pid, uid));
         let selectors = [
             Some(format!("unix:uid:{uid}")),
@@ -80,7 +81,8 @@ mod tests {
 
     #[test]
     fn another_users_process_is_not_taken_for_the_callers() {
-        let (pid, uid) = (std::process::id().try_into().expect("small"), rustix::process::geteuid().as_raw());
+        let pid = std::process::id().try_into().expect("small");
+        let uid = rustix::process::geteuid().as_raw();
         assert!(executable(pid, uid).is_some());
         assert_eq!(executable(pid, uid + 1), None);
     }

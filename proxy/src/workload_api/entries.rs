@@ -71,7 +71,8 @@ impl Entries {
     }
 
     async fn replace(&self, list: RegistrationEntriesResponse) {
-        let (dir, bytes) = (self.dir.clone(), list.encode_to_vec());
+        let dir = self.dir.clone();
+        let bytes = list.encode_to_vec();
         self.known.send_replace(Some(read(list)));
         let saved = tokio::task::spawn_blocking(move || dir.write(FILE, &bytes)).await;
         if let Ok(Err(error)) = saved {

@@ -129,7 +129,8 @@ impl Renewal {
             match self.request().await {
                 Ok(svid) => {
                     tracing::info!(spiffe_id = %self.entry.identity, entry = self.entry.name, "certificate issued for a program");
-                    let (validity, now) = (svid.validity(), SystemTime::now());
+                    let validity = svid.validity();
+                    let now = SystemTime::now();
                     let next = Schedule::arrived(validity, now, Instant::now(), schedule.as_ref());
                     self.publish(State::Ready(svid));
                     next.due().await;

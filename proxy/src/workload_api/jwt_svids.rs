@@ -93,7 +93,8 @@ impl JwtSvids {
     ) -> Result<String, Status> {
         let waits = || Status::unavailable("the proxy waits for a mesh server");
         let mut links = self.links.get().ok_or_else(waits)?.clone();
-        let (spiffe_id, selectors) = (identity.to_string(), caller.selectors.to_vec());
+        let spiffe_id = identity.to_string();
+        let selectors = caller.selectors.to_vec();
         let request = CreateJwtSvidRequest { spiffe_id, audience, selectors };
         let issued = async {
             let channel = links.next().await.channel;

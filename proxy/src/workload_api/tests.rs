@@ -45,7 +45,8 @@ impl Authority {
     }
 
     fn svid(&self) -> Svid {
-        let (mut leaf, key) = (CertificateParams::default(), KeyPair::generate().expect("a key"));
+        let mut leaf = CertificateParams::default();
+        let key = KeyPair::generate().expect("a key");
         leaf.subject_alt_names = vec![uri(ID)];
         leaf.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         let leaf = leaf.signed_by(&key, &self.0).expect("signed").pem();
@@ -69,7 +70,8 @@ struct Proxy {
 
 impl Proxy {
     fn start() -> Self {
-        let (authority, directory) = (Authority::new(), tempfile::tempdir().expect("a directory"));
+        let authority = Authority::new();
+        let directory = tempfile::tempdir().expect("a directory");
         let credentials = Credentials::new(authority.roots(), Some(authority.svid())).expect("credentials");
         let path = directory.path().join("spiffe.sock");
         let socket = Socket::bind(&path, &crate::Handover::default()).expect("bound");
@@ -207,7 +209,8 @@ async fn outcome(identities: &Arc<Identities>, uid: u32) -> Result<usize, Code> 
 
 #[tokio::test]
 async fn an_identity_is_for_its_user() {
-    let (authority, directory) = (Authority::new(), tempfile::tempdir().expect("a directory"));
+    let authority = Authority::new();
+    let directory = tempfile::tempdir().expect("a directory");
     let credentials = Credentials::new(authority.roots(), Some(authority.svid())).expect("credentials");
     let (known, identities) = identities(&credentials, directory.path());
     let own = rustix::process::geteuid().as_raw();

@@ -112,7 +112,9 @@ async fn http2(port: u16, streams: u8) -> TcpStream {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_that_do_not_read_cost_little() {
-    let (mesh, dir, port) = (Mesh::start(), tempfile::tempdir().unwrap(), free_port());
+    let mesh = Mesh::start();
+    let dir = tempfile::tempdir().unwrap();
+    let port = free_port();
     let sent = Arc::new(AtomicU64::new(0));
     mesh.state.put("a", &cluster("a"));
     mesh.state.put("a", &assignment("a", &[endpoint(sent.clone()).await]));

@@ -103,7 +103,8 @@ impl App {
         let listener = TcpListener::bind(address).await.unwrap();
         let address = listener.local_addr().unwrap();
         let hits = Arc::new(AtomicUsize::new(0));
-        let (counter, handler) = (hits.clone(), Arc::new(handler));
+        let counter = hits.clone();
+        let handler = Arc::new(handler);
         let accepted = Arc::new(AtomicUsize::new(0));
         let accepting = accepted.clone();
         let task = tokio::spawn(async move {
@@ -111,7 +112,8 @@ impl App {
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
                 accepting.fetch_add(1, SeqCst);
-                let (handler, counter) = (handler.clone(), counter.clone());
+                let handler = handler.clone();
+                let counter = counter.clone();
                 connections.spawn(async move {
                     let service = service_fn(move |request| {
                         let answer = handler(request, counter.fetch_add(1, SeqCst));

@@ -36,7 +36,8 @@ async fn chosen(fixture: &Fixture) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_follow_the_health_checks_from_the_first_one_on() {
-    let ((near, status), far) = (App::with_health("near", 503).await, App::echo("far").await);
+    let (near, status) = App::with_health("near", 503).await;
+    let far = App::echo("far").await;
     let http = HttpHealthCheck { host: "app".to_owned(), path: "/health".to_owned(), ..Default::default() };
     let check = HealthCheck {
         interval: millis(20),
@@ -69,7 +70,8 @@ async fn requests_follow_the_health_checks_from_the_first_one_on() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_or_broken_upload_ejects_no_endpoint() {
-    let (near, far) = (App::echo("near").await, App::echo("far").await);
+    let near = App::echo("near").await;
+    let far = App::echo("far").await;
     let outliers =
         OutlierDetection { consecutive_5xx: number(1), always_eject_one_host: truth(), ..Default::default() };
     let ejecting = Cluster { outlier_detection: Some(outliers), ..cluster("c") };
@@ -81,7 +83,8 @@ async fn a_slow_or_broken_upload_ejects_no_endpoint() {
         ("POST /upload HTTP/1.1\r\nhost: app\r\ncontent-length: 9\r\n\r\nhalf", b"HTTP/1.1 504"),
         ("POST / HTTP/1.1\r\nhost: app\r\ntransfer-encoding: chunked\r\n\r\nno chunk\r\n", b"HTTP/1.1 400"),
     ] {
-        let (mut client, mut line) = (TcpStream::connect(local(fixture.port)).await.unwrap(), [0; 12]);
+        let mut client = TcpStream::connect(local(fixture.port)).await.unwrap();
+        let mut line = [0; 12];
         client.write_all(request.as_bytes()).await.unwrap();
         client.read_exact(&mut line).await.unwrap();
         assert_eq!((&line, &*chosen(&fixture).await), (status, "near"), "{request}");

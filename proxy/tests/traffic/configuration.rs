@@ -68,8 +68,11 @@ async fn the_last_configuration_outlives_the_server_and_a_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_request_fails_while_routes_and_clusters_change() {
     let mut fixture = Fixture::start(vec![route_to("a")]).await;
-    let (port, stop, failures) = (fixture.port, Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
-    let (stopping, failed) = (stop.clone(), failures.clone());
+    let port = fixture.port;
+    let stop = Arc::new(AtomicBool::new(false));
+    let failures = Arc::new(AtomicUsize::new(0));
+    let stopping = stop.clone();
+    let failed = failures.clone();
     let traffic = tokio::spawn(async move {
         let mut requests = 0;
         while !stopping.load(SeqCst) {
@@ -165,7 +168,9 @@ async fn a_stopping_proxy_finishes_its_requests() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_access_log_has_one_line_for_each_request() {
-    let (mesh, dir, port) = (Mesh::start(), tempdir().unwrap(), free_port());
+    let mesh = Mesh::start();
+    let dir = tempdir().unwrap();
+    let port = free_port();
     let app = App::echo("a").await;
     mesh.state.put("a", &cluster("a"));
     mesh.state.put("a", &assignment("a", &[app.address]));

@@ -69,7 +69,10 @@ impl Endpoint {
 
 /// Reads one request as a strict server does, and returns what matters of it.
 async fn read_request(stream: &mut BufReader<TcpStream>) -> Option<String> {
-    let (mut seen, mut length, mut chunked, mut line) = (String::new(), 0, false, String::new());
+    let mut seen = String::new();
+    let mut length = 0;
+    let mut chunked = false;
+    let mut line = String::new();
     while stream.read_line(&mut line).await.ok()? > 0 && line != "\r\n" {
         let text = line.strip_suffix("\r\n").unwrap();
         if let Some(value) = text.strip_prefix("content-length: ") {
@@ -113,7 +116,8 @@ fn statuses(answers: &str) -> Vec<u16> {
 }
 
 async fn fixture(answer: &'static str) -> (Fixture, Endpoint) {
-    let (fixture, endpoint) = (Fixture::start(vec![route_to("a")]).await, Endpoint::start(answer).await);
+    let fixture = Fixture::start(vec![route_to("a")]).await;
+    let endpoint = Endpoint::start(answer).await;
     point_to(&fixture, &endpoint).await;
     (fixture, endpoint)
 }
@@ -267,7 +271,9 @@ async fn each_request_gets_an_answer_that_arrives() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_that_stalls_ends_by_itself() {
-    let (mesh, dir, port) = (Mesh::start(), tempfile::tempdir().unwrap(), free_port());
+    let mesh = Mesh::start();
+    let dir = tempfile::tempdir().unwrap();
+    let port = free_port();
     let endpoint = Endpoint::start("HTTP/1.1 204 No Content\r\n\r\n").await;
     mesh.state.put("a", &cluster("a"));
     mesh.state.put("a", &assignment("a", &[endpoint.address]));
@@ -296,7 +302,8 @@ async fn a_kept_connection_that_the_endpoint_closes_costs_no_request() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
     // It answers one request on each connection, and closes it without having announced that.
     let listener = TcpListener::bind(local(0)).await.unwrap();
-    let (address, closed) = (listener.local_addr().unwrap(), Arc::new(AtomicUsize::new(0)));
+    let address = listener.local_addr().unwrap();
+    let closed = Arc::new(AtomicUsize::new(0));
     let count = closed.clone();
     let task = tokio::spawn(async move {
         loop {

@@ -39,7 +39,10 @@ async fn get_from_elsewhere(to: SocketAddr) -> Option<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_client_cannot_shut_out_others() {
-    let (mesh, dir, port, app) = (Mesh::start(), tempdir().unwrap(), free_port(), App::echo("a").await);
+    let mesh = Mesh::start();
+    let dir = tempdir().unwrap();
+    let port = free_port();
+    let app = App::echo("a").await;
     mesh.state.put("a", &cluster("a"));
     mesh.state.put("a", &assignment("a", &[app.address]));
     mesh.state.put("http", &http_listener("http", port, &manager("routes")));

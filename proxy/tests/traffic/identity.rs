@@ -13,7 +13,9 @@ use crate::{
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_is_used_once_and_the_certificate_is_renewed() {
-    let (mesh, dir, port) = (Mesh::with_lifetime(Duration::from_secs(4)), tempdir().unwrap(), free_port());
+    let mesh = Mesh::with_lifetime(Duration::from_secs(4));
+    let dir = tempdir().unwrap();
+    let port = free_port();
     let app = App::echo("a").await;
     mesh.state.put("a", &cluster("a"));
     mesh.state.put("a", &assignment("a", &[app.address]));
@@ -31,7 +33,8 @@ async fn a_token_is_used_once_and_the_certificate_is_renewed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_token_or_certificate_the_proxy_does_not_start() {
-    let (mesh, dir) = (Mesh::start(), tempdir().unwrap());
+    let mesh = Mesh::start();
+    let dir = tempdir().unwrap();
     let mut config = mesh.config("client", &dir);
     config.token = None;
     let error = proxy::run(config, tokio_util::sync::CancellationToken::new()).await.unwrap_err();
@@ -41,7 +44,9 @@ async fn without_token_or_certificate_the_proxy_does_not_start() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_mesh_replaces_the_roots() {
-    let (mesh, other, dir) = (Mesh::start(), Mesh::start(), tempdir().unwrap());
+    let mesh = Mesh::start();
+    let other = Mesh::start();
+    let dir = tempdir().unwrap();
     let proxy = Proxy::start(mesh.config("client", &dir));
     let saved = || std::fs::read_to_string(dir.path().join("client/roots.pem")).unwrap_or_default();
     eventually("a certificate", async || saved() == mesh.state.root()).await;
@@ -75,7 +80,9 @@ fn sidecar(mesh: &Mesh, dir: &TempDir, app: SocketAddr) -> Config {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sidecar_registers_its_workload_again() {
-    let (mut mesh, dir, app) = (Mesh::start(), tempdir().unwrap(), App::echo("a").await);
+    let mut mesh = Mesh::start();
+    let dir = tempdir().unwrap();
+    let app = App::echo("a").await;
     let config = sidecar(&mesh, &dir, app.address);
     let bind = config.inbound[0].bind.port();
     let proxy = Proxy::start(config);
@@ -93,7 +100,9 @@ async fn a_sidecar_registers_its_workload_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_workload_is_registered_only_while_it_serves() {
-    let (mesh, dir, address) = (Mesh::start(), tempdir().unwrap(), local(free_port()));
+    let mesh = Mesh::start();
+    let dir = tempdir().unwrap();
+    let address = local(free_port());
     let config = sidecar(&mesh, &dir, address);
     let taken = std::net::TcpListener::bind(config.inbound[0].bind).unwrap();
     let proxy = Proxy::start(config.clone());
@@ -118,7 +127,9 @@ async fn a_workload_is_registered_only_while_it_serves() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_workload_is_registered_only_while_the_probe_of_its_group_passes() {
     use proto::mesh::{HttpProbe, Probe, probe::Request};
-    let (mesh, dir, (app, status)) = (Mesh::start(), tempdir().unwrap(), App::with_health("a", 503).await);
+    let mesh = Mesh::start();
+    let dir = tempdir().unwrap();
+    let (app, status) = App::with_health("a", 503).await;
     mesh.state.probe.send_replace(Some(Probe {
         timeout_seconds: 20,
         address: app.address.to_string(),
@@ -140,7 +151,9 @@ async fn a_workload_is_registered_only_while_the_probe_of_its_group_passes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_proxy_goes_on_with_a_server_that_it_has_learned() {
-    let (mut first, dir, app) = (Mesh::start(), tempdir().unwrap(), App::echo("a").await);
+    let mut first = Mesh::start();
+    let dir = tempdir().unwrap();
+    let app = App::echo("a").await;
     let second = first.another();
     *first.state.servers.lock().unwrap() = vec![first.address, second.address];
     let port = free_port();

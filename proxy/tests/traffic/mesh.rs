@@ -221,7 +221,8 @@ impl Mesh {
     pub(crate) fn resume(&mut self) {
         let server = self.state.credentials(SERVER);
         let config = tls::server_config(&server, tls::ClientAuth::Optional, tls::Expect::OwnTrustDomain, tls::H2);
-        let (state, address) = (self.state.clone(), self.address);
+        let state = self.state.clone();
+        let address = self.address;
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         runtime.spawn(async move {
             let security = net::Security::Mesh(config);
@@ -275,7 +276,8 @@ pub(crate) struct Proxy {
 
 impl Proxy {
     pub(crate) fn start(config: Config) -> Self {
-        let (admin, stop) = (config.admin.unwrap(), CancellationToken::new());
+        let admin = config.admin.unwrap();
+        let stop = CancellationToken::new();
         let task = tokio::spawn(proxy::run(config, stop.clone()));
         Self { admin, stop, task }
     }
@@ -411,7 +413,8 @@ fn due(state: &State, proxy: &str, type_url: &str, subscription: &mut Subscripti
     for (name, (version, _, any)) in &known {
         let wanted = subscription.wildcard || subscription.names.contains(name);
         if wanted && subscription.sent.insert(name.clone(), *version) != Some(*version) {
-            let (name, version) = (name.clone(), version.to_string());
+            let name = name.clone();
+            let version = version.to_string();
             response.resources.push(Resource { name, version, resource: Some(any.clone()), ..Default::default() });
         }
     }

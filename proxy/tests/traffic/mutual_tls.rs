@@ -25,8 +25,11 @@ struct Pair {
 
 /// A client's proxy, and the proxy of an application that accepts clients in `mode`.
 async fn pair(mode: Mode, peers: &[&str], h2: bool) -> Pair {
-    let (mesh, dir, app) = (Mesh::start(), tempdir().unwrap(), App::echo("app").await);
-    let (outbound, inbound) = (free_port(), free_port());
+    let mesh = Mesh::start();
+    let dir = tempdir().unwrap();
+    let app = App::echo("app").await;
+    let outbound = free_port();
+    let inbound = free_port();
     mesh.state.put_for("server", "local", &cluster("local"));
     mesh.state.put_for("server", "local", &assignment("local", &[app.address]));
     mesh.state.put_for("server", "inbound", &inbound_listener("inbound", inbound, "in", mode));
@@ -53,8 +56,8 @@ async fn both_sides_learn_the_identity_of_the_other() {
     for h2 in [false, true] {
         let pair = pair(Mode::Strict, &[SERVER], h2).await;
         let reply = get(local(pair.outbound), "/", &[("x-forwarded-client-cert", "By=liar")]).await.unwrap();
-        let (by, uri) =
-            (format!("x-forwarded-client-cert: By={SERVER};Hash="), ";URI=spiffe://cluster.local/ns/default/sa/client");
+        let by = format!("x-forwarded-client-cert: By={SERVER};Hash=");
+        let uri = ";URI=spiffe://cluster.local/ns/default/sa/client";
         let is_told = reply.body.lines().any(|line| line.starts_with(&by) && line.ends_with(uri));
         assert!(reply.status == 200 && is_told, "{reply:?}");
         assert!(!reply.body.contains("x-envoy-peer-metadata"), "{reply:?}");

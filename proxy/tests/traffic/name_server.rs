@@ -45,7 +45,8 @@ impl Drop for NameServer {
 impl NameServer {
     pub(crate) async fn start() -> Self {
         let socket = UdpSocket::bind(local(0)).await.unwrap();
-        let (address, zone) = (socket.local_addr().unwrap(), Arc::new(Mutex::new(Zone::default())));
+        let address = socket.local_addr().unwrap();
+        let zone = Arc::new(Mutex::new(Zone::default()));
         let asked = zone.clone();
         let task = tokio::spawn(async move {
             let mut packet = [0; 4_096];

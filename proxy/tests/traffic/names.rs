@@ -53,7 +53,10 @@ struct Books {
 
 impl Books {
     async fn start(kind: DiscoveryType, change: impl FnOnce(Cluster) -> Cluster, says: Says) -> Self {
-        let (mesh, names, dir, port) = (Mesh::start(), NameServer::start().await, tempdir().unwrap(), free_port());
+        let mesh = Mesh::start();
+        let names = NameServer::start().await;
+        let dir = tempdir().unwrap();
+        let port = free_port();
         let app_port = free_port();
         let one = App::echo_at("one", SocketAddr::from((ONE, app_port))).await;
         let two = App::echo_at("two", SocketAddr::from((TWO, app_port))).await;
@@ -123,7 +126,8 @@ fn forward_proxy(books: Cluster) -> Cluster {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_goes_to_the_host_that_it_names() {
     let books = Books::start(DiscoveryType::StrictDns, forward_proxy, addresses(&[ONE])).await;
-    let (app_port, own) = (books.one.address.port(), local(books.port));
+    let app_port = books.one.address.port();
+    let own = local(books.port);
     let ask = async |host: String| get(own, "/", &[("host", &host)]).await.unwrap();
     assert_eq!(ask(format!("{NAME}:{app_port}")).await.app(), "one");
     assert_eq!(ask(format!("{TWO}:{app_port}")).await.app(), "two");
@@ -253,7 +257,8 @@ async fn greeted(port: u16) -> (TcpStream, [u8; 3]) {
 #[tokio::test(flavor = "multi_thread")]
 async fn new_tcp_connections_of_a_logical_endpoint_use_the_current_address() {
     let books = Books::start(DiscoveryType::LogicalDns, |cluster| cluster, addresses(&[ONE])).await;
-    let (db, port) = (free_port(), free_port());
+    let db = free_port();
+    let port = free_port();
     let _one = greeter(*b"one", SocketAddr::from((ONE, db))).await;
     let _two = greeter(*b"two", SocketAddr::from((TWO, db))).await;
     books.mesh.state.put("db", &dns_cluster("db", DiscoveryType::LogicalDns, NAME, db));

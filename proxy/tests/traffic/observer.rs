@@ -77,7 +77,8 @@ impl Observe for Face {
         &self,
         request: Request<Streaming<LoggedRequests>>,
     ) -> Result<Response<Self::LogRequestsStream>, Status> {
-        let (state, mut batches) = (self.0.clone(), request.into_inner());
+        let state = self.0.clone();
+        let mut batches = request.into_inner();
         let orders = WatchStream::new(state.observed.taps.subscribe()).map(Ok);
         tokio::spawn(async move {
             while let Ok(Some(batch)) = batches.message().await {

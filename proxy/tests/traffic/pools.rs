@@ -91,7 +91,8 @@ async fn a_cluster_ends_tcp_connections_that_are_idle_or_old() {
         TcpProxy { idle_timeout: millis(50), ..Default::default() },
         TcpProxy { idle_timeout: millis(0), max_downstream_connection_duration: millis(50), ..Default::default() },
     ] {
-        let (app, port) = (App::echo("c").await, free_port());
+        let app = App::echo("c").await;
+        let port = free_port();
         let typed_filter_metadata = [("meshstore.tcp_proxy".to_owned(), any(&settings))].into();
         let limited =
             Cluster { metadata: Some(Metadata { typed_filter_metadata, ..Default::default() }), ..cluster("c") };

@@ -55,7 +55,8 @@ impl Fixture {
     }
 
     async fn in_mesh(mesh: Mesh, routes: Vec<Route>, a: App, b: App) -> Self {
-        let (dir, port) = (tempdir().unwrap(), free_port());
+        let dir = tempdir().unwrap();
+        let port = free_port();
         for (name, app) in [("a", &a), ("b", &b)] {
             mesh.state.put(name, &cluster(name));
             mesh.state.put(name, &assignment(name, &[app.address]));
@@ -188,7 +189,10 @@ async fn routes_rewrite_redirect_answer_and_change_headers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_endpoint_with_a_closed_port_is_the_last_choice() {
-    let (mesh, dir, port, app) = (Mesh::start(), tempdir().unwrap(), free_port(), App::echo("a").await);
+    let mesh = Mesh::start();
+    let dir = tempdir().unwrap();
+    let port = free_port();
+    let app = App::echo("a").await;
     mesh.state.put("app", &cluster("app"));
     mesh.state.put("app", &assignment("app", &[local(free_port()), app.address]));
     mesh.state.put("http", &http_listener("http", port, &manager("routes")));

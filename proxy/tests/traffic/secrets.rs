@@ -32,8 +32,10 @@ async fn shows(port: u16, certificate: &CertifiedKey<KeyPair>) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_listener_shows_the_current_certificate_of_its_secret() {
-    let (fixture, port) = (Fixture::start(vec![route_to("a")]).await, free_port());
-    let (first, second) = (certificate(), certificate());
+    let fixture = Fixture::start(vec![route_to("a")]).await;
+    let port = free_port();
+    let first = certificate();
+    let second = certificate();
     let put = |certificate: &CertifiedKey<KeyPair>| {
         let secret = secret("shop", &certificate.cert.pem(), &certificate.signing_key.serialize_pem());
         fixture.mesh.state.put("shop", &secret);

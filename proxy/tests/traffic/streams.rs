@@ -152,7 +152,8 @@ async fn chat(port: u16) -> HeaderMap {
 #[tokio::test(flavor = "multi_thread")]
 async fn websockets_cross_http2() {
     let fixture = Fixture::with(vec![route_to("a")], echo_socket().await, App::echo("b").await).await;
-    let (state, port) = (&fixture.mesh.state, free_port());
+    let state = &fixture.mesh.state;
+    let port = free_port();
     state.put("next", &h2_cluster("next"));
     state.put("next", &assignment("next", &[local(fixture.port)]));
     state.put("first", &table("first", vec![route_to("next")]));
@@ -165,7 +166,10 @@ async fn websockets_cross_http2() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_http2_connections_end() {
-    let (mesh, dir, port, app) = (Mesh::start(), tempfile::tempdir().unwrap(), free_port(), App::echo("a").await);
+    let mesh = Mesh::start();
+    let dir = tempfile::tempdir().unwrap();
+    let port = free_port();
+    let app = App::echo("a").await;
     // The endpoint's connections pass here, so that their end is seen.
     let relay = TcpListener::bind(local(0)).await.unwrap();
     let endpoint = relay.local_addr().unwrap();

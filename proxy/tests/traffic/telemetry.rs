@@ -77,7 +77,9 @@ async fn forwarding(header: &'static str, port: u16) -> App {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_through_several_services_is_one_trace() {
     for header in ["traceparent", "b3"] {
-        let (mesh, dir, leaf) = (Mesh::start(), tempdir().unwrap(), App::echo("leaf").await);
+        let mesh = Mesh::start();
+        let dir = tempdir().unwrap();
+        let leaf = App::echo("leaf").await;
         let [first, inbound, second] = [free_port(), free_port(), free_port()];
         let middle = forwarding(header, second).await;
         let state = &mesh.state;
@@ -172,7 +174,8 @@ async fn unsampled_requests_say_so_and_others_keep_their_headers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_are_logged_where_the_configuration_says() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
-    let (state, path) = (&fixture.mesh.state, fixture.dir.path().join("access.log"));
+    let state = &fixture.mesh.state;
+    let path = fixture.dir.path().join("access.log");
     let fields = strings(&[("path", "%REQ(:PATH)%"), ("code", "%RESPONSE_CODE%"), ("trace", "%TRACE_ID%")]);
     let format = substitution_format_string::Format::JsonFormat(fields);
     let format = SubstitutionFormatString { format: Some(format), ..Default::default() };

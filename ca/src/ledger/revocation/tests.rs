@@ -26,7 +26,8 @@ fn serial(number: u8) -> Serial {
 
 fn revoke(log: &TestLog, view: &LedgerView, target: RevocationTarget) -> Outcome {
     let (found, searched) = view.find(&target).unwrap();
-    let (reason, administrator) = ("stolen".to_owned(), "admin".to_owned());
+    let reason = "stolen".to_owned();
+    let administrator = "admin".to_owned();
     log.apply_one(LedgerCommand::Revoke(Revoke { time: time(START), target, reason, administrator, found, searched }))
 }
 
@@ -113,8 +114,10 @@ fn the_servers_stay_reachable() {
 fn what_the_proposer_has_not_seen_is_found() {
     let (log, _) = with_two();
     let target = RevocationTarget::Identity(id("default", "reviews"));
-    let (found, searched) = (vec![EntryNumber::new(2)], EntryNumber::new(3));
-    let (reason, administrator) = (String::new(), String::new());
+    let found = vec![EntryNumber::new(2)];
+    let searched = EntryNumber::new(3);
+    let reason = String::new();
+    let administrator = String::new();
     let revoke = Revoke { time: time(START), target, reason, administrator, found, searched };
     assert_eq!(log.apply_one(LedgerCommand::Revoke(revoke)), revoked(2, 0));
 }

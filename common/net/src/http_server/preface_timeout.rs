@@ -122,7 +122,8 @@ mod tests {
     async fn a_connection_without_a_whole_preface_times_out() {
         for sent in [0, PREFACE_BYTES - 1] {
             let (mut client, server) = tokio::io::duplex(64);
-            let (begun, mut server) = (Instant::now(), PrefaceTimeout::new(server, TIMEOUT));
+            let begun = Instant::now();
+            let mut server = PrefaceTimeout::new(server, TIMEOUT);
             client.write_all(&vec![b'P'; sent]).await.unwrap();
             let error = server.read_to_end(&mut Vec::new()).await.unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::TimedOut, "{sent}");

@@ -327,7 +327,8 @@ mod tests {
     #[test]
     fn one_connection_leaves_half_of_the_budget_to_others() {
         let port = Budget::new(limits());
-        let (many, other) = (port.connection(true), port.connection(true));
+        let many = port.connection(true);
+        let other = port.connection(true);
         let mut unfinished: Vec<_> = (0..5).map(|_| request(BodyKind::One, &many)).collect();
         assert!(unfinished.iter_mut().all(|body| receive(body, &[0; 100]).is_ok()));
         let refused = receive(&mut unfinished[0], &[0]).expect_err("more than half");
@@ -372,21 +373,22 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn messages_end_where_their_prefixes_say(lengths in prop::collection::vec(0_usize..9, 0..9), cut in 1_usize..9) {
-            let mut stream = Vec::new();
-            let mut ends = vec![0];
-            for length in lengths {
-                stream.extend([0, 0, 0, 0, u8::try_from(length).expect("short")]);
-                stream.extend(std::iter::repeat_n(7, length));
-                ends.push(stream.len());
-            }
-            let (mut framing, mut at) = (Framing::default(), 0);
-            for piece in stream.chunks(cut) {
-                at += piece.len();
-                let begun = ends.iter().rfind(|end| **end <= at).expect("0 is an end");
-                prop_assert_eq!(framing.advance(piece), at - begun);
+            #[test]
+            fn messages_end_where_their_prefixes_say(lengths in prop::collection::vec(0_usize..9, 0..9), cut in 1_usize..9) {
+                let mut stream = Vec::new();
+                let mut ends = vec![0];
+                for length in lengths {
+                    stream.extend([0, 0, 0, 0, u8::try_from(length).expect("short")]);
+                    stream.extend(std::iter::repeat_n(7, length));
+                    ends.push(stream.len());
+                }
+    let mut framing = Framing::default();
+    let mut at = 0;
+                for piece in stream.chunks(cut) {
+                    at += piece.len();
+                    let begun = ends.iter().rfind(|end| **end <= at).expect("0 is an end");
+                    prop_assert_eq!(framing.advance(piece), at - begun);
+                }
             }
         }
-    }
 }

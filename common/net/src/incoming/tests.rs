@@ -43,7 +43,8 @@ async fn a_connection_knows_its_peer() {
     let (mut incoming, addr) = listen(mesh(&test_ca, ClientAuth::Optional), Limits::default()).await;
     for credentials in [test_ca.credentials("client"), Credentials::new(test_ca.bundle(), None).unwrap()] {
         let (ours, theirs) = tokio::join!(incoming.next(), connect(addr, client(&credentials)));
-        let (mut ours, mut theirs) = (ours.unwrap().unwrap(), theirs.unwrap());
+        let mut ours = ours.unwrap().unwrap();
+        let mut theirs = theirs.unwrap();
         assert_eq!(ours.peer().spiffe_id, credentials.id());
         assert_eq!(ours.peer().addr, theirs.get_ref().0.local_addr().unwrap());
         assert_eq!(theirs.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));

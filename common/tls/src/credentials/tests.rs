@@ -22,9 +22,11 @@ impl Files {
 
 #[test]
 fn files_are_read() {
-    let (test_ca, files) = (TestCa::new("cluster.local"), Files::new());
+    let test_ca = TestCa::new("cluster.local");
+    let files = Files::new();
     let issued = test_ca.issue("server", |_| ());
-    let (cert, ca) = (files.write("cert", &issued.chain, 0o644), files.write("ca", &test_ca.pem(), 0o644));
+    let cert = files.write("cert", &issued.chain, 0o644);
+    let ca = files.write("ca", &test_ca.pem(), 0o644);
     let key = files.write("key", &issued.key, 0o600);
     let credentials = Credentials::from_files(&cert, &key, &ca).unwrap();
     assert_eq!(credentials.id(), Some(test_ca.id("server")));
@@ -35,8 +37,10 @@ fn files_are_read() {
 
 #[test]
 fn what_is_wrong_is_said_and_secrets_are_not() {
-    let (test_ca, files) = (TestCa::new("cluster.local"), Files::new());
-    let (issued, other) = (test_ca.issue("server", |_| ()), test_ca.issue("other", |_| ()));
+    let test_ca = TestCa::new("cluster.local");
+    let files = Files::new();
+    let issued = test_ca.issue("server", |_| ());
+    let other = test_ca.issue("other", |_| ());
     let cert = files.write("cert", &issued.chain, 0o644);
     let ca = files.write("ca", &test_ca.pem(), 0o644);
     let key = files.write("key", &issued.key, 0o600);
@@ -67,7 +71,8 @@ fn roots_of_two_trust_domains_make_no_bundle() {
 
 #[test]
 fn a_refused_replacement_changes_nothing() {
-    let (ours, foreign) = (TestCa::new("ours"), TestCa::new("foreign"));
+    let ours = TestCa::new("ours");
+    let foreign = TestCa::new("foreign");
     let credentials = ours.credentials("a");
     assert!(credentials.replace(ours.bundle(), Some(&foreign.svid("b"))).is_err());
     assert_eq!(credentials.id(), Some(ours.id("a")));

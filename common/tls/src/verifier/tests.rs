@@ -77,7 +77,8 @@ fn a_certificate_of_the_wrong_form_is_refused_in_both_directions() {
 
 #[test]
 fn a_certificate_of_another_root_is_refused() {
-    let (ours, theirs) = (TestCa::new("cluster.local"), TestCa::new("cluster.local"));
+    let ours = TestCa::new("cluster.local");
+    let theirs = TestCa::new("cluster.local");
     let server = server_config(&theirs.credentials("server"), ClientAuth::None, Expect::OwnTrustDomain, H2);
     let error = handshake(server, any_client(&ours.credentials("client"))).unwrap_err();
     assert!(
@@ -127,10 +128,12 @@ fn a_server_without_a_certificate_yet_refuses() {
 
 #[test]
 fn what_is_replaced_counts_from_the_next_handshake() {
-    let (old, new) = (TestCa::new("cluster.local"), TestCa::new("cluster.local"));
-    let (server, client) = (old.credentials("server"), old.credentials("client"));
-    let (server_config, client_config) =
-        (server_config(&server, ClientAuth::Required, Expect::OwnTrustDomain, H2), any_client(&client));
+    let old = TestCa::new("cluster.local");
+    let new = TestCa::new("cluster.local");
+    let server = old.credentials("server");
+    let client = old.credentials("client");
+    let server_config = server_config(&server, ClientAuth::Required, Expect::OwnTrustDomain, H2);
+    let client_config = any_client(&client);
     let shake = || handshake(server_config.clone(), client_config.clone());
     shake().unwrap();
 
@@ -144,7 +147,8 @@ fn what_is_replaced_counts_from_the_next_handshake() {
 
 #[test]
 fn two_roots_are_trusted_at_once_while_one_replaces_the_other() {
-    let (old, new) = (TestCa::new("cluster.local"), TestCa::new("cluster.local"));
+    let old = TestCa::new("cluster.local");
+    let new = TestCa::new("cluster.local");
     let both = TrustBundle::from_pem((old.pem() + &new.pem()).as_bytes()).unwrap();
     let client = any_client(&Credentials::new(both, None).unwrap());
     for test_ca in [&old, &new] {
@@ -158,7 +162,8 @@ fn two_roots_are_trusted_at_once_while_one_replaces_the_other() {
 
 #[test]
 fn a_certificate_is_checked_by_the_roots_of_the_trust_domain_that_it_names() {
-    let (a, b) = (TestCa::new("a"), TestCa::new("b"));
+    let a = TestCa::new("a");
+    let b = TestCa::new("b");
     let mut bundles = TrustBundles::from(a.bundle());
     bundles.insert(b.bundle());
     let ours = Credentials::new(bundles, Some(a.svid("ours"))).unwrap();
@@ -169,8 +174,10 @@ fn a_certificate_is_checked_by_the_roots_of_the_trust_domain_that_it_names() {
     };
 
     let names = |id: &'static str| move |params: &mut CertificateParams| params.subject_alt_names = vec![uri(id)];
-    let (own, federated) = (a.issue("theirs", |_| ()), b.issue("theirs", |_| ()));
-    let (a_by_b, b_by_a) = (b.issue("x", names("spiffe://a/any/path")), a.issue("x", names("spiffe://b/any/path")));
+    let own = a.issue("theirs", |_| ());
+    let federated = b.issue("theirs", |_| ());
+    let a_by_b = b.issue("x", names("spiffe://a/any/path"));
+    let b_by_a = a.issue("x", names("spiffe://b/any/path"));
     let b_by_b = b.issue("x", names("spiffe://b/any/path"));
     for (case, issued, accepted) in [
         ("own", &own, true),
@@ -196,7 +203,9 @@ fn a_certificate_is_checked_by_the_roots_of_the_trust_domain_that_it_names() {
 
 #[test]
 fn a_federated_trust_domain_may_replace_its_root() {
-    let (ours, old, new) = (TestCa::new("a"), TestCa::new("b"), TestCa::new("b"));
+    let ours = TestCa::new("a");
+    let old = TestCa::new("b");
+    let new = TestCa::new("b");
     let mut bundles = TrustBundles::from(ours.bundle());
     bundles.insert(old.bundle());
     let credentials = Credentials::new(bundles.clone(), None).unwrap();

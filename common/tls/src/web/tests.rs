@@ -72,7 +72,9 @@ type Handshake = Result<(ServerConnection, ClientConnection), Error>;
 
 #[test]
 fn a_server_is_checked_by_a_uri_and_its_authority() {
-    let (ca, outsider, dir) = (Ca::new(), Ca::new(), tempfile::tempdir().unwrap());
+    let ca = Ca::new();
+    let outsider = Ca::new();
+    let dir = tempfile::tempdir().unwrap();
     let client = client_config_for(
         &["spiffe://a/b".to_owned()],
         &ServerVerification::File(ca.write_root(dir.path())),
@@ -93,7 +95,8 @@ fn a_server_is_checked_by_a_uri_and_its_authority() {
 
 #[test]
 fn a_server_is_checked_by_its_host_name() {
-    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let ca = Ca::new();
+    let dir = tempfile::tempdir().unwrap();
     let root = ServerVerification::File(ca.write_root(dir.path()));
     for (host, accepted) in [("not-checked.example", true), ("other.example", false)] {
         let server = server_config(ca.write(dir.path(), "server", host), &Policy::default(), &[]).unwrap();
@@ -132,7 +135,8 @@ fn a_self_signed_certificate_that_is_trusted_proves_its_host_name() {
 
 #[test]
 fn whom_to_trust_is_a_choice() {
-    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let ca = Ca::new();
+    let dir = tempfile::tempdir().unwrap();
     let server = server_config(ca.write(dir.path(), "server", "other.example"), &Policy::default(), &[]).unwrap();
     let shake = |trust| -> Handshake { handshake(server.clone(), client_config(&trust, None, &[]).unwrap()) };
     assert!(shake(ServerVerification::SkipVerification).is_ok());
@@ -141,11 +145,13 @@ fn whom_to_trust_is_a_choice() {
 
 #[test]
 fn a_client_authority_demands_certificates_of_its_own() {
-    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let ca = Ca::new();
+    let dir = tempfile::tempdir().unwrap();
     let root = ca.write_root(dir.path());
     let files = ServerFiles { client_ca: Some(root.clone()), ..ca.write(dir.path(), "server", "not-checked.example") };
     let server = server_config(files, &Policy::default(), &[]).unwrap();
-    let (ours, theirs) = (ca.write(dir.path(), "ours", "a"), Ca::new().write(dir.path(), "theirs", "b"));
+    let ours = ca.write(dir.path(), "ours", "a");
+    let theirs = Ca::new().write(dir.path(), "theirs", "b");
     let shake = |identity| {
         handshake(server.clone(), client_config(&ServerVerification::File(root.clone()), identity, &[]).unwrap())
     };
@@ -156,7 +162,8 @@ fn a_client_authority_demands_certificates_of_its_own() {
 
 #[test]
 fn a_client_whose_certificate_was_taken_back_is_refused() {
-    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let ca = Ca::new();
+    let dir = tempfile::tempdir().unwrap();
     let root = ca.write_root(dir.path());
     let crl = dir.path().join("clients.crl");
     fs::write(&crl, ca.revoke(7)).unwrap();
@@ -180,7 +187,8 @@ fn a_client_whose_certificate_was_taken_back_is_refused() {
 
 #[test]
 fn a_client_must_bear_one_of_the_names_listed() {
-    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let ca = Ca::new();
+    let dir = tempfile::tempdir().unwrap();
     let root = ca.write_root(dir.path());
     let client_hosts = vec!["a.example".to_owned(), "10.0.0.1".to_owned()];
     let files = ca.write(dir.path(), "server", "not-checked.example");
@@ -203,7 +211,8 @@ fn a_client_must_bear_one_of_the_names_listed() {
 
 #[test]
 fn a_client_must_have_one_of_the_common_names_listed() {
-    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let ca = Ca::new();
+    let dir = tempfile::tempdir().unwrap();
     let root = ca.write_root(dir.path());
     let client_names = vec!["a.example".to_owned(), "b.example".to_owned()];
     let files = ca.write(dir.path(), "server", "not-checked.example");
@@ -220,7 +229,8 @@ fn a_client_must_have_one_of_the_common_names_listed() {
 
 #[test]
 fn the_versions_spoken_are_those_allowed() {
-    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let ca = Ca::new();
+    let dir = tempfile::tempdir().unwrap();
     let root = ca.write_root(dir.path());
     let files = ca.write(dir.path(), "server", "not-checked.example");
     let client = client_config(&ServerVerification::File(root), None, &[]).unwrap();
@@ -238,7 +248,8 @@ fn the_versions_spoken_are_those_allowed() {
 
 #[test]
 fn changed_files_are_read_again_and_bad_ones_are_not_used() {
-    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let ca = Ca::new();
+    let dir = tempfile::tempdir().unwrap();
     let files = ca.write(dir.path(), "server", "old.example");
     let reloading = Reloading::load(files.clone()).unwrap();
     let shown = || reloading.current().certificates.choose(None).unwrap();
@@ -266,7 +277,8 @@ fn look_again(reloading: &Reloading) {
 
 #[test]
 fn the_host_name_that_a_client_asks_for_chooses_the_certificate() {
-    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let ca = Ca::new();
+    let dir = tempfile::tempdir().unwrap();
     let hosts = ["shop.example", "*.api.example", "not-checked.example"];
     let files: Vec<_> = (0..).zip(hosts).map(|(n, host)| ca.write(dir.path(), &format!("{n}"), host)).collect();
     let certificates: Vec<_> = files.iter().flat_map(|files| files.certificates.clone()).collect();
@@ -294,7 +306,8 @@ fn the_host_name_that_a_client_asks_for_chooses_the_certificate() {
 
 #[test]
 fn what_cannot_be_used_at_start_is_refused() {
-    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let ca = Ca::new();
+    let dir = tempfile::tempdir().unwrap();
     let files = ca.write(dir.path(), "server", "a.example");
     let other = ca.write(dir.path(), "other", "b.example");
     let mixed = ServerFiles::new(files.certificates[0].cert.clone(), other.certificates[0].key.clone());

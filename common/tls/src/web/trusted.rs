@@ -55,7 +55,8 @@ impl ServerCertVerifier for Trusted {
 /// Whether a certificate is valid at `now`.
 pub(super) fn check_time(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), Error> {
     let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
-    let (from, until) = (parsed.validity.not_before.timestamp(), parsed.validity.not_after.timestamp());
+    let from = parsed.validity.not_before.timestamp();
+    let until = parsed.validity.not_after.timestamp();
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
     if now < from {
         return Err(CertificateError::NotValidYet.into());

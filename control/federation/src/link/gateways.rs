@@ -52,7 +52,8 @@ async fn probe((address, locality): (SocketAddr, String)) -> Gateway {
 }
 
 async fn keep_resolving(link: &Link<'_>, publish: &watch::Sender<Resolved>) -> Infallible {
-    let (declared, mut offered) = (link.peer.addresses(), link.offered.subscribe());
+    let declared = link.peer.addresses();
+    let mut offered = link.offered.subscribe();
     let is_on_this_host = declared.servers.iter().all(|server| is_loopback(server));
     loop {
         let mut gateways = offered.borrow_and_update().clone();
@@ -97,7 +98,8 @@ mod tests {
 
     #[test]
     fn only_an_answer_removes_an_address() {
-        let (old, new) = (at(&["10.0.0.1"]), at(&["10.0.0.2"]));
+        let old = at(&["10.0.0.1"]);
+        let new = at(&["10.0.0.2"]);
         assert_eq!(merge(vec![Some(new.clone())], &old, false), new);
         assert_eq!(merge(vec![Some(new), None], &old, false), at(&["10.0.0.1", "10.0.0.2"]));
         assert_eq!(merge(Vec::new(), &old, false), at(&[]));

@@ -162,7 +162,8 @@ impl Receiver<'_> {
     }
 
     fn take_services(&mut self, services: Vec<ExportedService>) -> Vec<Change> {
-        let (mut changes, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut changes = Vec::new();
+        let mut seen = BTreeSet::new();
         for service in services {
             let name = format!("{}/{}", service.namespace, service.name);
             // A transaction must not write a key twice.

@@ -59,7 +59,8 @@ pub(crate) type Links = BTreeMap<(GraphLocation, GraphLocation), Link>;
 
 /// Adds up the edges between the same locations.
 pub(crate) fn links(catalog: &Catalog, edges: &[Edge]) -> Links {
-    let (mut links, unknown) = (Links::new(), TrafficPeer::default());
+    let mut links = Links::new();
+    let unknown = TrafficPeer::default();
     for edge in edges {
         let source = catalog.caller(edge.source.as_ref().unwrap_or(&unknown));
         let destination = catalog.callee(edge.destination.as_ref().unwrap_or(&unknown));
@@ -174,7 +175,8 @@ impl<'a> Drawing<'a> {
         let (mut received, mut senders) = (BTreeMap::<_, Traffic>::new(), BTreeSet::new());
         for ((from, to), link) in links {
             // A service counts what its versions receive.
-            let (from, at) = (&self.drawn[from], &self.drawn[to]);
+            let from = &self.drawn[from];
+            let at = &self.drawn[to];
             for node in BTreeSet::from([to.clone(), to.clone().whole(), at.clone(), at.clone().whole()]) {
                 merge(received.entry(node).or_default(), &link.traffic);
             }

@@ -145,7 +145,8 @@ pub(super) async fn search(
 
 /// Responds only with a session.
 pub(super) async fn session(State(shared): State<Arc<ObserveState>>) -> Json<Session> {
-    let (member, release) = (shared.own_server.server.name.clone(), env!("CARGO_PKG_VERSION").to_owned());
+    let member = shared.own_server.server.name.clone();
+    let release = env!("CARGO_PKG_VERSION").to_owned();
     Json(Session { member, release })
 }
 

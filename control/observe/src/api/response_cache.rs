@@ -68,7 +68,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_answer_is_computed_once_for_all() {
-        let (response_cache, computed) = (ResponseCache::new(1), AtomicUsize::new(0));
+        let response_cache = ResponseCache::new(1);
+        let computed = AtomicUsize::new(0);
         let ask = || {
             response_cache.get("graph", async {
                 sleep(Duration::from_millis(10)).await;

@@ -95,7 +95,8 @@ mod tests {
     use super::*;
 
     fn to(version: &str, percent: f64) -> DestinationDescription {
-        let (subset, version) = (version.to_owned(), version.to_owned());
+        let subset = version.to_owned();
+        let version = version.to_owned();
         DestinationDescription { host: "reviews.a.svc".to_owned(), subset, version, percent }
     }
 

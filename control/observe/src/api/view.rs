@@ -27,7 +27,8 @@ impl ObserveState {
             let until = i64::try_from(until).unwrap_or_default();
             let request = ObserveRequest { until, seconds, ..ObserveRequest::default() };
             let (traffic, proxies) = tokio::join!(self.all_traffic(request), self.recent_proxies());
-            let (traffic, proxies) = (traffic?, proxies?);
+            let traffic = traffic?;
+            let proxies = proxies?;
             let catalog = Catalog::new(self.description.services(), &traffic.edges, &proxies.proxies);
             Ok(Arc::new(MeshView { catalog, traffic, proxies }))
         });

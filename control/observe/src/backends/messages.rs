@@ -29,7 +29,8 @@ fn attribute(key: &str, value: Value) -> KeyValue {
 
 /// The sender of logs and metrics.
 fn scope() -> InstrumentationScope {
-    let (name, version) = ("meshstore".to_owned(), env!("CARGO_PKG_VERSION").to_owned());
+    let name = "meshstore".to_owned();
+    let version = env!("CARGO_PKG_VERSION").to_owned();
     InstrumentationScope { name, version, ..InstrumentationScope::default() }
 }
 
@@ -82,7 +83,8 @@ fn line(request: &LoggedRequest) -> String {
 /// The fields of a request, by the names of OpenTelemetry's conventions where there is one.
 fn attributes(request: &LoggedRequest) -> Vec<KeyValue> {
     let traffic_peer = |traffic_peer: &Option<TrafficPeer>| traffic_peer.clone().unwrap_or_default();
-    let (source, destination) = (traffic_peer(&request.source), traffic_peer(&request.destination));
+    let source = traffic_peer(&request.source);
+    let destination = traffic_peer(&request.destination);
     let texts = [
         ("http.request.method", &request.method),
         ("server.address", &request.authority),

@@ -117,7 +117,8 @@ impl Backends {
 
     /// Follows the configuration until dropped.
     pub(crate) async fn run(&self, mut settings: watch::Receiver<Arc<TelemetrySettings>>, metrics: MetricsSource) {
-        let (mut running, mut leaving) = (BTreeMap::new(), JoinSet::new());
+        let mut running = BTreeMap::new();
+        let mut leaving = JoinSet::new();
         loop {
             let wanted = Arc::clone(&settings.borrow_and_update());
             running = self.change(running, &wanted.backends, &metrics, &mut leaving);
@@ -165,13 +166,15 @@ impl Backends {
 
     fn start(&self, name: &str, settings: &BackendSettings, queue: Arc<Queue>, metrics: &MetricsSource) -> Running {
         queue.resize(settings.queue_bytes_max);
-        let (secrets, health) = (Secrets::of(&settings.target), Health::default());
+        let secrets = Secrets::of(&settings.target);
+        let health = Health::default();
         let exporter = exporter(&settings.target, &self.settings.directory).map_err(|problem| {
             let problem = secrets.hide(&problem.to_string());
             warn!(backend = name, %problem, "invalid telemetry backend configuration");
             health.set(0, problem);
         });
-        let (name, settings) = (name.to_owned(), settings.clone());
+        let name = name.to_owned();
+        let settings = settings.clone();
         let backend = Arc::new(Backend { name, exporter: exporter.ok(), secrets, queue, health, settings });
         let delivery = tokio::spawn(delivery::run(Arc::clone(&backend), self.settings.pause_max));
         let metrics =

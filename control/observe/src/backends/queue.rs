@@ -112,7 +112,9 @@ impl Queue {
     pub(super) fn take(self: &Arc<Self>, batch_bytes: usize) -> Option<Batch> {
         let mut state = self.state.lock();
         let signal = state.oldest()?;
-        let (waiting, mut parts, mut bytes) = (state.parts(signal), Vec::new(), 0);
+        let waiting = state.parts(signal);
+        let mut parts = Vec::new();
+        let mut bytes = 0;
         while let Some(part) = waiting.pop_front_if(|part| parts.is_empty() || bytes + part.bytes.len() <= batch_bytes)
         {
             bytes += part.bytes.len();

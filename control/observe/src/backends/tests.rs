@@ -109,7 +109,9 @@ impl Running {
 
 #[tokio::test]
 async fn what_waits_for_a_dead_back_end_arrives_once_it_is_back() {
-    let (running, collector, address) = (Running::start(), Collector::default(), free_port().await);
+    let running = Running::start();
+    let collector = Collector::default();
+    let address = free_port().await;
     running.set("jaeger", otlp(address, TOKEN)).await;
     running.backends.trace(None, &span("first"));
     running.backends.trace(Some(&["other".to_owned()]), &span("for another one"));
@@ -126,7 +128,9 @@ async fn what_waits_for_a_dead_back_end_arrives_once_it_is_back() {
 
 #[tokio::test]
 async fn new_settings_take_over_what_waits() {
-    let (running, collector, address) = (Running::start(), Collector::default(), free_port().await);
+    let running = Running::start();
+    let collector = Collector::default();
+    let address = free_port().await;
     let _serving = serve(&collector, address);
     running.set("jaeger", otlp(address, "Bearer mistyped-token")).await;
     running.backends.trace(None, &span("first"));

@@ -29,7 +29,9 @@ pub(super) struct Packed<'a>(&'a [u8]);
 
 impl Block {
     pub(super) fn new(start: u64, edges: &BTreeMap<EdgeNumber, Traffic>) -> Self {
-        let (mut bytes, mut counts, mut last) = (Vec::new(), Vec::new(), 0);
+        let mut bytes = Vec::new();
+        let mut counts = Vec::new();
+        let mut last = 0;
         for (number, traffic) in edges {
             counts.clear();
             pack(traffic, &mut counts);
@@ -48,7 +50,8 @@ impl Block {
 
     /// The edges with traffic.
     pub(super) fn edges(&self) -> impl Iterator<Item = (EdgeNumber, Packed<'_>)> {
-        let (mut rest, mut last) = (&*self.bytes, 0);
+        let mut rest = &*self.bytes;
+        let mut last = 0;
         std::iter::from_fn(move || {
             last += decode_varint(&mut rest).ok()?;
             let length = usize::try_from(decode_varint(&mut rest).ok()?).ok()?;

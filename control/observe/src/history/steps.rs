@@ -37,7 +37,8 @@ pub(super) struct Steps {
 
 impl Steps {
     pub(super) fn new(bytes_max: usize) -> Self {
-        let (short, minutes) = (VecDeque::new(), VecDeque::new());
+        let short = VecDeque::new();
+        let minutes = VecDeque::new();
         Self { bytes_max, bytes: 0, short, minutes, start: 0, present: BTreeMap::new() }
     }
 

@@ -45,7 +45,8 @@ pub(super) fn state(name: &(String, String), settings: &ObjectiveSettings, sums:
     let rate = |counts: Counts| share(counts.bad(), counts.all) / budget;
     let pairs = || PAIRS.iter().filter(|pair| pair.long <= settings.window.max(HOUR));
     let burns = pairs().find(|pair| {
-        let (long, short) = (sums.within(minute, pair.long), sums.within(minute, pair.short));
+        let long = sums.within(minute, pair.long);
+        let short = sums.within(minute, pair.short);
         long.bad() >= BAD_MIN && rate(long) >= pair.limit && rate(short) >= pair.limit
     });
     let mut windows: Vec<_> = pairs().flat_map(|pair| [pair.long, pair.short]).collect();

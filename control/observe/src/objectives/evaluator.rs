@@ -156,7 +156,8 @@ fn note_state((namespace, name): &Id, state: &ObjectiveState, record: &mut Recor
         return false;
     }
     let is_new = record.state.is_empty();
-    let (before, after) = (std::mem::replace(&mut record.state, state.state.clone()), &state.state);
+    let before = std::mem::replace(&mut record.state, state.state.clone());
+    let after = &state.state;
     record.since = now;
     let budget_left = format!("{:.1} %", state.budget_left * 100.0);
     if after.ends_with("burn") {

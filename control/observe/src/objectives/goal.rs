@@ -56,7 +56,8 @@ fn counts(traffic: &Traffic, goal: Goal) -> Counts {
 /// The requests that took at most this time. Between the bounds of a bucket it is estimated.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a part of a count")]
 fn within(durations: &[u64], limit: Duration) -> u64 {
-    let (mut total, mut lower) = (0, Duration::ZERO);
+    let mut total = 0;
+    let mut lower = Duration::ZERO;
     for (count, upper) in durations.iter().zip(Durations::MESH) {
         if limit < *upper {
             let part = limit.saturating_sub(lower).as_secs_f64() / upper.saturating_sub(lower).as_secs_f64();

@@ -67,7 +67,9 @@ pub(super) async fn read(
     settings: &ObjectiveSettings,
 ) -> Result<(Record, Sums), ClientError> {
     let found = store.get(Get::prefix(prefix(id))).await?;
-    let (mut record, mut hours, mut until) = (Record::default(), BTreeMap::new(), 0);
+    let mut record = Record::default();
+    let mut hours = BTreeMap::new();
+    let mut until = 0;
     for kv in &found.kvs {
         let name = std::str::from_utf8(&kv.key).ok().and_then(|key| key.rsplit('/').next()).unwrap_or_default();
         if let Ok(hour) = name.parse::<u64>() {

@@ -186,7 +186,8 @@ mod tests {
     #[test]
     fn a_proxy_that_is_gone_stays_listed_unless_it_was_stopped() {
         let mut reports = Reports::new(10, 10);
-        let (dies, stops) = (reports.new_stream(), reports.new_stream());
+        let dies = reports.new_stream();
+        let stops = reports.new_stream();
         reports.put(&key("dies"), dies, &ProxyReport::default());
         reports.put(&key("stops"), stops, &ProxyReport { stopping: true, ..ProxyReport::default() });
         assert_eq!(listed(&mut reports, &["dies", "stops", "envoy"]).iter().filter(|(_, gone)| *gone).count(), 0);
@@ -199,7 +200,8 @@ mod tests {
     #[test]
     fn the_end_of_an_old_stream_does_not_matter() {
         let mut reports = Reports::new(10, 10);
-        let (old, new) = (reports.new_stream(), reports.new_stream());
+        let old = reports.new_stream();
+        let new = reports.new_stream();
         reports.put(&key("a"), old, &ProxyReport::default());
         reports.put(&key("a"), new, &ProxyReport::default());
         reports.end(&key("a"), old);

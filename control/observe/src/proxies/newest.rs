@@ -65,7 +65,8 @@ mod tests {
                 ProxyState { id: id.to_owned(), types: types.collect(), roots_version, ..ProxyState::default() };
             ObservedProxy { state: Some(state), ..ObservedProxy::default() }
         };
-        let (roots, all) = ([SECRET], ["cluster", "listener"]);
+        let roots = [SECRET];
+        let all = ["cluster", "listener"];
         for (first, second) in [((&roots[..], 7), (&all[..], 0)), ((&all[..], 0), (&roots[..], 7))] {
             let found = newest(vec![proxy("a", first.0, first.1), proxy("a", second.0, second.1), proxy("b", &all, 3)]);
             let states = found.into_iter().filter_map(|proxy| proxy.state);

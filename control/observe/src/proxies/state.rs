@@ -70,7 +70,8 @@ impl<'a> ProxyNode<'a> {
             Some("router") => "gateway",
             _ => "-",
         };
-        let (address, full_name) = (parts.next().unwrap_or_default(), parts.next().unwrap_or(id));
+        let address = parts.next().unwrap_or_default();
+        let full_name = parts.next().unwrap_or(id);
         let (name, namespace) = full_name.rsplit_once('.').unwrap_or((full_name, ""));
         Self { kind, address, namespace, name }
     }

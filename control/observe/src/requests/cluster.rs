@@ -68,7 +68,8 @@ async fn read_others(shared: Arc<ObserveState>, filter: TapFilter, rate: u32, se
         while tasks.try_join_next().is_some() {}
         reading.retain(|_, task| !task.is_finished());
         for member in shared.other_members() {
-            let (shared, address) = (Arc::clone(&shared), member.address.clone());
+            let shared = Arc::clone(&shared);
+            let address = member.address.clone();
             reading
                 .entry(member.address)
                 .or_insert_with(|| tasks.spawn(read_member(shared, address, request.clone(), sender.clone())));
@@ -101,7 +102,8 @@ async fn read_member(
 
 /// Joins what two proxies say about a request, and keeps the limit of the whole cluster.
 async fn join_pairs(mut receiver: mpsc::Receiver<LoggedRequests>, sender: mpsc::Sender<LoggedRequests>, rate: u32) {
-    let (mut pairs, mut limiter) = (Pairs::default(), RateLimiter::new(rate.into(), Duration::from_secs(1), 1));
+    let mut pairs = Pairs::default();
+    let mut limiter = RateLimiter::new(rate.into(), Duration::from_secs(1), 1);
     let mut dropped = 0;
     loop {
         let due = pairs.next_due().map(tokio::time::Instant::from_std);

@@ -87,7 +87,8 @@ impl ObserveState {
 /// One request as traffic.
 fn edge(request: &LoggedRequest) -> ReportedEdge {
     let traffic_peer = |traffic_peer: &Option<TrafficPeer>| traffic_peer.clone().unwrap_or_default();
-    let (source, destination) = (traffic_peer(&request.source), traffic_peer(&request.destination));
+    let source = traffic_peer(&request.source);
+    let destination = traffic_peer(&request.destination);
     let service = destination.service.clone();
     ReportedEdge {
         inbound: request.inbound,
@@ -100,7 +101,8 @@ fn edge(request: &LoggedRequest) -> ReportedEdge {
 }
 
 fn traffic(request: &LoggedRequest) -> Traffic {
-    let (request_bytes, response_bytes) = (request.request_bytes, request.response_bytes);
+    let request_bytes = request.request_bytes;
+    let response_bytes = request.response_bytes;
     let mut traffic = Traffic { request_bytes, response_bytes, ..Traffic::default() };
     if request.protocol == "TCP" {
         (traffic.connections, traffic.closed_connections) = (1, 1);
@@ -210,9 +212,11 @@ mod tests {
 
     #[test]
     fn an_account_reports_while_it_has_a_stream() {
-        let (accounts, id) = (EnvoyAccounts::default(), "spiffe://cluster.local/ns/default/sa/orders");
+        let accounts = EnvoyAccounts::default();
+        let id = "spiffe://cluster.local/ns/default/sa/orders";
         let id = SpiffeId::parse(id).expect("valid");
-        let (first, second) = (accounts.add(&id), accounts.add(&id));
+        let first = accounts.add(&id);
+        let second = accounts.add(&id);
         drop(first);
         assert_eq!(accounts.names(), ["default/orders"]);
         drop(second);

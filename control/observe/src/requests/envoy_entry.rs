@@ -38,7 +38,8 @@ pub(super) fn workload(node: &Node) -> TrafficPeer {
         Some(Kind::StringValue(text)) => text.clone(),
         _ => String::new(),
     };
-    let (workload, app) = (name.unwrap_or_default(), label("app"));
+    let workload = name.unwrap_or_default();
+    let app = label("app");
     let app = if app.is_empty() { workload.clone() } else { app };
     TrafficPeer { workload, app, version: label("version"), ..TrafficPeer::default() }
 }
@@ -131,7 +132,8 @@ fn account(name: &SubjectAltName) -> Option<TrafficPeer> {
     let Some(San::Uri(uri)) = &name.san else { return None };
     let id = SpiffeId::parse(uri).ok()?;
     let (namespace, account) = id.account()?;
-    let (namespace, service_account) = (namespace.to_string(), account.to_string());
+    let namespace = namespace.to_string();
+    let service_account = account.to_string();
     Some(TrafficPeer { namespace, service_account, ..TrafficPeer::default() })
 }
 
@@ -139,7 +141,10 @@ fn account(name: &SubjectAltName) -> Option<TrafficPeer> {
 fn endpoint(tag: &str) -> TrafficPeer {
     let mut parts = tag.split(';').map(str::to_owned);
     let mut next = || parts.next().unwrap_or_default();
-    let (workload, namespace, app, version) = (next(), next(), next(), next());
+    let workload = next();
+    let namespace = next();
+    let app = next();
+    let version = next();
     TrafficPeer { workload, namespace, app, version, ..TrafficPeer::default() }
 }
 

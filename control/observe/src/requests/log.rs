@@ -79,7 +79,8 @@ impl ObserveState {
 
 /// The request with the proxy's own side as its certificate has it, and texts of bounded length.
 pub(super) fn checked(mut request: LoggedRequest, account: &SpiffeId) -> LoggedRequest {
-    let (source, destination) = (&mut request.source, &mut request.destination);
+    let source = &mut request.source;
+    let destination = &mut request.destination;
     let (own, peer) = if request.inbound { (destination, source) } else { (source, destination) };
     *peer = Some(named(peer.take().unwrap_or_default()));
     let claimed = named(own.take().unwrap_or_default());
@@ -112,7 +113,8 @@ mod tests {
     fn a_proxy_cannot_speak_for_another_workload() {
         let account = SpiffeId::parse("spiffe://cluster.local/ns/default/sa/orders").expect("valid");
         let claimed = |app: &str| {
-            let (namespace, service_account) = ("prod".to_owned(), "admin".to_owned());
+            let namespace = "prod".to_owned();
+            let service_account = "admin".to_owned();
             Some(TrafficPeer {
                 namespace,
                 service_account,

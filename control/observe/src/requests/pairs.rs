@@ -111,7 +111,8 @@ mod tests {
 
     #[test]
     fn both_sides_of_a_request_become_one() {
-        let (mut pairs, now) = (Pairs::default(), Instant::now());
+        let mut pairs = Pairs::default();
+        let now = Instant::now();
         let sent = LoggedRequest { duration_micros: 900, response_code: 403, ..request("1", "ratings", false) };
         let received = LoggedRequest {
             duration_micros: 100,
@@ -132,7 +133,8 @@ mod tests {
 
     #[test]
     fn a_request_with_one_proxy_goes_on_alone() {
-        let (mut pairs, now) = (Pairs::default(), Instant::now());
+        let mut pairs = Pairs::default();
+        let now = Instant::now();
         assert_eq!(pairs.add(request("1", "reviews", false), now), None);
         assert_eq!(pairs.add(request("1", "ratings", true), now), None, "the same ID, and another service");
         assert_eq!(pairs.due(now), []);

@@ -42,7 +42,8 @@ mod tests {
     #[test]
     fn flags_are_explained_if_there_is_no_reason() {
         let reason = |flags: &str, details: &str| {
-            let (response_flags, details) = (flags.to_owned(), details.to_owned());
+            let response_flags = flags.to_owned();
+            let details = details.to_owned();
             explained(LoggedRequest { response_flags, details, ..LoggedRequest::default() }).details
         };
         assert_eq!(reason("UH,URX", ""), "no healthy endpoint, all retries failed");

@@ -100,7 +100,8 @@ async fn product(
     Path(id): Path<String>,
     incoming: HeaderMap,
 ) -> Result<Json<Value>, ErrorResponse> {
-    let (id, outgoing) = (known(&id)?, outgoing(&incoming, session::user(&incoming).as_ref()));
+    let id = known(&id)?;
+    let outgoing = outgoing(&incoming, session::user(&incoming).as_ref());
     app.details(id, &outgoing).await.map(Json).map_err(|error| unavailable(&error))
 }
 
@@ -109,7 +110,8 @@ async fn product_reviews(
     Path(id): Path<String>,
     incoming: HeaderMap,
 ) -> Result<Json<Value>, ErrorResponse> {
-    let (id, outgoing) = (known(&id)?, outgoing(&incoming, session::user(&incoming).as_ref()));
+    let id = known(&id)?;
+    let outgoing = outgoing(&incoming, session::user(&incoming).as_ref());
     app.reviews(id, &outgoing).await.map(Json).map_err(|error| unavailable(&error))
 }
 
@@ -118,7 +120,8 @@ async fn product_ratings(
     Path(id): Path<String>,
     incoming: HeaderMap,
 ) -> Result<Json<Value>, ErrorResponse> {
-    let (id, outgoing) = (known(&id)?, outgoing(&incoming, session::user(&incoming).as_ref()));
+    let id = known(&id)?;
+    let outgoing = outgoing(&incoming, session::user(&incoming).as_ref());
     let ratings = app.upstream.json("ratings", &format!("/ratings/{id}"), outgoing, DEADLINE).await;
     ratings.map(Json).map_err(|error| unavailable(&error))
 }

@@ -21,7 +21,8 @@ impl HostProxy {
     async fn forward(State(proxy): State<Arc<Self>>, uri: Uri, headers: HeaderMap) -> Response {
         let text =
             |name: header::HeaderName| headers.get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
-        let (host, user) = (text(header::HOST).unwrap(), text(headers::END_USER));
+        let host = text(header::HOST).unwrap();
+        let user = text(headers::END_USER);
         proxy.seen.lock().unwrap().push((host.clone(), user));
         let Some(&to) = proxy.apps.get().unwrap().get(host.as_str()) else {
             return StatusCode::NOT_FOUND.into_response();

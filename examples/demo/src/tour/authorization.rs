@@ -17,7 +17,8 @@ pub(super) async fn unauthorized_denied(bookinfo: &Bookinfo) -> anyhow::Result<R
         let probe = Probe { pod, host: "ratings:9080", path: "/ratings/0", user: None, client: Client::new() };
         probe.send().await
     };
-    let (allowed, refused) = (ask(App::Reviews).await?, ask(App::Productpage).await?);
+    let allowed = ask(App::Reviews).await?;
+    let refused = ask(App::Productpage).await?;
     let from = format!("{NAMESPACE}/bookinfo-{}", App::Productpage.name());
     let reason = bookinfo.reason(&["--from", &from, "--to", "ratings", "GET /ratings/0"]).await?;
     Ok(Row {

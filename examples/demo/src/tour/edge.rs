@@ -53,8 +53,9 @@ pub(super) async fn token_required(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
     // The gateway closes the connections that it has accepted before the policy, perhaps just when one is used.
     let is_required = async || Ok(ask(API, None).await.is_ok_and(|status| status == StatusCode::FORBIDDEN));
     eventually("the policy for the product API", is_required).await?;
-    let (without, with, forged) =
-        (ask(API, None).await?, ask(API, Some(&token)).await?, ask(API, Some("e30.e30.")).await?);
+    let without = ask(API, None).await?;
+    let with = ask(API, Some(&token)).await?;
+    let forged = ask(API, Some("e30.e30.")).await?;
     let page = ask("/productpage", None).await?;
     Ok(Row {
         step: "JWT authentication for the product API",

@@ -47,13 +47,15 @@ pub(super) async fn under_traffic(bookinfo: &mut Bookinfo, visitors: &Visitors) 
 /// Returns the time from the command to the end of the thief's connection.
 async fn revoke(bookinfo: &mut Bookinfo) -> anyhow::Result<Duration> {
     let directory = bookinfo.dir.state().join("thief");
-    let (account, out) = (format!("{NAMESPACE}/bookinfo-{}", ROBBED.name()), directory.display().to_string());
+    let account = format!("{NAMESPACE}/bookinfo-{}", ROBBED.name());
+    let out = directory.display().to_string();
     bookinfo.command(&["identity", "issue", &account, "--out", &out]).await?;
     let details = bookinfo.topology.pod(App::Details, Version::V1).inbound;
     let mut thief = connect(&directory, details).await?;
     ensure!(answers(&mut thief).await?, "details refused the certificate before it was revoked");
 
-    let (certificate, since) = (directory.join("tls.crt").display().to_string(), Instant::now());
+    let certificate = directory.join("tls.crt").display().to_string();
+    let since = Instant::now();
     bookinfo.command(&["identity", "revoke", "--key", &certificate, "--reason", "it was stolen"]).await?;
     let end = timeout(DEADLINE, thief.read_to_end(&mut Vec::new())).await;
     drop(end.context("the connection of the revoked certificate stays open")?);

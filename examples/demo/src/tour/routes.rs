@@ -48,7 +48,8 @@ pub(super) async fn split(bookinfo: &mut Bookinfo, visitors: &Visitors) -> anyho
     let effect = reviews_change(bookinfo, examples::REVIEWS_90_10, None, 1, V3).await?;
     let visits = visitors.visit(SPLIT_VISITS, None).await;
     let (low, high) = four_sigma(SPLIT_VISITS, 10);
-    let (stable, canary) = (visits.by(V1), visits.by(V3));
+    let stable = visits.by(V1);
+    let canary = visits.by(V3);
     Ok(Row {
         step: "90/10 between v1 and v3",
         expected: format!("{low} to {high} of {SPLIT_VISITS} by {V3} (4 sigma), the others by {V1}"),

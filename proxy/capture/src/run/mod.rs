@@ -61,7 +61,8 @@ pub async fn run(
 ) -> anyhow::Result<Option<ExitStatus>> {
     let program = Program::default();
     config.program = Some(program.clone());
-    let (ready, stop) = (config.ready.clone(), CancellationToken::new());
+    let ready = config.ready.clone();
+    let stop = CancellationToken::new();
     let mut signals = Signals::open()?;
     let mut proxy = tokio::spawn(proxy::run(config, stop.clone()));
     let status = tokio::select! {
@@ -95,7 +96,8 @@ async fn follow(
     mut network: Option<&mut Network>,
     (program, stop): (&Program, &CancellationToken),
 ) -> anyhow::Result<ExitStatus> {
-    let (mut is_told, mut failure) = (false, None);
+    let mut is_told = false;
+    let mut failure = None;
     loop {
         tokio::select! {
             status = child.wait() => {

@@ -101,7 +101,8 @@ fn prepare(args: &Args) -> anyhow::Result<Vec<OwnedFd>> {
     }
     let mut files: Vec<OwnedFd> = listeners.into_iter().map(Into::into).collect();
     let dns = SocketAddr::from((Ipv4Addr::LOCALHOST, 53));
-    let (udp, tcp) = (UdpSocket::bind(dns)?, TcpListener::bind(dns)?);
+    let udp = UdpSocket::bind(dns)?;
+    let tcp = TcpListener::bind(dns)?;
     udp.set_nonblocking(true)?;
     tcp.set_nonblocking(true)?;
     files.extend([udp.into(), tcp.into(), directory().context("cannot mount a tmpfs")?]);

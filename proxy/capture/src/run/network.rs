@@ -88,8 +88,9 @@ impl Network {
         command.stdin(theirs).stdout(Stdio::null()).stderr(Stdio::piped()).process_group(0);
         let mut holder = command.spawn().context("unshare, a program of util-linux, cannot be run")?;
         drop(command);
-        let (socket, (requests, queue), (ready, first)) =
-            (Arc::new(socket), mpsc::channel(REQUESTS_MAX), oneshot::channel());
+        let socket = Arc::new(socket);
+        let (requests, queue) = mpsc::channel(REQUESTS_MAX);
+        let (ready, first) = oneshot::channel();
         let other = socket.clone();
         let passing_ended = CancellationToken::new();
         let guard = passing_ended.clone().drop_guard();
@@ -186,7 +187,9 @@ fn pass_on(holder: &OwnedFd, ready: FirstSocketsSender, mut requests: mpsc::Rece
 
 /// Sorts the files of the namespace holder's first message.
 fn sort(mut files: Vec<OwnedFd>, sockets: mpsc::Sender<SocketRequest>) -> Option<(Capture, OwnedFd)> {
-    let (directory, tcp, udp) = (files.pop()?, files.pop()?, files.pop()?);
+    let directory = files.pop()?;
+    let tcp = files.pop()?;
+    let udp = files.pop()?;
     let connections: Vec<TcpListener> = files.into_iter().map(Into::into).collect();
     let capture = Capture { connections, dns: (UdpSocket::from(udp), TcpListener::from(tcp)), sockets: Some(sockets) };
     Some((capture, directory))

@@ -50,7 +50,8 @@ impl SpanContext {
         if !matches!(trace.len(), 16 | 32) || span.len() != 16 || !is_hex(trace) || !is_hex(span) {
             return None;
         }
-        let (trace, span) = (u128::from_str_radix(trace, 16).ok()?, u64::from_str_radix(span, 16).ok()?);
+        let trace = u128::from_str_radix(trace, 16).ok()?;
+        let span = u64::from_str_radix(span, 16).ok()?;
         (trace != 0 && span != 0).then_some(Self { trace, span })
     }
 
@@ -109,7 +110,10 @@ fn set(headers: &mut HeaderMap, name: &HeaderName, text: std::fmt::Arguments<'_>
 /// Reads `VERSION-TRACE-PARENT-FLAGS`. Later versions may have more fields.
 fn w3c(text: &str) -> Option<Incoming> {
     let mut fields = text.trim().split('-');
-    let (version, trace, span, flags) = (fields.next()?, fields.next()?, fields.next()?, fields.next()?);
+    let version = fields.next()?;
+    let trace = fields.next()?;
+    let span = fields.next()?;
+    let flags = fields.next()?;
     let is_valid = version.len() == 2 && version != "ff" && trace.len() == 32 && flags.len() == 2;
     if !is_valid || (version == "00" && fields.next().is_some()) {
         return None;

@@ -65,7 +65,8 @@ impl Trace {
 
     /// The spans of the requests that are sent for this one.
     pub(crate) fn sent(&self) -> Option<SentSpans> {
-        let (trace, propagates) = (self.id, self.propagates);
+        let trace = self.id;
+        let propagates = self.propagates;
         self.sends_spans.then(|| SentSpans { trace, propagates, spans: Vec::new() })
     }
 

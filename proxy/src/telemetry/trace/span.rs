@@ -34,7 +34,8 @@ impl Traced<'_> {
     }
 
     fn received(&self, id: u64) -> Span {
-        let (record, http) = (self.record, self.http);
+        let record = self.record;
+        let http = self.http;
         let mut attributes = self.attributes();
         attributes.add("client.address", http.client.unwrap_or(record.connection.peer_address.ip()).to_string());
         attributes.add("network.peer.address", record.connection.peer_address.ip().to_string());
@@ -82,7 +83,8 @@ impl Traced<'_> {
 
     /// A request that got a local reply.
     fn unsent(&self) -> Span {
-        let (record, http) = (self.record, self.http);
+        let record = self.record;
+        let http = self.http;
         let mut attributes = self.attributes();
         attributes.response_status(http.status);
         Span {
@@ -112,7 +114,8 @@ impl Traced<'_> {
     fn name(&self, sent: bool) -> String {
         let configured = self.tracing.operation(self.record, sent && self.trace.received.is_some());
         configured.filter(|name| !name.is_empty()).unwrap_or_else(|| {
-            let (method, service) = (&self.http.method, &self.record.destination.service.host);
+            let method = &self.http.method;
+            let service = &self.record.destination.service.host;
             if service.is_empty() { method.clone() } else { format!("{method} {service}") }
         })
     }

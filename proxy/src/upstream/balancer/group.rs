@@ -57,8 +57,8 @@ impl Group {
     pub(super) fn hashing(table: HashTable, localities: &[(u32, Vec<Member>)]) -> Self {
         let all: f64 = localities.iter().map(|(weight, _)| f64::from(*weight)).sum();
         let shares = localities.iter().flat_map(|(weight, members)| {
-            let (share, sum) =
-                (f64::from(*weight) / all, members.iter().map(|member| member.weight as f64).sum::<f64>());
+            let share = f64::from(*weight) / all;
+            let sum = members.iter().map(|member| member.weight as f64).sum::<f64>();
             members.iter().map(move |member| (member.address.to_string(), member.weight as f64 * share / sum))
         });
         let table = Table::new(table, &shares.collect::<Vec<_>>());

@@ -43,7 +43,8 @@ fn ring(members: &[(String, f64)], size_min: u32, size_max: u32) -> Vec<(u64, u3
     // The size gives the smallest share a whole number of points.
     let least = members.iter().map(|(_, share)| *share).fold(1.0, f64::min);
     let size = ((least * f64::from(size_min)).ceil() / least).min(size_max.into());
-    let (mut points, mut due) = (Vec::new(), 0.0);
+    let mut points = Vec::new();
+    let mut due = 0.0;
     for (member, (address, share)) in (0..).zip(members) {
         due += size * share;
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "from 0 to about `size_max`")]
@@ -73,7 +74,9 @@ fn maglev(members: &[(String, f64)], size: usize) -> Vec<u32> {
     });
     let mut walks: Vec<_> = walks.collect();
     walks.sort_by_key(|walk| &members[walk.member as usize].0);
-    let (mut table, mut free, mut round) = (vec![FREE; size], size, 0.0);
+    let mut table = vec![FREE; size];
+    let mut free = size;
+    let mut round = 0.0;
     while free > 0 {
         round += 1.0;
         for walk in walks.iter_mut().filter(|walk| round * walk.share >= walk.paid).take(free) {
@@ -113,7 +116,8 @@ mod tests {
     #[test]
     fn most_keys_stay_when_a_member_joins() {
         for kind in KINDS {
-            let (before, after) = (assigned(kind, &[1.0 / 9.0; 9]), assigned(kind, &[0.1; 10]));
+            let before = assigned(kind, &[1.0 / 9.0; 9]);
+            let after = assigned(kind, &[0.1; 10]);
             let moved = before.iter().zip(&after).filter(|(before, after)| before != after).count();
             assert!((60..230).contains(&moved), "{kind:?}: {moved}");
         }

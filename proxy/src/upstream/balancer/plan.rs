@@ -108,7 +108,8 @@ fn next_change(settings: &Balancing, candidates: &[Candidate<'_>], now: Instant)
 impl Priority {
     /// `None` without a usable endpoint.
     fn new(settings: &Balancing, candidates: &[Candidate<'_>], load: Load) -> Option<Self> {
-        let (mut localities, mut shares) = (Vec::new(), Vec::new());
+        let mut localities = Vec::new();
+        let mut shares = Vec::new();
         for locality in
             candidates.chunk_by(|left, right| !settings.by_locality || left.slot.locality == right.slot.locality)
         {

@@ -33,7 +33,8 @@ pub(super) fn loads(priorities: &[Count], panic_percent: usize) -> Vec<Load> {
     let panics = |count: &Count| capacity < 100 && count.healthy * 100 < panic_percent * count.all;
     let all_panic = priorities.iter().all(panics);
     let total = if all_panic { priorities.iter().map(|count| count.all).sum() } else { capacity };
-    let (mut loads, mut left) = (Vec::new(), 100);
+    let mut loads = Vec::new();
+    let mut left = 100;
     for count in priorities {
         let size = if all_panic { count.all } else { count.capacity() };
         let percent = (size * 100 / total.max(1)).min(left);

@@ -54,7 +54,8 @@ fn assert_percents(cluster: &Cluster, now: Instant, expected: &[usize]) {
 
 #[test]
 fn requests_spill_over_during_an_ejection_and_return_after_it() {
-    let (near, far) = (Locality::default(), Locality { priority: 1, ..Locality::default() });
+    let near = Locality::default();
+    let far = Locality { priority: 1, ..Locality::default() };
     let cluster = cluster(config(Wire::default()), &[near, near, far], None);
     let now = Instant::now();
     assert_percents(&cluster, now, &[50, 50, 0]);
@@ -78,7 +79,8 @@ fn a_locality_has_its_share_as_far_as_it_is_healthy() {
     let mut config = config(Wire::default());
     config.balancing.by_locality = true;
     let [large, small] = [(0, 80), (1, 20)].map(|(index, weight)| Locality { priority: 0, index, weight });
-    let (cluster, now) = (cluster(config, &[large, small, small], None), Instant::now());
+    let cluster = cluster(config, &[large, small, small], None);
+    let now = Instant::now();
     assert_percents(&cluster, now, &[80, 10, 10]);
     cluster.note_no_response(address(1));
     assert_percents(&cluster, now, &[85, 0, 15]);
@@ -103,7 +105,8 @@ fn a_retry_gets_another_endpoint_while_there_is_one() {
     {
         let cluster =
             cluster(config(Wire { lb_policy: policy.into(), ..Default::default() }), &[Locality::default(); 20], None);
-        let (by_key, mut tried) = (Preference { hash: Some(7), ..Preference::default() }, Vec::new());
+        let by_key = Preference { hash: Some(7), ..Preference::default() };
+        let mut tried = Vec::new();
         for attempt in 0..=20 {
             let preference = Preference { tried: &tried, ..by_key };
             let chosen = cluster.balancer.pick(Instant::now(), preference).unwrap().address;

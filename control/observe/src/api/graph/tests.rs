@@ -37,7 +37,9 @@ fn traffic_peer(namespace: &str, name: &str, version: &str) -> TrafficPeer {
 
 fn call(source: TrafficPeer, destination: TrafficPeer, service: &str, traffic: Traffic) -> Edge {
     let destination = TrafficPeer { service: service.to_owned(), ..destination };
-    let (source, destination, traffic) = (Some(source), Some(destination), Some(traffic));
+    let source = Some(source);
+    let destination = Some(destination);
+    let traffic = Some(traffic);
     Edge { source, destination, traffic, mutual_tls: true, ..Edge::default() }
 }
 
@@ -81,7 +83,8 @@ fn a_small_mesh_is_shown_with_its_versions() {
     assert_eq!(ids(&nodes), expected);
     assert_eq!(nodes[3].parent.as_deref(), Some("service/default/reviews"));
     assert!((nodes[2].numbers.requests_per_second - 4.0).abs() < 0.01, "a service has the requests of its versions");
-    let (from, to) = (&links[1].from, &links[1].to);
+    let from = &links[1].from;
+    let to = &links[1].to;
     assert_eq!((from.as_str(), to.as_str()), ("service/default/productpage", "version/default/reviews/v1"));
     assert_eq!(links[1].mutual_tls, Some(true));
 }
@@ -96,9 +99,11 @@ fn one_service_is_shown_with_its_neighbours() {
 
 #[test]
 fn a_large_mesh_is_joined_until_it_can_be_read() {
-    let (mut services, mut edges) = (Vec::new(), Vec::new());
+    let mut services = Vec::new();
+    let mut edges = Vec::new();
     for index in 0..2000 {
-        let (namespace, name) = (format!("team-{}", index % 20), format!("app-{index}"));
+        let namespace = format!("team-{}", index % 20);
+        let name = format!("app-{index}");
         services.push(service(&namespace, &name, &["v1", "v2"]));
         let caller = traffic_peer("team-0", "app-0", "v1");
         edges.push(call(caller, traffic_peer(&namespace, &name, "v2"), &host(&namespace, &name), succeeded(1)));
