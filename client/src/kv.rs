@@ -16,7 +16,7 @@ use types::{KeyRange, LeaseId, Revision};
 pub struct Get {
     /// The keys.
     pub range: KeyRange,
-    /// Most keys to return. `None`: all.
+    /// Maximum number of keys to return. `None`: all.
     pub limit: Option<u32>,
     /// The revision to read. `None`: the latest.
     pub revision: Option<Revision>,

@@ -59,7 +59,7 @@ mod tests {
         let silent =
             ObservedMember { name: "two".to_owned(), problem: "does not answer".to_owned(), ..Default::default() };
         assert_eq!(
-            entry(&ProxiesResponse { members: vec![silent], ..all }),
+            entry(&ProxiesResponse { members: vec![silent], ..all }).map_err(|error| error.to_string()),
             Err("member two does not answer".to_owned())
         );
     }

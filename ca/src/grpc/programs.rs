@@ -12,7 +12,7 @@ use crate::{ledger::Program, registration_policy::RegistrationPolicy};
 
 const IDENTITY: &str = "ImpersonatedIdentity";
 const SELECTORS: &str = "Selectors";
-/// The most selectors of a program, and the longest one. Linux has no longer paths.
+/// Maximum number of selectors of a program, and the longest one. Linux has no longer paths.
 const SELECTORS_MAX: usize = 16;
 const SELECTOR_BYTES_MAX: usize = 4200;
 

@@ -8,7 +8,7 @@ use crate::{
     ledger::{CaPhase, RotationStep},
 };
 
-/// The most names in a response.
+/// Maximum number of names in a response.
 const NAMES_MAX: usize = 20;
 
 /// Takes the step that `administrator` asks for.

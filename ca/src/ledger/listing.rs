@@ -11,13 +11,13 @@ use super::{
 };
 use crate::codec::{DecodeError, Reader};
 
-/// Most rows that one page reads.
+/// Maximum number of rows that one page reads.
 const ROWS_MAX: usize = 10_000;
 
 /// Which certificates to list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IssuedQuery {
-    /// The most certificates to return.
+    /// Maximum number of certificates to return.
     pub limit: usize,
     /// Only certificates of earlier entries: [`IssuedPage::next`] of the previous page.
     pub before: Option<EntryNumber>,

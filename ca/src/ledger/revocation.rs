@@ -27,7 +27,7 @@ use crate::{
 
 /// Longest reason and longest name of an administrator, bytes.
 const TEXT_BYTES_MAX: usize = 1024;
-/// The most certificates that a proposer names. Apply finds the others.
+/// Maximum number of certificates that a proposer names. Apply finds the others.
 const FOUND_MAX: usize = 50_000;
 /// Rows that are read at once.
 const PAGE: usize = 1000;

@@ -65,7 +65,7 @@ pub struct State {
     pub history: Vec<mvccpb::Event>,
     pub leases: BTreeMap<i64, i64>,
     pub renewals: usize,
-    /// Most events in a fragment. 0: no fragments.
+    /// Maximum number of events in a fragment. 0: no fragments.
     pub fragment_events: usize,
     /// Sends a progress notification after each batch.
     pub progress: bool,

@@ -62,7 +62,7 @@ const CLOCK_CHECK: Duration = Duration::from_mins(1);
 /// HTTP/2 limits and keepalive of connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Http2Config {
-    /// Most concurrent streams on one connection.
+    /// Maximum number of concurrent streams on one connection.
     pub streams_max: u32,
     /// Interval of pings on an idle connection. `None`: no pings.
     pub keepalive_interval: Option<Duration>,

@@ -160,7 +160,7 @@ mod tests {
             message_bytes_max: u32 = 64 << 10,
             /// Time for a message.
             message_timeout: Duration = Duration::from_mins(1),
-            /// Whether anybody may write.
+            /// Whether clients may write.
             open: bool = false,
         }
     }

@@ -15,7 +15,7 @@ use regex_syntax::ast::{
 const TEXT_BYTES_MAX: usize = 2_048;
 /// Largest compiled expression, bytes.
 const PROGRAM_BYTES_MAX: usize = 1 << 20;
-/// The most repetitions of one part, with those of the groups around it. Source: RE2's `kMaxRepeat`.
+/// Maximum number of repetitions of one part, with those of the groups around it. Source: RE2's `kMaxRepeat`.
 const REPEATS_MAX: u32 = 1_000;
 /// The scripts in `\p{…}` that are supported beside the general categories.
 const SCRIPTS: &[&str] =

@@ -26,7 +26,7 @@ use types::Revision;
 
 use crate::{Config, KEY_PREFIX, dial, digest, excerpt, status::now, unavailable};
 
-/// The most bytes of an introduction.
+/// Maximum number of bytes of an introduction.
 pub(crate) const BYTES_MAX: usize = 32 << 10;
 const LINE_PREFIX: &str = "meshstore-peer-";
 const TTL_MAX: Duration = Duration::from_hours(7 * 24);

@@ -24,7 +24,7 @@ mod supervisor;
 use std::{fmt::Display, sync::Arc, time::Duration};
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
-use ca::{CaPhase, Issuer, LaggingProxies, Time};
+use ca::{CaPhase, Issuer, LaggingProxies, LaggingUnknown, Time};
 use client::{Client, Get};
 use control::{Directory, Editor, StreamLimiter, federation::FederationWatch};
 use futures_util::future::BoxFuture;
@@ -49,7 +49,7 @@ pub use status::Statuses;
 const KEY_PREFIX: &str = "/mesh/federation/";
 /// The longest time between two updates of a stream.
 const HEARTBEAT: Duration = Duration::from_secs(1);
-/// The most bytes of a message between peers.
+/// Maximum number of bytes of a message between peers.
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
 types::limits! {

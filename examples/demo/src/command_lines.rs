@@ -112,7 +112,7 @@ pub(crate) fn server(dir: &DemoDir, topology: &Topology) -> CommandLine {
 pub(crate) fn administration(dir: &DemoDir, topology: &Topology, words: &[&str]) -> CommandLine {
     Builder::words(words)
         .flag("credentials", dir.credentials())
-        .flag("mesh-endpoint", topology.mesh.to_string())
+        .flag("server", topology.mesh.to_string())
         .build(words.iter().take(2).copied().collect::<Vec<_>>().join(" "))
 }
 

@@ -12,7 +12,7 @@ use httparse::{Header, ParserConfig, Status};
 
 use super::framing::{BodyLength, Malformed};
 
-/// The most headers of one message, whatever the settings say.
+/// Maximum number of headers of one message, whatever the settings say.
 const HEADERS_MAX: usize = 512;
 
 /// Limits of a head.

@@ -36,7 +36,7 @@ pub(crate) struct Names {
 struct LookupContext {
     resolver: Resolver,
     telemetry: Arc<Telemetry>,
-    /// Most endpoints of one cluster; more are ignored.
+    /// Maximum number of endpoints of one cluster; more are ignored.
     endpoints_max: usize,
     changed: Arc<Notify>,
 }

@@ -34,7 +34,7 @@ pub(crate) use link::{Link, Links, keep_connected};
 
 /// The addresses of all members, one in each line.
 const FILE: &str = "servers";
-/// The most members that are remembered.
+/// Maximum number of members that are remembered.
 const SERVERS_MAX: usize = 64;
 /// Time for a DNS lookup, and for each connection with its TLS handshake.
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);

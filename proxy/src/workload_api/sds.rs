@@ -24,7 +24,7 @@ use super::{
     identities::{CurrentIdentities, Identities, IdentityWatch},
 };
 
-/// Most secrets that one stream follows.
+/// Maximum number of secrets that one stream follows.
 const NAMES_MAX: usize = 100;
 
 /// The service.

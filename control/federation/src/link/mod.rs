@@ -29,7 +29,7 @@ use crate::{Config, dial, error::PeerCallError, ledger::KnownLedger, status::Rec
 
 /// The delays after a failure of the store.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(2));
-/// The most changes that are paid for and committed at once.
+/// Maximum number of changes that are paid for and committed at once.
 const CHANGES_MAX: usize = 100;
 /// The shortest wait for the budget of writes.
 const BUDGET_WAIT_MIN: Duration = Duration::from_millis(500);

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::counts::{merge, requests, was_connected};
 
-/// The most nodes of a graph.
+/// Maximum number of nodes of a graph.
 const NODES_MAX: usize = 150;
 
 /// The part of the graph that the user selected.

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::proxies::ProxyNode;
 
-/// The most results of each kind.
+/// Maximum number of results of each kind.
 pub(super) const RESULTS_MAX: usize = 20;
 
 /// `text`: in lower case. `resources`: those that match it.

@@ -11,7 +11,7 @@ use crate::{
     whole_mesh::range,
 };
 
-/// The most points of a chart, if its steps may be that long.
+/// Maximum number of points of a chart, if its steps may be that long.
 const POINTS: u32 = 180;
 
 /// Equal steps of time.

@@ -350,7 +350,7 @@ pub(crate) struct Backend {
     pub(crate) error: Option<String>,
     /// Bytes that wait.
     pub(crate) queued: u64,
-    /// The most bytes that may wait.
+    /// Maximum number of bytes that may wait.
     pub(crate) queue_max: u64,
     pub(crate) sent: u64,
     pub(crate) dropped: u64,

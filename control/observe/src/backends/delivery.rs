@@ -44,7 +44,7 @@ impl Health {
         (state, last.error.clone())
     }
 
-    /// Returns the number of failures in a row before.
+    /// Returns the number of consecutive failures before.
     pub(super) fn set(&self, failures: u32, error: String) -> u32 {
         std::mem::replace(&mut *self.0.lock(), LastOutcome { failures, error }).failures
     }

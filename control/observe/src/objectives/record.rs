@@ -13,7 +13,7 @@ use types::KeyRange;
 use super::{goal::Counts, sums::Sums};
 
 const PREFIX: &str = "/mesh/objectives/";
-/// The most operations in one transaction.
+/// Maximum number of operations in one transaction.
 const TXN_OPS_MAX: usize = 100;
 
 /// The state of an SLO, beside its counts.

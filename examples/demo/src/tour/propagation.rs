@@ -67,7 +67,7 @@ impl Probe<'_> {
         Ok(Sample { sent, received: Instant::now(), status: response.status, response })
     }
 
-    /// Sends requests until `streak` responses in a row are `new`. Returns the time of the first of them.
+    /// Sends requests until `streak` consecutive responses are `new`. Returns the time of the first of them.
     async fn until(&self, streak: usize, new: impl Fn(&Sample) -> bool) -> anyhow::Result<Instant> {
         let mut first = None;
         let mut length = 0;
@@ -88,7 +88,7 @@ impl Probe<'_> {
 
 /// Applies a change while probing, and returns the time until it had an effect.
 ///
-/// `streak`: how many responses in a row must be `new` to rule out chance.
+/// `streak`: how many consecutive responses must be `new` to rule out chance.
 pub(super) async fn time_to_effect(
     apply: impl Future<Output = anyhow::Result<()>>,
     probe: &Probe<'_>,
