@@ -103,7 +103,7 @@ impl SecretContent {
         if revocations.is_some() && lists.is_empty() {
             return Err(Invalid::bad("crl", "is not a PEM revocation list"));
         }
-        let roots = tls::web::ca_certificates(roots).map_err(|error| Invalid::bad("trusted_ca", error))?;
+        let roots = tls::web::authorities(roots).map_err(|error| Invalid::bad("trusted_ca", error))?;
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), tls::provider());
         let verifier = verifier.with_crls(lists).enforce_revocation_expiration().build();
         verifier.map(Self::CaCertificates).map_err(|error| Invalid::bad("trusted_ca", error))

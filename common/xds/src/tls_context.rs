@@ -250,7 +250,7 @@ fn trust(wire: &mut CertificateValidationContext) -> Result<(Trust, Option<PathB
     wire.only_verify_leaf_cert_crl = false;
     let Ok(path) = file("trusted_ca", roots.clone()) else {
         let (ca_certificates, revocations) = (inline("trusted_ca", roots)?.into(), inline("crl", lists)?.into());
-        return Ok((Trust::Pem { ca_certificates, revocations }, None));
+        return Ok((Trust::Pem { authorities: ca_certificates, revocations }, None));
     };
     let lists = lists.map(|lists| file("crl", Some(lists))).transpose()?;
     Ok((if path == Path::new(SYSTEM_ROOTS) && lists.is_none() { Trust::System } else { Trust::File(path) }, lists))
