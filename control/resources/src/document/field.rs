@@ -4,31 +4,67 @@ use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// Declares a struct of the published API. All fields are optional. An unset field is not written.
+/// Declares a struct of the published API. All fields are optional. An unset field is not serialized.
+///
+/// The doc comments are the user reference in `docs/reference/kinds/`. A field's comment starts with "Required." if
+/// validation demands the field, and ends with "Default: …" if leaving it out means something.
 macro_rules! message {
-    ($(#[$doc:meta])* $name:ident { $($(#[$field_doc:meta])* $field:ident: $type:ty,)* }) => {
-        $(#[$doc])*
+    (
+        $(#[doc = $doc:expr])*
+        $name:ident { $($(#[doc = $field_doc:expr])* $(#[serde(rename = $rename:literal)])? $field:ident: $type:ty,)* }
+    ) => {
+        $(#[doc = $doc])*
         #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
         #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
-        #[allow(missing_docs, reason = "the published API documents the fields; a comment says where we differ")]
         pub struct $name {
-            $($(#[$field_doc])* #[serde(skip_serializing_if = "crate::document::field::is_unset")] pub $field: $type,)*
+            $(
+                $(#[doc = $field_doc])*
+                $(#[serde(rename = $rename)])?
+                #[serde(skip_serializing_if = "crate::document::field::is_unset")]
+                pub $field: $type,
+            )*
+        }
+
+        #[cfg(test)]
+        impl $crate::document::reflection::Reflect for $name {
+            fn reflect() -> $crate::document::reflection::Type {
+                $crate::document::reflection::Type::message(stringify!($name), &[$($doc),*], vec![$(
+                    $crate::document::reflection::Field::new::<$type>(stringify!($field), &[$($rename)?], &[$($field_doc),*]),
+                )*])
+            }
         }
     };
 }
 pub(crate) use message;
 
-/// Declares an enum of the published API. The first value is the default.
+/// Declares an enum of the published API. The first value is the default. The doc comments are user documentation, as in
+/// `message!`.
 macro_rules! choice {
-    ($(#[$doc:meta])* $name:ident { $first:ident = $first_text:literal, $($variant:ident = $text:literal,)* }) => {
-        $(#[$doc])*
+    (
+        $(#[doc = $doc:expr])*
+        $name:ident {
+            $(#[doc = $first_doc:expr])* $first:ident = $first_text:literal,
+            $($(#[doc = $variant_doc:expr])* $variant:ident = $text:literal,)*
+        }
+    ) => {
+        $(#[doc = $doc])*
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
-        #[allow(missing_docs, reason = "the published API documents the values")]
         pub enum $name {
+            $(#[doc = $first_doc])*
             #[default]
             #[serde(rename = $first_text)]
             $first,
-            $(#[serde(rename = $text)] $variant,)*
+            $($(#[doc = $variant_doc])* #[serde(rename = $text)] $variant,)*
+        }
+
+        #[cfg(test)]
+        impl $crate::document::reflection::Reflect for $name {
+            fn reflect() -> $crate::document::reflection::Type {
+                $crate::document::reflection::Type::choice(stringify!($name), &[$($doc),*], &[
+                    ($first_text, &[$($first_doc),*]),
+                    $(($text, &[$($variant_doc),*]),)*
+                ])
+            }
         }
     };
 }
@@ -40,18 +76,22 @@ pub(crate) fn is_unset<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 message! {
-    /// A condition on text. At most one field is set. None means that the text has to be present.
+    /// Matches a string. Set one of the fields. For a header or query parameter, an empty match means that it must be
+    /// present.
     StringMatch {
+        /// The string must equal this value.
         exact: Option<String>,
+        /// The string must start with this value.
         prefix: Option<String>,
-        /// An RE2 expression for the whole text.
+        /// The whole string must match this RE2 regular expression, of at most 1,024 bytes.
         regex: Option<String>,
     }
 }
 
 message! {
-    /// A percentage, 0 to 100.
+    /// A percentage.
     Percent {
+        /// From 0 to 100, with fractions. Default: 0.
         value: f64,
     }
 }
@@ -79,7 +119,7 @@ impl Serialize for GoDuration {
 
 impl<'de> Deserialize<'de> for GoDuration {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        /// A type of its own, so that `docs/mesh.md` can tell durations from other text.
+        /// The decoder recognizes this name, and suggests a unit for a bare number.
         #[derive(Deserialize)]
         struct DurationText(String);
         let DurationText(text) = DurationText::deserialize(deserializer)?;

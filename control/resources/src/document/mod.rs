@@ -10,6 +10,8 @@ mod embedded;
 pub(crate) mod field;
 mod node;
 mod problem;
+#[cfg(test)]
+pub(crate) mod reflection;
 mod unsupported;
 
 pub use code::Code;

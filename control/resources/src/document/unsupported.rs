@@ -7,7 +7,7 @@
 //! ];
 //! ```
 //!
-//! The error or warning shows the reason, and so does `docs/mesh.md`.
+//! The error or warning shows the reason, and so does the kind's page in `docs/reference/kinds/`.
 
 /// Fields of a struct, or values of an enum, that are left out of the Rust type for one reason.
 #[derive(Clone, Copy, Debug)]

@@ -15,14 +15,22 @@ use super::{
 use crate::document::field::message;
 
 message! {
-    /// How to recognize and reach another cluster.
+    /// Federates this cluster with another one: its trust domain, root certificates and addresses.
+    ///
+    /// `meshstore federation join` creates it in both clusters, in the namespace `meshstore-system`. Its name becomes
+    /// the `PEER` in the imported hosts `SERVICE.NAMESPACE.PEER.mesh`.
     ClusterPeer {
+        /// Required. The peer's SPIFFE trust domain. It must differ from this cluster's, from every other peer's, and
+        /// from `cluster.local`.
         trust_domain: String,
-        /// Its root certificates for the first contact, PEM. The peer itself sends later ones.
+        /// Required. The peer's root certificates in PEM, for the first connection. The peer sends later rotations
+        /// itself.
         roots: String,
-        /// Its mesh ports, `HOST:PORT`. One is enough, since it names the others.
+        /// Required. Up to 32 addresses of the peer's control plane, as `HOST:PORT`. One is enough to discover the
+        /// others.
         servers: Vec<String>,
-        /// Its east-west gateways, `HOST:PORT`, if they are behind a load balancer or NAT. By default, the peer names them.
+        /// The peer's east-west gateways as `HOST:PORT`, for when they are behind a load balancer or NAT. Default: the
+        /// addresses that the peer advertises.
         gateways: Vec<String>,
     }
 }

@@ -1,117 +1,90 @@
-//! Tests of `docs/mesh.md`: its list of fields is that of the kinds, and its examples are valid.
+//! Generates `docs/reference/kinds/` and `schema.txt` from the kinds, and tests that the committed files are current.
 //!
-//! The list of fields is generated. `UPDATE_DOCS=1 cargo test -p meshstore-resources documentation` rewrites it.
+//! `UPDATE_DOCS=1 cargo test -p meshstore-resources documentation` rewrites them.
 
-pub(super) mod fields;
+mod index;
+mod page;
 mod published;
 
-use fields::Type;
-use std::path::PathBuf;
+use std::{collections::BTreeMap, fs, path::Path};
 
-use super::{
-    Kind,
-    config_map::MeshConfig,
-    other_kinds::OTHER_KINDS,
-    resource::{Metadata, UNSUPPORTED},
-};
+use super::{Kind, config_map::MeshConfig, objective::Window, secret::Confidential, service::TargetPort};
+use crate::document::reflection::{Reflect, Type, scalars};
+use page::Page;
 
-/// The line above the generated part.
-const MARKER: &str =
-    "<!-- Generated from here on. To update: UPDATE_DOCS=1 cargo test -p meshstore-resources documentation -->\n";
+const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/kinds");
+const UPDATE: &str = "UPDATE_DOCS=1 cargo test -p meshstore-resources documentation";
 
-fn path() -> PathBuf {
-    PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/mesh.md"))
-}
-
-fn document() -> String {
-    std::fs::read_to_string(path()).expect("docs/mesh.md is readable")
+scalars! {
+    Confidential => String,
+    TargetPort => IntegerOrString,
+    Window => Duration,
 }
 
 #[test]
-fn the_list_of_fields_is_that_of_the_kinds() {
-    let document = document();
-    let (written, listed) = document.split_once(MARKER).expect("docs/mesh.md has the marker");
-    for kind in Kind::ALL {
-        let row = format!("| `{}` |", kind.name());
-        assert!(written.contains(&row), "the first table of docs/mesh.md has no row {row}");
+fn the_reference_is_generated_from_the_kinds() {
+    let pages: Vec<_> = Kind::ALL.iter().copied().map(Page::of_kind).chain([Page::of_mesh_config()]).collect();
+    let mut files: BTreeMap<_, _> = pages.iter().map(|page| (page.file.clone(), page.render())).collect();
+    files.insert("README.md".to_owned(), index::render(&pages));
+    for (name, text) in &files {
+        let notice = format!("<!-- Generated from the doc comments in control/resources. To update: {UPDATE} -->");
+        assert_current(&Path::new(DIRECTORY).join(name), &format!("{text}\n{notice}\n"));
     }
-    let generated = generate();
-    if std::env::var_os("UPDATE_DOCS").is_some() {
-        std::fs::write(path(), format!("{written}{MARKER}{generated}")).expect("docs/mesh.md is writable");
-        return;
+    for entry in fs::read_dir(DIRECTORY).unwrap() {
+        let name = entry.unwrap().file_name().into_string().unwrap();
+        assert!(files.contains_key(&name), "docs/reference/kinds/{name} belongs to no kind: delete it");
     }
-    let without = |text: &str, other: &str, sign: &str| {
-        let lines = text.lines().filter(|line| !other.lines().any(|known| known == *line));
-        lines.map(|line| format!("{sign} {line}")).collect::<Vec<_>>().join("\n")
-    };
-    assert!(
-        generated == listed,
-        "docs/mesh.md differs from the kinds. Run UPDATE_DOCS=1 cargo test -p meshstore-resources documentation\n{}\n{}",
-        without(listed, &generated, "-"),
-        without(&generated, listed, "+"),
-    );
 }
 
 #[test]
-fn the_schema_is_that_of_the_kinds() {
+fn the_schema_is_generated_from_the_kinds() {
     let mut lines = Vec::new();
     for kind in Kind::ALL {
         let name = format!("{}/{}", kind.key_group(), kind.name());
         let mut paths = Vec::new();
         match kind.fields() {
-            Type::Struct(_, fields) if kind.has_fields_at_top() => {
-                for (field, of) in &fields {
-                    of.paths(field, &mut paths);
+            Type::Message(message) if kind.has_fields_at_top() => {
+                for field in &message.fields {
+                    collect_paths(&field.of, &field.name, &mut paths);
                 }
             }
-            spec => spec.paths("spec", &mut paths),
+            spec => collect_paths(&spec, "spec", &mut paths),
         }
         if *kind == Kind::ConfigMap {
-            fields::type_of::<MeshConfig>().paths("data.mesh", &mut paths);
+            collect_paths(&MeshConfig::reflect(), "data.mesh", &mut paths);
         }
         lines.push(format!("{name}\n"));
         lines.extend(paths.iter().map(|path| format!("{name} {path}\n")));
     }
-    if std::env::var_os("UPDATE_DOCS").is_some() {
-        return std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/schema.txt"), lines.concat()).expect("writable");
+    assert_current(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/schema.txt")), &lines.concat());
+}
+
+/// Collects `path`, and the paths of all fields and enum values below it, in the format of `schema.txt`.
+fn collect_paths(of: &Type, path: &str, paths: &mut Vec<String>) {
+    if !path.ends_with('*') && !matches!(of, Type::Optional(_)) {
+        paths.push(path.to_owned());
     }
-    assert!(lines.concat() == crate::SCHEMA, "run UPDATE_DOCS=1 cargo test -p meshstore-resources documentation");
+    match of {
+        Type::Scalar(_) => {}
+        Type::Enum(choice) => paths.extend(choice.values.iter().map(|(value, _)| format!("{path}={value}"))),
+        Type::Optional(inner) => collect_paths(inner, path, paths),
+        Type::List(item) | Type::Map(_, item) => collect_paths(item, &format!("{path}.*"), paths),
+        Type::Message(message) => {
+            for field in &message.fields {
+                collect_paths(&field.of, &format!("{path}.{}", field.name), paths);
+            }
+        }
+    }
 }
 
-fn generate() -> String {
-    let metadata = fields::describe(&[("metadata", fields::type_of::<Metadata>())], UNSUPPORTED);
-    let mut sections = vec![format!("\n## Fields\n\n### All kinds\n{metadata}")];
-    sections.extend(Kind::ALL.iter().map(|kind| section(*kind)));
-    sections.push(settings());
-    sections.push(other_kinds());
-    sections.join("\n")
-}
-
-fn other_kinds() -> String {
-    let rows = OTHER_KINDS.iter().map(|row| fields::row(if row.of.is_empty() { "core" } else { row.of }, row));
-    let others = "Kinds of groups that have nothing to do with a mesh get a warning, too.";
-    format!(
-        "## Other kinds\n\n| group | kind | outcome | reason |\n|---|---|---|---|\n{}\n{others}\n",
-        rows.collect::<String>()
-    )
-}
-
-fn section(kind: Kind) -> String {
-    let (name, api_version) = (kind.name(), kind.api_version());
-    let older: Vec<_> = kind.names().versions[1..].iter().map(|version| format!("`{version}`")).collect();
-    let older = if older.is_empty() { String::new() } else { format!(" (also {})", older.join(", ")) };
-    let fields = match kind.fields() {
-        Type::Struct(_, fields) if kind.has_fields_at_top() => fields,
-        spec => vec![("spec", spec)],
-    };
-    let fields = fields::describe(&fields, kind.unsupported());
-    let name = if kind == Kind::KubernetesGateway { "Gateway of the Gateway API" } else { name };
-    format!("### {name}\n\n`apiVersion: {api_version}`{older}\n{fields}")
-}
-
-/// The settings of the mesh, which are a text of a `ConfigMap`.
-fn settings() -> String {
-    let fields = fields::describe(&[("mesh", fields::type_of::<MeshConfig>())], MeshConfig::UNSUPPORTED);
-    let place = "This is YAML in a text of the ConfigMap `istio` of the namespace `istio-system`: in `data.mesh`.";
-    format!("### MeshConfig\n\n{place}\n{fields}")
+/// Compares a file with its generated content. With `UPDATE_DOCS` set, rewrites it instead.
+fn assert_current(path: &Path, generated: &str) {
+    let committed = fs::read_to_string(path).unwrap_or_default();
+    if committed == generated {
+        return;
+    }
+    let changed = generated.lines().find(|line| !committed.contains(line)).unwrap_or_default();
+    assert!(std::env::var_os("UPDATE_DOCS").is_some(), "{} is outdated. Run {UPDATE}\n{changed}", path.display());
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, generated).unwrap();
 }

@@ -9,60 +9,85 @@ use crate::document::{
 };
 
 message! {
-    /// Some addresses of the Service that its label names.
+    /// Lists the addresses of a Service without a selector.
+    ///
+    /// The label `kubernetes.io/service-name` names the Service. A slice for a Service with a selector has no effect.
     EndpointSlice {
+        /// The address family. Informational: each address is parsed by itself.
         address_type: AddressType,
+        /// The endpoints in this slice.
         endpoints: Vec<SliceEndpoint>,
+        /// The ports that all of these endpoints serve.
         ports: Vec<EndpointPort>,
     }
 }
 
 choice! {
-    AddressType { V4 = "IPv4", V6 = "IPv6", }
+    /// An address family.
+    AddressType {
+        /// IPv4 addresses.
+        V4 = "IPv4",
+        /// IPv6 addresses.
+        V6 = "IPv6",
+    }
 }
 
 message! {
+    /// One endpoint.
     SliceEndpoint {
-        /// Only the first counts, as in Kubernetes.
+        /// Required. IP addresses; as in Kubernetes, only the first is used.
         addresses: Vec<String>,
+        /// The state of the endpoint.
         conditions: EndpointConditions,
     }
 }
 
 message! {
+    /// The state of an endpoint.
     EndpointConditions {
-        /// Unset means `true`.
+        /// Whether the endpoint gets traffic. Default: `true`.
         ready: Option<bool>,
     }
 }
 
 message! {
+    /// A port of the endpoints.
     EndpointPort {
-        /// That of the Service's port.
+        /// The name of the Service port that it serves. Empty for an unnamed port.
         name: String,
+        /// Required. The port on which the endpoints listen.
         port: u32,
+        /// The transport protocol.
         protocol: Transport,
     }
 }
 
 message! {
-    /// The addresses of the Service with the same name.
+    /// Lists the addresses of a Service without a selector, in Kubernetes' older form.
+    ///
+    /// It has the name of its Service. For a Service with a selector it has no effect.
     Endpoints {
+        /// Groups of addresses that share their ports.
         subsets: Vec<EndpointSubset>,
     }
 }
 
 message! {
+    /// Addresses that share their ports.
     EndpointSubset {
+        /// The ready endpoints.
         addresses: Vec<EndpointAddress>,
-        /// They get no traffic.
+        /// Endpoints that get no traffic.
         not_ready_addresses: Vec<EndpointAddress>,
+        /// The ports that all of these addresses serve.
         ports: Vec<EndpointPort>,
     }
 }
 
 message! {
+    /// The address of one endpoint.
     EndpointAddress {
+        /// Required. An IP address.
         ip: String,
     }
 }

@@ -10,49 +10,72 @@ use crate::document::field::{choice, message};
 pub use tls::{ServerTls, TlsMode, TlsProtocol};
 
 message! {
-    /// The ports and hosts of the gateway proxies that have the labels of `selector`.
+    /// Istio's gateway: opens ports and hosts on ingress or egress gateway proxies, and terminates TLS.
+    ///
+    /// A `VirtualService` that names it in `gateways` routes its traffic. It does not start a proxy:
+    /// `meshstore proxy gateway` does.
     Gateway {
-        /// A proxy must have all of these labels. An empty selector selects every gateway.
+        /// The gateway proxies, of any namespace, that have all of these labels. Default: every gateway proxy.
         selector: BTreeMap<String, String>,
+        /// Required. The ports and hosts to serve.
         servers: Vec<Server>,
     }
 }
 
 message! {
+    /// One port of a gateway, with its hosts.
     Server {
+        /// Required. The port and its protocol.
         port: Option<Port>,
-        /// The address to listen on; empty means all addresses.
+        /// The IP address to listen on. Default: `0.0.0.0`.
         bind: String,
-        /// `HOST`, or `NAMESPACE/HOST`: only a `VirtualService` of that namespace may use the host.
+        /// Required. DNS names, wildcards or `*`. With `NAMESPACE/HOST`, only virtual services of that namespace may
+        /// bind to the host; `.` is the gateway's namespace.
         hosts: Vec<String>,
+        /// A name for the reader; the mesh does not use it.
         name: String,
-        /// Needed for HTTPS and TLS.
+        /// TLS settings. Required for `HTTPS` and `TLS`. An HTTP server may set only `httpsRedirect`.
         tls: Option<ServerTls>,
+        /// Has no effect, as in Istio.
         default_endpoint: String,
     }
 }
 
 message! {
+    /// The port of a server.
     Port {
+        /// Required. The port that clients and routes use.
         number: u32,
+        /// Required. The protocol on the port.
         protocol: GatewayProtocol,
+        /// A name for the reader; the mesh does not use it.
         name: String,
-        /// Where the proxy listens. By default at the `targetPort` that a Service of the proxy has for `number`, else at `number`.
+        /// The port that the proxy binds. Default: the `targetPort` for `number` in a Service that selects the proxy,
+        /// else `number`.
         target_port: u32,
     }
 }
 
 choice! {
-    /// `Unset` stands for a missing protocol, which is refused.
+    /// The protocol of a gateway port.
     GatewayProtocol {
+        /// No protocol was given, which validation rejects.
         Unset = "",
+        /// Plaintext HTTP/1.1 or HTTP/2.
         Http = "HTTP",
+        /// The same as `HTTP`.
         Http2 = "HTTP2",
+        /// The same as `HTTP`.
         Grpc = "GRPC",
+        /// Opaque TCP, routed by `tcp` routes.
         Tcp = "TCP",
+        /// HTTP over TLS. With a passthrough mode, the same as `TLS`.
         Https = "HTTPS",
+        /// TLS, either passed through and routed by SNI, or terminated and routed as TCP.
         Tls = "TLS",
+        /// HTTP, with gRPC-Web calls translated to gRPC.
         GrpcWeb = "GRPC-WEB",
+        /// The same as `TCP`.
         Mongo = "MONGO",
     }
 }

@@ -14,31 +14,43 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 pub const TIMEOUT: Duration = Duration::from_secs(2);
 
 message! {
-    /// Active health checks. Exactly one of `http`, `grpc` and `tcp` is set.
+    /// Active health checking: client proxies probe each endpoint of a host, and send traffic only to healthy ones.
+    ///
+    /// Set exactly one of `http`, `grpc` and `tcp`. Clients look it up as they do a `DestinationRule`. If several fit a
+    /// port, the oldest wins.
     HealthCheck {
+        /// Required. The host of a Service or `ServiceEntry`, or a wildcard. A name without dots is a Service in the
+        /// same namespace.
         host: String,
-        /// Ports of the host. Empty means all whose protocol fits the check.
+        /// The service ports to check. Default: all whose protocol fits the check.
         ports: Vec<u32>,
+        /// The time between checks, at least `100ms`. Up to 10 % of jitter is added. Default: `10s`.
         interval: Option<GoDuration>,
+        /// The timeout of one check. Default: `2s`.
         timeout: Option<GoDuration>,
-        /// The failed checks in a row after which an endpoint gets no requests.
+        /// The failed checks in a row that make an endpoint unhealthy. Default: 3.
         unhealthy_threshold: u32,
-        /// The passed checks in a row after which it gets requests again. For a new endpoint, one is enough.
+        /// The passed checks in a row that make it healthy again. A new endpoint needs only one. Default: 1.
         healthy_threshold: u32,
+        /// Checks with an HTTP request.
         http: Option<HttpCheck>,
+        /// Checks with the gRPC health checking protocol.
         grpc: Option<GrpcCheck>,
+        /// Checks by opening a connection.
         tcp: Option<TcpCheck>,
     }
 }
 
 message! {
-    /// A GET request.
+    /// A `GET` request.
     HttpCheck {
+        /// Required. The path, which may have a query.
         path: String,
-        /// The `Host` header. By default the name of the host.
+        /// The `Host` header. Default: the checked host.
         host: String,
+        /// More request headers.
         headers: BTreeMap<String, String>,
-        /// By default 200 to 299.
+        /// The statuses that pass. Default: 200 to 299.
         expected_statuses: Vec<u32>,
     }
 }
@@ -46,16 +58,17 @@ message! {
 message! {
     /// A call of `grpc.health.v1.Health/Check`.
     GrpcCheck {
-        /// Empty means the whole server.
+        /// The service name in the request. Default: empty, which means the whole server.
         service: String,
     }
 }
 
 message! {
-    /// A connection.
+    /// A TCP connection. With no fields set, the check passes if the endpoint accepts it.
     TcpCheck {
+        /// A string to send. Needs `expect`.
         send: String,
-        /// Text that the endpoint's answer must contain.
+        /// A string that the endpoint's response must contain.
         expect: String,
     }
 }

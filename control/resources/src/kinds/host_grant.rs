@@ -8,9 +8,11 @@ use super::{ConfigKind, Names, check::Check};
 use crate::document::field::message;
 
 message! {
-    /// The identities that a host may give to its programs.
+    /// Says which service accounts a joined host may run workloads as.
+    ///
+    /// `meshstore host invite` creates it. It has the name of the host, and covers only its own namespace.
     HostGrant {
-        /// Service accounts of this namespace; `*` means all.
+        /// Required. Service accounts of this namespace, or `*` for all.
         service_accounts: Vec<String>,
     }
 }

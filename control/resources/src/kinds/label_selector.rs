@@ -9,23 +9,39 @@ use crate::{
 };
 
 message! {
-    /// All conditions must hold.
+    /// Selects resources by their labels. All conditions must hold, so an empty selector matches everything.
     LabelSelector {
+        /// Labels that must be present with exactly these values.
         match_labels: BTreeMap<String, String>,
+        /// Set-based conditions on labels.
         match_expressions: Vec<LabelRequirement>,
     }
 }
 
 message! {
+    /// A condition on one label.
     LabelRequirement {
+        /// Required. The name of the label.
         key: String,
+        /// Required. How the label is compared with `values`.
         operator: Option<Operator>,
+        /// Required for `In` and `NotIn`; must be empty for the other operators.
         values: Vec<String>,
     }
 }
 
 choice! {
-    Operator { In = "In", NotIn = "NotIn", Exists = "Exists", DoesNotExist = "DoesNotExist", }
+    /// How a label is compared.
+    Operator {
+        /// The label has one of the values.
+        In = "In",
+        /// The label is missing, or has none of the values.
+        NotIn = "NotIn",
+        /// The label is present.
+        Exists = "Exists",
+        /// The label is missing.
+        DoesNotExist = "DoesNotExist",
+    }
 }
 
 impl LabelSelector {

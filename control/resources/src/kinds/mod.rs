@@ -10,9 +10,9 @@
 //! 2. Implement `ConfigKind` for the outermost struct: names, `UNSUPPORTED`, `validate`. A kind whose fields are not in
 //!    `spec`, such as `Secret`, has `FIELDS_AT_TOP`.
 //! 3. In this file, add its `mod` line and its line in the table, and delete it from `other_kinds.rs`.
-//! 4. Say in the first table of `docs/mesh.md` what it does. `UPDATE_DOCS=1 cargo test -p meshstore-resources documentation`
-//!    adds its fields to that file and to `schema.txt`. If its absence would open something, give it a substitute in
-//!    `record/fail_closed.rs`.
+//! 4. Run `UPDATE_DOCS=1 cargo test -p meshstore-resources documentation`. It writes the kind's page in
+//!    `docs/reference/kinds/` from the doc comments, and adds its fields to `schema.txt`. List the page in `docs/SUMMARY.md`.
+//!    If dropping an unreadable resource of the kind would fail open, give it a substitute in `record/fail_closed.rs`.
 //! 5. In the crate `config`: check what it refers to in `validate/references.rs`, and compile it in `compile/`.
 
 pub mod authorization_policy;

@@ -6,7 +6,10 @@ use super::{ConfigKind, Names, check::Check};
 use crate::document::{Ignored, field::message};
 
 message! {
-    /// The labels of a namespace are in its metadata.
+    /// Gives a namespace labels, which Gateway listeners and `discoverySelectors` select by.
+    ///
+    /// The labels are in `metadata.labels`. A namespace exists without this resource, and deleting the resource deletes
+    /// nothing else.
     Namespace {}
 }
 

@@ -11,40 +11,47 @@ use super::{ConfigKind, Kind, Names, Stored, check::Check, resource::Id};
 use crate::document::{GoDuration, field::message};
 
 message! {
-    /// How well a service has to answer. It has either `availability` or `latency`.
+    /// A service level objective (SLO) for availability or latency, with an error budget and optional automatic
+    /// rollback.
+    ///
+    /// Set exactly one of `availability` and `latency`.
     Objective {
-        /// The name of a Service in the same namespace, or a host.
+        /// Required. The name of a Service in the same namespace, or a full host name.
         service: String,
+        /// An SLO on the share of successful requests.
         availability: Option<Availability>,
+        /// An SLO on the share of fast requests.
         latency: Option<Latency>,
-        /// The time in which the target holds, such as `30d`, which is the default.
+        /// The rolling window of the SLO, from `1h` to `90d`. Default: `30d`.
         window: Option<Window>,
+        /// Rolls back a route change that burns the error budget. Default: no rollback.
         rollback: Option<Rollback>,
     }
 }
 
 message! {
-    /// Good requests have a response below 500, and by gRPC the status OK.
+    /// A request is good if its status is below 500 and, for gRPC, its gRPC status is `OK`.
     Availability {
-        /// The share of good requests, in percent, such as 99.9.
+        /// Required. The percentage of good requests, above 0 and below 100, such as 99.9.
         target: f64,
     }
 }
 
 message! {
-    /// Good requests are answered in time.
+    /// A request is good if it completes within the threshold.
     Latency {
-        /// One of 1, 5, 10, 25, 50, 100, 250 and 500 milliseconds, 1, 2.5, 5, 10, 30 and 60 seconds. Proxies count by these.
+        /// Required. A bucket boundary of the latency histogram: 1, 5, 10, 25, 50, 100, 250 or 500 milliseconds, or 1,
+        /// 2.5, 5, 10, 30 or 60 seconds.
         threshold: Option<GoDuration>,
-        /// The share of good requests, in percent, such as 99.
+        /// Required. The percentage of good requests, above 0 and below 100, such as 99.
         target: f64,
     }
 }
 
 message! {
-    /// Sets a `VirtualService` back if a change of it spends the error budget.
+    /// Automatic rollback of a `VirtualService` whose last change burns the error budget.
     Rollback {
-        /// `NAME` in the same namespace, or `NAMESPACE/NAME`.
+        /// Required. `NAME` in the same namespace, or `NAMESPACE/NAME`.
         virtual_service: String,
     }
 }
@@ -71,7 +78,7 @@ impl Serialize for Window {
 
 impl<'de> Deserialize<'de> for Window {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        /// A type of its own, so that `docs/mesh.md` can tell durations from other text.
+        /// The decoder recognizes this name, and suggests a unit for a bare number.
         #[derive(Deserialize)]
         struct DurationText(String);
         let DurationText(text) = DurationText::deserialize(deserializer)?;

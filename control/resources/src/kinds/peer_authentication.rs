@@ -9,32 +9,49 @@ use crate::{
 };
 
 message! {
-    /// Whether workloads accept connections without TLS.
+    /// Sets whether workloads require mutual TLS (mTLS) on inbound connections.
+    ///
+    /// The narrowest policy that sets a mode wins: port, workload, namespace, then the mesh-wide one in `istio-system`.
+    /// Among policies of the same scope, the oldest wins. Without any, the mode is `PERMISSIVE`.
     PeerAuthentication {
-        /// Unset means all workloads of the namespace, or of the mesh in the root namespace.
+        /// The workloads that the policy applies to. Not allowed in `istio-system`. Default: all workloads of the
+        /// namespace; in `istio-system`, of the whole mesh.
         selector: Option<MatchLabels>,
+        /// The mode for all ports. Default: inherited.
         mtls: Option<MutualTls>,
-        /// By the port of the workload.
+        /// The mode for single ports, by the workload's port number rather than the Service's. Needs `selector`.
         port_level_mtls: BTreeMap<u32, MutualTls>,
     }
 }
 
 message! {
-    /// Selects workloads by their labels. Policies of other kinds have it, too.
+    /// Selects workloads by their labels.
     MatchLabels {
+        /// A workload must have all of these labels.
         match_labels: BTreeMap<String, String>,
     }
 }
 
 message! {
+    /// An mTLS setting.
     MutualTls {
+        /// Which connections the workload accepts.
         mode: MutualTlsMode,
     }
 }
 
 choice! {
-    /// `Unset` inherits the mode of the namespace or mesh.
-    MutualTlsMode { Unset = "UNSET", Disable = "DISABLE", Permissive = "PERMISSIVE", Strict = "STRICT", }
+    /// Which connections a workload accepts.
+    MutualTlsMode {
+        /// Inherits the mode of the next wider scope.
+        Unset = "UNSET",
+        /// Plaintext: clients do not use mTLS.
+        Disable = "DISABLE",
+        /// Both mTLS and plaintext.
+        Permissive = "PERMISSIVE",
+        /// Only mTLS.
+        Strict = "STRICT",
+    }
 }
 
 impl ConfigKind for PeerAuthentication {

@@ -4,15 +4,21 @@ use super::{ConfigKind, Names, check::Check};
 use crate::document::field::message;
 
 message! {
-    /// What this cluster has learned from the `ClusterPeer` of the same name.
+    /// The trust bundle and addresses last received from a federated cluster.
+    ///
+    /// Read-only: the control plane writes it, under the name of the `ClusterPeer`.
     PeerState {
-        /// The roots of the `ClusterPeer` by which the rest was learned. If that gets other roots, this state does not count.
+        /// The `roots` of the `ClusterPeer` at the time. If those change, this state is ignored.
         first_roots: String,
-        /// The peer's name for these roots and revocation lists.
+        /// The peer's digest of `roots` and `revocations`.
         digest: String,
+        /// The peer's current root certificates, in PEM.
         roots: String,
+        /// The peer's certificate revocation lists (CRLs), in PEM.
         revocations: String,
+        /// The addresses of the peer's control plane, as `HOST:PORT`.
         servers: Vec<String>,
+        /// The peer's east-west gateways.
         gateways: Vec<PeerGateway>,
     }
 }
@@ -20,10 +26,11 @@ message! {
 message! {
     /// An east-west gateway of a peer.
     PeerGateway {
-        /// `IP:PORT`.
+        /// Its address, as `IP:PORT`.
         address: String,
+        /// Its locality, as `REGION/ZONE/SUBZONE`.
         locality: String,
-        /// It has failed the last probe, so callers try it last.
+        /// Whether it failed the last probe. Clients then try it last.
         unreachable: bool,
     }
 }

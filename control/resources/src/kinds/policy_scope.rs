@@ -10,11 +10,16 @@ use crate::{document::field::message, host::ROOT_NAMESPACE};
 const TARGETS_MAX: usize = 16;
 
 message! {
-    /// A resource of the policy's namespace.
+    /// A resource whose workloads a policy applies to. For a Service, its sidecars enforce the policy: there are no
+    /// waypoints.
     TargetRef {
+        /// `gateway.networking.k8s.io` for a Gateway or `GatewayClass`. Default: the core group.
         group: String,
+        /// Required. `Service`, `Gateway`, or `GatewayClass` for a policy in `istio-system`.
         kind: String,
+        /// Required. The name of the target.
         name: String,
+        /// If set, it must be the policy's namespace.
         namespace: String,
     }
 }

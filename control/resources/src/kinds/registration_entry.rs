@@ -9,14 +9,14 @@ use super::{ConfigKind, Names, check::Check};
 use crate::document::field::message;
 
 message! {
-    /// An identity for programs that make their own TLS connections.
+    /// Issues a SPIFFE identity through the Workload API to processes that handle TLS themselves, as in SPIRE.
     RegistrationEntry {
-        /// The identity: a service account of this namespace.
+        /// Required. The service account in this namespace whose identity is issued.
         service_account: String,
-        /// What the kernel has to say of a program: `unix:uid:ID`, `unix:user:NAME`, `unix:gid:ID`, `unix:group:NAME`,
-        /// `unix:path:/PROGRAM`. All have to hold.
+        /// Required. Up to 8 workload attestation selectors, which must all match: `unix:uid:ID`, `unix:user:NAME`,
+        /// `unix:gid:ID`, `unix:group:NAME` or `unix:path:/PROGRAM`. A path also needs a user.
         selectors: Vec<String>,
-        /// The service accounts of the proxies that may hand out the identity, `NAMESPACE/SERVICE_ACCOUNT`.
+        /// Required. The proxies that may issue the identity, as `NAMESPACE/SERVICE_ACCOUNT`.
         proxies: Vec<String>,
     }
 }

@@ -18,55 +18,68 @@ const RULES_MAX: usize = 4096;
 const URL_BYTES_MAX: usize = 2048;
 
 message! {
-    /// Which tokens (JWT) of users workloads accept.
+    /// Verifies the JSON Web Tokens (JWTs) of end users at workloads and gateways.
+    ///
+    /// A request with an invalid JWT is rejected. A request without one passes: require a JWT with `requestPrincipals`
+    /// in an `AuthorizationPolicy`. The rules of all policies that apply to a workload are combined.
     RequestAuthentication {
-        /// Unset means all workloads of the namespace, or of the mesh in the root namespace.
+        /// The workloads that the policy applies to. Default: all workloads of the namespace; in `istio-system`, of the
+        /// whole mesh.
         selector: Option<MatchLabels>,
-        /// The older form of `target_refs`.
+        /// Deprecated form of `targetRefs`, for a single target.
         target_ref: Option<Box<TargetRef>>,
-        /// Instead of `selector`: Gateways, their classes, or Services.
+        /// Applies the policy to at most 16 Gateways, gateway classes or Services. Excludes `selector`.
         target_refs: Vec<TargetRef>,
+        /// The accepted issuers.
         jwt_rules: Vec<JwtRule>,
     }
 }
 
 message! {
-    /// The tokens of one issuer.
+    /// How to find and verify the JWTs of one issuer.
     JwtRule {
-        /// As in the token's claim `iss`.
+        /// Required. The value of the `iss` claim.
         issuer: String,
-        /// The token has to be for one of them. Without any, it may be for everybody.
+        /// The `aud` claim must contain one of these. Default: any audience.
         audiences: Vec<String>,
-        /// The issuer's public keys, as a JSON Web Key Set.
+        /// The issuer's public keys, as an inline JSON Web Key Set (JWKS). Excludes `jwksUri`.
         jwks: String,
-        /// Where the issuer publishes them. Without both, the issuer is a URL that leads to them.
+        /// The URL from which the control plane fetches the JWKS. Default: found by OIDC discovery at `issuer`.
         jwks_uri: String,
-        /// Where the token is. Without any place, `Authorization: Bearer TOKEN` and the parameter `access_token`.
+        /// Headers that carry the JWT. Default: `Authorization: Bearer` and the query parameter `access_token`, unless
+        /// any location is set.
         from_headers: Vec<JwtHeader>,
+        /// Query parameters that carry the JWT.
         from_params: Vec<String>,
+        /// Cookies that carry the JWT.
         from_cookies: Vec<String>,
-        /// The header in which the workload gets the token's payload, in Base64.
+        /// A header in which the application receives the verified payload, in Base64.
         output_payload_to_header: String,
+        /// Copies single claims into request headers.
         output_claim_to_headers: Vec<ClaimToHeader>,
-        /// Whether the workload gets the token.
+        /// Keeps the JWT in the request. Otherwise the proxy removes it, except from cookies.
         forward_original_token: bool,
-        /// Claims with several texts between spaces, besides `scope` and `permission`.
+        /// Claims to split at spaces into lists, in addition to `scope` and `permission`.
         space_delimited_claims: Vec<String>,
     }
 }
 
 message! {
+    /// A header that carries a JWT.
     JwtHeader {
+        /// Required. The name of the header.
         name: String,
-        /// What precedes the token, such as `Bearer `.
+        /// The text before the JWT, such as `"Bearer "` with its space. Default: none.
         prefix: String,
     }
 }
 
 message! {
+    /// Copies a claim into a request header.
     ClaimToHeader {
+        /// Required. The header to set. A value that the client sent is removed.
         header: String,
-        /// `a.b` is the claim `b` inside `a`.
+        /// Required. The claim; `a.b` is the claim `b` nested in `a`.
         claim: String,
     }
 }

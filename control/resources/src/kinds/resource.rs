@@ -86,11 +86,19 @@ pub enum UnreadableResource {
 }
 
 message! {
-    /// The fields of Kubernetes' `ObjectMeta` that people write.
+    /// The fields of Kubernetes' `ObjectMeta` that the mesh stores.
     Metadata {
+        /// Required. Unique within the kind and namespace: lower-case letters, digits, `-` and `.`, at most 253
+        /// characters.
         name: String,
+        /// The namespace of the resource. Cluster-scoped kinds have none. Default: the namespace that the command
+        /// names, else `default`.
         namespace: String,
+        /// Kubernetes labels. Selectors match those of a `WorkloadEntry` or `Namespace`, and one of them ties an
+        /// `EndpointSlice` to its Service.
         labels: BTreeMap<String, String>,
+        /// Free-form metadata. The mesh reads `istio.io/dry-run` on an `AuthorizationPolicy` and
+        /// `networking.istio.io/exportTo` on a Service.
         annotations: BTreeMap<String, String>,
     }
 }

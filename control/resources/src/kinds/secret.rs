@@ -19,19 +19,28 @@ use crate::document::{
 };
 
 message! {
-    /// A certificate with its private key, or the authorities of clients.
+    /// Holds a TLS certificate with its private key, or CA certificates.
+    ///
+    /// The store keeps it encrypted, and `meshstore mesh get` does not show private keys.
     Secret {
+        /// The type. Both may hold a certificate.
         r#type: SecretType,
-        /// In base64.
+        /// Base64 values by key. Proxies read `tls.crt` with `tls.key` (or `cert` with `key`), `ca.crt` (or `cacert`),
+        /// and `ca.crl` (or `crl`), all in PEM.
         data: BTreeMap<String, Confidential>,
-        /// As `data`, but without base64. It has precedence.
+        /// The same as plain strings. A key here takes precedence over `data`.
         string_data: BTreeMap<String, Confidential>,
     }
 }
 
 choice! {
-    /// What a secret holds. Both types may hold a certificate.
-    SecretType { Opaque = "Opaque", Tls = "kubernetes.io/tls", }
+    /// The type of a secret.
+    SecretType {
+        /// Arbitrary data.
+        Opaque = "Opaque",
+        /// A certificate and its private key.
+        Tls = "kubernetes.io/tls",
+    }
 }
 
 /// Text that is never printed.

@@ -18,42 +18,67 @@ use crate::{
 };
 
 message! {
-    /// A name for the workloads of its namespace that have the labels of `selector`.
+    /// Gives a group of workloads a host name and ports.
+    ///
+    /// The host is `NAME.NAMESPACE.svc.cluster.local`. The annotation `networking.istio.io/exportTo` limits the
+    /// namespaces that see it.
     Service {
+        /// Whether the Service has endpoints or is an alias.
         r#type: ServiceType,
+        /// The ports. Required, except for a headless Service or an `ExternalName`.
         ports: Vec<ServicePort>,
-        /// A workload must have all of these labels. An empty selector selects no workload.
+        /// Its endpoints are the workloads of the namespace with all of these labels. Default: the addresses in its
+        /// `EndpointSlice` or `Endpoints` resources.
         selector: BTreeMap<String, String>,
-        /// An address by which clients may call it instead of its name, or `None`. The mesh assigns none.
+        /// A virtual IP address that clients may use instead of the name, or `None`. The mesh does not allocate one.
         #[serde(rename = "clusterIP")]
         cluster_ip: String,
+        /// More virtual IP addresses, such as one of each family.
         #[serde(rename = "clusterIPs")]
         cluster_ips: Vec<String>,
-        /// For the type `ExternalName`: the host that the Service is another name of.
+        /// The DNS name that the Service is an alias of. Required for the type `ExternalName`.
         external_name: String,
     }
 }
 
 choice! {
-    ServiceType { ClusterIp = "ClusterIP", ExternalName = "ExternalName", }
+    /// The type of a Service.
+    ServiceType {
+        /// A service with its own endpoints, reachable within the mesh.
+        ClusterIp = "ClusterIP",
+        /// An alias of the host in `externalName`.
+        ExternalName = "ExternalName",
+    }
 }
 
 message! {
+    /// A port of a Service.
     ServicePort {
-        /// Required if there are several ports.
+        /// Required if there are several ports. A prefix such as `http-` or `grpc-` declares the protocol. A workload's
+        /// port with the same name serves it.
         name: String,
+        /// Required. The port that clients use.
         port: u32,
-        /// The port of the workload; unset means `port`.
+        /// The number or name of the workload's port. Default: `port`.
         target_port: Option<TargetPort>,
+        /// The transport protocol.
         protocol: Transport,
-        /// For example `http`, `kubernetes.io/h2c` or `grpc`. If empty, the prefix of the name counts.
+        /// The application protocol, such as `http`, `http2`, `kubernetes.io/h2c`, `grpc`, `grpc-web`, `tcp` or `tls`.
+        /// Default: the prefix of `name`, else automatic protocol detection.
         app_protocol: String,
     }
 }
 
 choice! {
-    /// Only ports for TCP are a part of the mesh.
-    Transport { Tcp = "TCP", Udp = "UDP", Sctp = "SCTP", }
+    /// A transport protocol. Proxies forward only TCP.
+    Transport {
+        /// TCP.
+        Tcp = "TCP",
+        /// UDP. The port has no effect.
+        Udp = "UDP",
+        /// SCTP. The port has no effect.
+        Sctp = "SCTP",
+    }
 }
 
 impl ConfigKind for Service {

@@ -14,46 +14,76 @@ use crate::{
 };
 
 message! {
-    /// Hosts that are not Services, and their endpoints.
+    /// Adds hosts that are not Services to the service registry, typically external services for egress traffic.
     ServiceEntry {
+        /// Required. DNS names, or wildcards such as `*.example.com`.
         hosts: Vec<String>,
-        /// IP addresses, or ranges of them, by which clients may call the hosts.
+        /// Virtual IP addresses or IPv4 CIDR ranges that clients may use instead of the names.
         addresses: Vec<String>,
+        /// The ports of the hosts.
         ports: Vec<EntryPort>,
-        /// Has no effect: callers use mutual TLS with endpoints that have a proxy, and plain text with others.
+        /// Has no effect: clients use mTLS for endpoints with a sidecar, and plaintext for others.
         location: Location,
+        /// How proxies find the addresses of endpoints.
         resolution: Resolution,
-        /// Excludes `workload_selector`.
+        /// The endpoints, for the resolutions `STATIC`, `DNS` and `DNS_ROUND_ROBIN`. Excludes `workloadSelector`.
+        /// Default: with DNS resolution, the host itself.
         endpoints: Vec<WorkloadEntry>,
+        /// Takes the endpoints from the `WorkloadEntry` resources of the namespace with these labels.
         workload_selector: Option<WorkloadSelector>,
+        /// The namespaces that see the hosts: names, `.` for its own, `*` for all, `~` for none. Default:
+        /// `defaultServiceExportTo` of the `MeshConfig`, else `*`.
         export_to: Vec<String>,
-        /// The SPIFFE IDs that endpoints may have. If empty, they follow from the endpoints' service accounts.
+        /// With mTLS, an endpoint must have one of these SPIFFE IDs. Default: those of the endpoints' service accounts.
         subject_alt_names: Vec<String>,
     }
 }
 
 message! {
+    /// A port of a `ServiceEntry`.
     EntryPort {
+        /// Required. The port that clients use.
         number: u32,
-        /// For example `HTTP`, `GRPC` or `TCP`. If empty, the prefix of the name counts.
+        /// Such as `HTTP`, `HTTP2`, `GRPC`, `HTTPS`, `TLS` or `TCP`. Default: the prefix of `name`, else automatic
+        /// protocol detection.
         protocol: String,
+        /// Required. Endpoints refer to it in their `ports`.
         name: String,
+        /// The port on the endpoints. Default: `number`.
         target_port: u32,
     }
 }
 
 choice! {
-    Location { MeshExternal = "MESH_EXTERNAL", MeshInternal = "MESH_INTERNAL", }
+    /// Whether a service is part of the mesh. Both values behave the same here.
+    Location {
+        /// Outside the mesh.
+        MeshExternal = "MESH_EXTERNAL",
+        /// Inside the mesh.
+        MeshInternal = "MESH_INTERNAL",
+    }
 }
 
 choice! {
-    /// How the addresses of endpoints are found. With `NONE` and `DYNAMIC_DNS`, traffic goes to the host that the client names.
-    Resolution { None = "NONE", Static = "STATIC", Dns = "DNS", DnsRoundRobin = "DNS_ROUND_ROBIN", DynamicDns = "DYNAMIC_DNS", }
+    /// How proxies find the addresses of endpoints.
+    Resolution {
+        /// Connects to the host or address that the client asked for. With a `workloadSelector`, the same as `STATIC`.
+        None = "NONE",
+        /// Uses the IP addresses of `endpoints`, or of the selected workloads.
+        Static = "STATIC",
+        /// Resolves the endpoints' names, and balances over all addresses.
+        Dns = "DNS",
+        /// Resolves one name, uses the first address for new connections, and keeps existing ones.
+        DnsRoundRobin = "DNS_ROUND_ROBIN",
+        /// Resolves the host of each request. For wildcard hosts.
+        DynamicDns = "DYNAMIC_DNS",
+    }
 }
 
 message! {
-    /// Also that of `Sidecar`.
+    /// Selects workloads of the same namespace.
     WorkloadSelector {
+        /// A workload must have all of these labels.
         labels: BTreeMap<String, String>,
     }
 }

@@ -9,11 +9,11 @@ use super::{
 use crate::document::field::message;
 
 message! {
-    /// Who shares a Service.
+    /// Lets federated clusters call the Service with the same name and namespace.
     ServiceExport {
-        /// Names of peers. Empty means all, also later ones.
+        /// The names of the peers that may call it. Default: all peers, including future ones.
         to: Vec<String>,
-        /// This cluster's callers fail over to the services that these peers export under the same name.
+        /// Lets this cluster's clients fail over to the services that those peers export under the same name.
         merge: bool,
     }
 }

@@ -16,31 +16,40 @@ use crate::document::field::message;
 const PORTS_MAX: usize = 64;
 
 message! {
-    /// A service of a peer.
+    /// A service that a federated cluster exports to this one.
+    ///
+    /// Read-only: the control plane writes it, under the name `SERVICE.PEER`. Clients call it as
+    /// `SERVICE.NAMESPACE.PEER.mesh`.
     ServiceImport {
-        /// The peer's name for this content.
+        /// The peer's digest of this content.
         digest: String,
-        /// Those of its workloads.
+        /// The service accounts of its workloads, which clients verify by mTLS.
         service_accounts: Vec<String>,
+        /// Its ports, at most 64.
         ports: Vec<ImportedPort>,
     }
 }
 
 message! {
+    /// A port of an imported service.
     ImportedPort {
+        /// The port that clients use.
         number: u32,
+        /// The name of the port.
         name: String,
+        /// Its declared protocol; empty if it has none.
         protocol: String,
+        /// The groups of workloads behind the port.
         subsets: Vec<ImportedSubset>,
     }
 }
 
 message! {
-    /// A subset of the peer's `DestinationRule`.
+    /// A subset from the peer's `DestinationRule`.
     ImportedSubset {
-        /// Empty for all workloads.
+        /// The name of the subset; empty for all workloads.
         name: String,
-        /// The TLS server name by which the peer's gateways find the workloads.
+        /// The SNI by which the peer's east-west gateways route to these workloads.
         server_name: String,
         /// The number of healthy workloads.
         endpoints: u32,

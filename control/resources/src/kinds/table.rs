@@ -78,8 +78,8 @@ macro_rules! kinds {
             }
 
             /// The fields of `spec`.
-            fn fields(self) -> documentation::fields::Type {
-                match self { $(Self::$kind => documentation::fields::type_of::<$kind>(),)* }
+            fn fields(self) -> $crate::document::reflection::Type {
+                match self { $(Self::$kind => <$kind as $crate::document::reflection::Reflect>::reflect(),)* }
             }
 
             /// See [`ConfigKind::UNSUPPORTED`].

@@ -19,58 +19,74 @@ use crate::document::{
 };
 
 message! {
-    /// Where members send telemetry. It has exactly one of `otlp`, `prometheusRemoteWrite` and `file`.
+    /// Exports traces, metrics and access logs by OTLP, by Prometheus remote write, or to a file.
+    ///
+    /// Set exactly one of `otlp`, `prometheusRemoteWrite` and `file`. Proxies report to the control plane, which
+    /// exports. `Telemetry` resources refer to a backend by its name, which must be unique across namespaces.
     TelemetryBackend {
-        /// OpenTelemetry's protocol, by gRPC.
+        /// Exports by the OpenTelemetry protocol (OTLP) over gRPC.
         otlp: Option<Otlp>,
-        /// Takes only metrics.
+        /// Exports metrics by Prometheus remote write, version 1.
         prometheus_remote_write: Option<RemoteWrite>,
+        /// Writes JSON lines to a file on each control plane member.
         file: Option<FileTarget>,
-        /// What it gets. Unset means all that it can take.
+        /// What to export. Default: everything that the backend supports.
         signals: Vec<Signal>,
-        /// The time between two sets of metrics. By default 15 seconds.
+        /// The time between exports of metrics. Default: `15s`.
         metrics_interval: Option<GoDuration>,
-        /// For one request to it. By default 10 seconds.
+        /// The timeout of one export request. Default: `10s`.
         timeout: Option<GoDuration>,
+        /// The buffer for data that is not exported yet. Default: 16 MiB.
         queue: Option<Queue>,
     }
 }
 
 message! {
+    /// An OTLP receiver.
     Otlp {
-        /// For example `http://collector.example.com:4317`.
+        /// Required. An `http` or `https` URL, such as `http://collector.example.com:4317`.
         endpoint: String,
-        /// For example a token. They are not shown again.
+        /// Headers for each request, such as credentials. They are stored encrypted and never shown.
         headers: BTreeMap<String, Confidential>,
     }
 }
 
 message! {
+    /// A Prometheus remote write receiver.
     RemoteWrite {
-        /// For example `http://prometheus.example.com:9090/api/v1/write`.
+        /// Required. An `http` or `https` URL, such as `http://prometheus.example.com:9090/api/v1/write`.
         url: String,
-        /// For example a token. They are not shown again.
+        /// Headers for each request, such as credentials. They are stored encrypted and never shown.
         headers: BTreeMap<String, Confidential>,
     }
 }
 
 message! {
+    /// A file on each control plane member.
     FileTarget {
-        /// Below the folder `telemetry` in the data directory of each member.
+        /// Required. A relative path below the directory `telemetry` in the member's data directory.
         path: String,
     }
 }
 
 message! {
-    /// What waits while the back end does not answer.
+    /// The export buffer of each control plane member.
     Queue {
-        /// In each member. If more waits, the oldest is dropped. By default 16 MiB.
+        /// Required. Its size in bytes, from 64 KiB to 1 GiB. When it is full, the oldest data is dropped.
         max_bytes: u32,
     }
 }
 
 choice! {
-    Signal { Traces = "traces", Metrics = "metrics", Logs = "logs", }
+    /// A type of telemetry.
+    Signal {
+        /// Spans of sampled requests.
+        Traces = "traces",
+        /// The metrics of the whole mesh.
+        Metrics = "metrics",
+        /// Access logs.
+        Logs = "logs",
+    }
 }
 
 impl Signal {

@@ -12,19 +12,25 @@ use super::{
 use crate::document::field::message;
 
 message! {
-    /// One instance of a workload.
+    /// One instance of a workload, with its address, ports, labels and service account.
+    ///
+    /// Sidecars and gateways register their own, named `NAME.ACCOUNT`. Write one by hand for a workload without a
+    /// proxy.
     WorkloadEntry {
-        /// An IP address. For a `ServiceEntry` with DNS resolution it may be a DNS name.
+        /// An IP address; a DNS name works only for a `ServiceEntry` with DNS resolution. Required, except in the
+        /// template of a `WorkloadGroup`.
         address: String,
-        /// The number of each port, by its name.
+        /// The workload's port for each service port, by name. Default: the service's target port.
         ports: BTreeMap<String, u32>,
+        /// The labels that Services, subsets and policies select by.
         labels: BTreeMap<String, String>,
-        /// `REGION/ZONE/SUBZONE`.
+        /// Where it runs, as `REGION/ZONE/SUBZONE`. Default: from its labels, such as `topology.kubernetes.io/region`.
         locality: String,
-        /// The workload's share of the traffic, relative to others; 0 means 1.
+        /// Its load balancing weight, relative to other endpoints. Default: 1.
         weight: u32,
+        /// The service account whose identity clients expect in mTLS.
         service_account: String,
-        /// For `failoverPriority`. Callers of all networks connect to `address` directly.
+        /// Its network, for `failoverPriority` only. Clients in all networks connect to `address` directly.
         network: String,
     }
 }

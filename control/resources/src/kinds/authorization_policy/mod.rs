@@ -24,108 +24,155 @@ pub use validate::{cidr, claim_path, header_name};
 const DRY_RUN: &str = "istio.io/dry-run";
 
 message! {
-    /// Which requests and connections workloads accept.
+    /// Access control: allows, denies or audits the requests and connections that reach workloads and gateways.
+    ///
+    /// `CUSTOM` policies are evaluated first, then `DENY`, then `ALLOW`. A workload without an `ALLOW` policy accepts
+    /// whatever is not denied; with one, it accepts only what an `ALLOW` rule matches. A denied request gets status
+    /// 403, and a denied connection is closed. With the annotation `istio.io/dry-run: "true"`, a policy is evaluated
+    /// and reported but not enforced.
     AuthorizationPolicy {
-        /// Unset means all workloads of the namespace, or of the mesh in the root namespace.
+        /// The workloads that the policy applies to. Default: all workloads of the namespace; in `istio-system`, of the
+        /// whole mesh.
         selector: Option<MatchLabels>,
-        /// The older form of `target_refs`.
+        /// Deprecated form of `targetRefs`, for a single target.
         target_ref: Option<Box<TargetRef>>,
-        /// Instead of `selector`: Gateways, their classes, or Services.
+        /// Applies the policy to at most 16 Gateways, gateway classes or Services. Excludes `selector`.
         target_refs: Vec<TargetRef>,
-        /// One of them has to match. Without rules, an `ALLOW` policy matches nothing, so everything is refused.
+        /// The policy matches if any rule matches. An `ALLOW` policy without rules matches nothing, which gives
+        /// deny-by-default.
         rules: Vec<Rule>,
+        /// What happens to a request that matches.
         action: Action,
-        /// With the action `CUSTOM`: who decides about the requests that a rule matches.
+        /// The external authorization service. Required for the action `CUSTOM`, and not allowed with others.
         provider: Option<Provider>,
     }
 }
 
 choice! {
-    Action { Allow = "ALLOW", Deny = "DENY", Audit = "AUDIT", Custom = "CUSTOM", }
+    /// What a policy does with the requests that match.
+    Action {
+        /// Allows them. Requests that no `ALLOW` policy matches are denied.
+        Allow = "ALLOW",
+        /// Denies them, even if an `ALLOW` policy matches.
+        Deny = "DENY",
+        /// Marks them in the access log, without allowing or denying them.
+        Audit = "AUDIT",
+        /// Delegates the decision to the external authorization service in `provider`.
+        Custom = "CUSTOM",
+    }
 }
 
 message! {
+    /// Refers to an external authorization service.
     Provider {
-        /// That of one of the mesh's `extensionProviders`.
+        /// Required. An entry of `extensionProviders` in the `MeshConfig`. If it does not exist, matching requests are
+        /// denied.
         name: String,
     }
 }
 
 message! {
-    /// `from`, `to` and `when` have to match. An empty rule matches everything.
+    /// Matches if `from`, `to` and `when` all match. An empty rule matches everything. On a TCP port, an `ALLOW` rule
+    /// with HTTP conditions never matches, and other rules ignore those conditions.
     Rule {
-        /// One of them has to match.
+        /// The clients; one entry must match. Default: any client.
         from: Option<Vec<From>>,
-        /// One of them has to match.
+        /// The operations; one entry must match. Default: any operation.
         to: Option<Vec<To>>,
-        /// All of them have to match.
+        /// Additional conditions; all must hold.
         when: Vec<When>,
     }
 }
 
 message! {
+    /// One alternative for the client.
     From {
+        /// Required. The properties of the client.
         source: Option<Source>,
     }
 }
 
 message! {
-    /// The caller. All given fields have to match. A text is exact, `PREFIX*`, `*SUFFIX`, or `*` for any.
+    /// Properties of the client. Every field that is set must match, and within a field any one value. Principals,
+    /// namespaces and trust domains may be exact, `PREFIX*`, `*SUFFIX`, or `*` for any non-empty value.
     Source {
-        /// SPIFFE IDs without `spiffe://`.
+        /// Peer identities from mTLS: SPIFFE IDs without `spiffe://`, such as `cluster.local/ns/default/sa/web`.
         principals: Vec<String>,
+        /// Peer identities that must not match.
         not_principals: Vec<String>,
+        /// Namespaces of the peer identity. Needs mTLS.
         namespaces: Vec<String>,
+        /// Namespaces that must not match.
         not_namespaces: Vec<String>,
-        /// The first part of SPIFFE IDs.
+        /// Trust domains of the peer identity. Needs mTLS. Clients of a federated cluster match an `ALLOW` rule only if
+        /// it names their trust domain here or in `principals`.
         trust_domains: Vec<String>,
+        /// Trust domains that must not match.
         not_trust_domains: Vec<String>,
-        /// `NAMESPACE/NAME`, or `NAME` in the policy's namespace.
+        /// Service accounts of the peer identity: `NAMESPACE/NAME`, or `NAME` in the policy's namespace. No wildcards.
+        /// Excludes `principals` and `namespaces`.
         service_accounts: Vec<String>,
+        /// Service accounts that must not match.
         not_service_accounts: Vec<String>,
-        /// Addresses and networks. Behind a gateway, this is the gateway.
+        /// IP addresses or CIDR ranges of the connection's peer. Behind a gateway, the peer is the gateway.
         ip_blocks: Vec<String>,
+        /// Peer addresses that must not match.
         not_ip_blocks: Vec<String>,
-        /// The client's address, as the gateway saw it.
+        /// IP addresses or CIDR ranges of the original client, from `x-forwarded-for` or the PROXY protocol.
         remote_ip_blocks: Vec<String>,
+        /// Client addresses that must not match.
         not_remote_ip_blocks: Vec<String>,
-        /// Users, as `ISSUER/SUBJECT` of their tokens. A `RequestAuthentication` says which tokens are accepted.
+        /// End users, as `ISSUER/SUBJECT` of a JWT that a `RequestAuthentication` has verified. `*` requires any valid
+        /// JWT.
         request_principals: Vec<String>,
+        /// End users that must not match. `*` matches requests without a JWT.
         not_request_principals: Vec<String>,
     }
 }
 
 message! {
+    /// One alternative for the operation.
     To {
+        /// Required. The properties of the request.
         operation: Option<Operation>,
     }
 }
 
 message! {
-    /// What is asked for. All given fields have to match.
+    /// Properties of the request. Every field that is set must match, and within a field any one value. Hosts, methods
+    /// and paths may be exact, `PREFIX*`, `*SUFFIX`, or `*`.
     Operation {
-        /// With the port, if the request has one. Upper and lower case are the same.
+        /// Values of the `Host` header, case-insensitive, including the port if the request has one.
         hosts: Vec<String>,
+        /// Hosts that must not match.
         not_hosts: Vec<String>,
-        /// Ports on which the workload listens.
+        /// Ports on which the workload listens, as strings.
         ports: Vec<String>,
+        /// Ports that must not match.
         not_ports: Vec<String>,
-        /// For gRPC, `POST`.
+        /// HTTP methods. For gRPC always `POST`.
         methods: Vec<String>,
+        /// Methods that must not match.
         not_methods: Vec<String>,
-        /// For gRPC, `/PACKAGE.SERVICE/METHOD`. `{*}` is one segment, `{**}` any number.
+        /// Normalized paths without the query; for gRPC `/PACKAGE.SERVICE/METHOD`. In a template, `{*}` matches one
+        /// segment and `{**}` any number.
         paths: Vec<String>,
+        /// Paths that must not match.
         not_paths: Vec<String>,
     }
 }
 
 message! {
+    /// A condition on one attribute. It needs `values`, `notValues` or both.
     When {
-        /// Such as `request.headers[X]`, `source.ip` or `request.auth.claims[X]`.
+        /// Required. One of `request.headers[NAME]`, `request.auth.claims[NAME]`, `request.auth.principal`,
+        /// `request.auth.audiences`, `request.auth.presenter`, `source.ip`, `remote.ip`, `source.namespace`,
+        /// `source.principal`, `source.serviceAccount`, `source.trustDomain`, `destination.ip`, `destination.port` and
+        /// `connection.sni`.
         key: String,
-        /// One of them has to match.
+        /// The attribute must match one of these.
         values: Vec<String>,
-        /// None of them may match.
+        /// The attribute must match none of these.
         not_values: Vec<String>,
     }
 }

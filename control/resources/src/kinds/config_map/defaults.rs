@@ -9,33 +9,57 @@ use crate::{
 };
 
 choice! {
-    /// Whether sidecars speak HTTP/2 to endpoints with a proxy, although the callers speak HTTP/1.1.
-    H2UpgradePolicy { DoNotUpgrade = "DO_NOT_UPGRADE", Upgrade = "UPGRADE", }
+    /// Whether proxies upgrade HTTP/1.1 requests to HTTP/2 on the way to a Service.
+    H2UpgradePolicy {
+        /// Keeps HTTP/1.1.
+        DoNotUpgrade = "DO_NOT_UPGRADE",
+        /// Uses HTTP/2. Hosts of a `ServiceEntry` need their own `DestinationRule` for that.
+        Upgrade = "UPGRADE",
+    }
 }
 
 message! {
+    /// How a sidecar reaches its application.
     InboundTrafficPolicy {
+        /// Has no effect: a sidecar always connects over loopback.
         mode: InboundTrafficMode,
     }
 }
 
 choice! {
-    /// Where a sidecar reaches its workload: at the address that the caller used, or on loopback. Here it is always the latter.
-    InboundTrafficMode { Passthrough = "PASSTHROUGH", Localhost = "LOCALHOST", }
+    /// The address at which a sidecar reaches its application.
+    InboundTrafficMode {
+        /// In Istio, the address that the client used. Here it gets a warning and behaves like `LOCALHOST`.
+        Passthrough = "PASSTHROUGH",
+        /// The loopback address.
+        Localhost = "LOCALHOST",
+    }
 }
 
 message! {
+    /// TLS versions and algorithms of servers.
     TlsConfig {
+        /// The lowest TLS version that servers accept.
         min_protocol_version: TlsVersion,
-        /// Names of OpenSSL. They count up to TLS 1.2.
+        /// Cipher suites for TLS 1.2, by their OpenSSL names. Default: the ECDHE suites with AES-GCM or
+        /// ChaCha20-Poly1305.
         cipher_suites: Vec<String>,
+        /// Key exchange groups, from `P-256`, `P-384`, `X25519` and `X25519MLKEM768`. Only in `tlsDefaults`. Default:
+        /// the proxy's own list.
         ecdh_curves: Vec<String>,
     }
 }
 
 choice! {
-    /// `TLS_AUTO` means TLS 1.2.
-    TlsVersion { Auto = "TLS_AUTO", V1_2 = "TLSV1_2", V1_3 = "TLSV1_3", }
+    /// A minimum TLS version.
+    TlsVersion {
+        /// TLS 1.2.
+        Auto = "TLS_AUTO",
+        /// TLS 1.2.
+        V1_2 = "TLSV1_2",
+        /// TLS 1.3.
+        V1_3 = "TLSV1_3",
+    }
 }
 
 pub(super) fn validate(settings: &MeshConfig, check: &mut Check) {

@@ -27,99 +27,137 @@ use crate::{
 };
 
 message! {
-    /// Settings for the whole mesh.
+    /// Mesh-wide settings.
+    ///
+    /// As in Istio, they are YAML in the key `mesh` of the `ConfigMap` named `istio` in the namespace `istio-system`.
+    /// Proxies apply a change without a restart.
     MeshConfig {
-        /// Services that proxies ask before they accept a request, and where telemetry goes.
+        /// External authorization services and telemetry providers, which other resources refer to by name.
         extension_providers: Vec<ExtensionProvider>,
-        /// The providers where no `Telemetry` resource names any.
+        /// The telemetry providers to use where no `Telemetry` resource names any.
         default_providers: Option<DefaultProviders>,
-        /// Whether requests are traced without a `Telemetry` resource. By default, they are if `defaultProviders` has `tracing`.
+        /// `true` turns tracing on without a `Telemetry` resource. Default: on only if `defaultProviders.tracing` is
+        /// set.
         enable_tracing: Option<bool>,
-        /// Where proxies log requests if no `Telemetry` resource says so: `/dev/stdout`, `/dev/stderr`, or below `/var/log/`.
+        /// Turns on access logging where no `Telemetry` resource or default provider configures it: `/dev/stdout`,
+        /// `/dev/stderr`, or a path below `/var/log/`. Default: no access log file.
         access_log_file: String,
-        /// In Envoy's format language. With the encoding `JSON`, an object whose values are such texts.
+        /// The access log format, with Envoy's command operators. For the encoding `JSON`, an object whose values are
+        /// format strings. Default: Istio's default format.
         access_log_format: String,
+        /// The encoding of access log files.
         access_log_encoding: LogEncoding,
-        /// How all proxies change the path of a request, before they compare it with policies and routes.
+        /// How proxies normalize request paths before authorization and routing. Default: `BASE`.
         path_normalization: Option<PathNormalization>,
-        /// For proxies without settings of their own.
+        /// Settings for all proxies.
         default_config: Option<ProxyConfig>,
-        /// For sidecars without one of a `Sidecar`.
+        /// What sidecars do with egress traffic to unknown hosts, unless a `Sidecar` overrides it. Default:
+        /// `ALLOW_ANY`.
         outbound_traffic_policy: Option<OutboundTrafficPolicy>,
-        /// That of the mesh. `cluster.local` means it, too.
+        /// The trust domain is fixed when the cluster is created. This field may only repeat it, or be `cluster.local`.
         trust_domain: String,
-        /// Earlier names of the trust domain. Policies may use any of them.
+        /// Other names of the trust domain, which authorization policies may use in `principals` and `trustDomains`.
         trust_domain_aliases: Vec<String>,
-        /// The DNS domain of Services, by default `cluster.local`. Istio has it as `global.proxy.clusterDomain` in Helm.
+        /// The DNS suffix of Services; Istio's Helm value `global.proxy.clusterDomain`. Start proxies with the same
+        /// `--cluster-domain`. Default: `cluster.local`.
         cluster_domain: String,
-        /// Only `istio-system`.
+        /// The namespace of mesh-wide policies. No other value is supported. Default: `istio-system`.
         root_namespace: String,
-        /// By default `true`: callers use mutual TLS wherever the other side can. Otherwise only by a `DestinationRule`.
+        /// Auto mTLS: clients use mTLS for every endpoint with a sidecar. If `false`, they use it only where a
+        /// `DestinationRule` says so. Default: `true`.
         enable_auto_mtls: Option<bool>,
-        /// How long clients wait for a connection. By default 10 seconds.
+        /// The timeout for connecting to an endpoint, unless a `DestinationRule` overrides it. Default: `10s`.
         connect_timeout: Option<GoDuration>,
-        /// For routes without `retries`.
+        /// The retry policy of routes without `retries`. Default: 2 retries on
+        /// `connect-failure,refused-stream,reset-before-request`.
         default_http_retry_policy: Option<HttpRetry>,
-        /// Who sees Services and `ServiceEntry` resources without `exportTo`. Empty means everybody.
+        /// The `exportTo` of Services and service entries that have none. Default: `*`.
         default_service_export_to: Vec<String>,
+        /// The `exportTo` of virtual services that have none. Default: `*`.
         default_virtual_service_export_to: Vec<String>,
+        /// The `exportTo` of destination rules that have none. Default: `*`.
         default_destination_rule_export_to: Vec<String>,
+        /// Locality load balancing, unless a `DestinationRule` overrides it. Default: locality failover for hosts with
+        /// outlier detection or a `HealthCheck`.
         locality_lb_setting: Option<LocalityLbSetting>,
+        /// TCP keepalive for connections to endpoints. A `DestinationRule` overrides it field by field.
         tcp_keepalive: Option<TcpKeepalive>,
+        /// Whether HTTP/1.1 requests to Services are upgraded to HTTP/2, unless a `DestinationRule` overrides it.
         h2_upgrade_policy: H2UpgradePolicy,
+        /// Accepted for compatibility with Istio.
         inbound_traffic_policy: Option<InboundTrafficPolicy>,
-        /// For the TLS of the mesh.
+        /// TLS settings for mTLS between workloads. They matter only to Envoy: the built-in proxy always uses TLS 1.3
+        /// within the mesh.
         #[serde(rename = "meshMTLS")]
         mesh_mtls: Option<TlsConfig>,
-        /// For the servers of gateways.
+        /// TLS settings for gateway servers that do not set their own.
         tls_defaults: Option<TlsConfig>,
-        /// How long a sidecar waits for a caller's first bytes, before it lets the server speak first. 0 means the default.
+        /// How long a sidecar waits for a client's first bytes before it treats the connection as plaintext TCP.
+        /// Default: `2s` on ports where the server may speak first, else `15s`.
         protocol_detection_timeout: Option<GoDuration>,
-        /// The namespaces whose hosts, virtual services and destination rules proxies see. Empty means all.
+        /// Proxies see the hosts, virtual services and destination rules only of namespaces that match one of these
+        /// selectors. Gateways and security policies apply regardless. Default: all namespaces.
         discovery_selectors: Vec<LabelSelector>,
-        /// How often clients look up hosts by DNS. By default every 60 seconds.
+        /// How often proxies resolve hosts with DNS resolution again, where the record's TTL does not decide. Default:
+        /// `60s`.
         dns_refresh_rate: Option<GoDuration>,
     }
 }
 
 message! {
+    /// How request paths are normalized.
     PathNormalization {
+        /// The level of normalization.
         normalization: Normalization,
     }
 }
 
 choice! {
-    /// The later ones do more. `BASE`, which is the default, resolves `..`, and decodes letters and digits.
+    /// The levels of path normalization. Each includes the one before. None of them changes `/admin;x`, so prefer
+    /// `ALLOW` rules to `DENY` rules on paths.
     Normalization {
+        /// The same as `BASE`.
         Default = "DEFAULT",
+        /// Leaves the path as it is.
         None = "NONE",
+        /// Resolves `.` and `..` segments and decodes unreserved characters: `/a/../admin` and `/%61dmin` become
+        /// `/admin`.
         Base = "BASE",
+        /// Also merges slashes: `/x//y` becomes `/x/y`.
         MergeSlashes = "MERGE_SLASHES",
+        /// Also decodes `%2F` and `%5C` first: `/x%2Fy` becomes `/x/y`.
         DecodeAndMergeSlashes = "DECODE_AND_MERGE_SLASHES",
     }
 }
 
 message! {
+    /// Settings for all proxies.
     ProxyConfig {
+        /// Describes the load balancers in front of gateways.
         gateway_topology: Option<Topology>,
+        /// The headers that proxies add to requests and responses.
         proxy_headers: Option<ProxyHeaders>,
+        /// Mesh-wide tracing defaults.
         tracing: Option<ProxyTracing>,
     }
 }
 
 message! {
-    /// What is in front of the gateways.
+    /// The load balancers in front of gateways.
     Topology {
-        /// How many proxies, such as load balancers, tell the client's address in `x-forwarded-for`.
+        /// The number of proxies in front of a gateway whose `x-forwarded-for` and `x-forwarded-proto` it trusts. Set
+        /// it only if clients cannot bypass them. The flag `--trusted-proxies` of a gateway overrides it. Default: 0.
         num_trusted_proxies: u32,
-        /// By default `SANITIZE_SET`.
+        /// What gateways do with `x-forwarded-client-cert` (XFCC). Default: `proxyHeaders.forwardedClientCert`, else
+        /// `SANITIZE_SET`.
         forward_client_cert_details: ForwardClientCert,
+        /// Set it to `{}` to require a PROXY protocol header on every connection to a gateway. Default: off.
         proxy_protocol: Option<GatewayProxyProtocol>,
     }
 }
 
 message! {
-    /// A load balancer begins each connection with the client's address. Other connections are refused.
+    /// Turns on the PROXY protocol at gateways, which then close connections without the header.
     GatewayProxyProtocol {}
 }
 

@@ -29,10 +29,15 @@ pub use telemetry::{Collector, FileLog, LogEncoding, json_format};
 pub use tls_algorithms::{CIPHER_SUITES, CURVES};
 
 message! {
-    /// Texts by name.
+    /// Holds the mesh-wide settings, or CA certificates for the Gateway API.
+    ///
+    /// The `ConfigMap` named `istio` in the namespace `istio-system` holds the `MeshConfig`. Any other one without the
+    /// key `ca.crt` is stored with a warning, and has no effect.
     ConfigMap {
+        /// String values by key. The mesh reads `mesh` (the `MeshConfig` as YAML) and `ca.crt` (CA certificates in
+        /// PEM).
         data: BTreeMap<String, String>,
-        /// In base64.
+        /// Base64 values by key. They are stored, but the mesh does not read them.
         binary_data: BTreeMap<String, String>,
     }
 }

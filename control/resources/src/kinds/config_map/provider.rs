@@ -23,75 +23,88 @@ const STATUS_ON_ERROR: u16 = 403;
 const BODY_BYTES_MAX: u32 = 16 << 20;
 
 message! {
-    /// What policies and `Telemetry` resources refer to by its name. It has at most one of the other fields.
+    /// An external authorization service or a telemetry provider. Set `name` and one other field.
     ExtensionProvider {
+        /// Required. The unique name by which an `AuthorizationPolicy` or `Telemetry` resource refers to it.
         name: String,
+        /// An external authorization service that speaks HTTP. It checks HTTP requests only.
         envoy_ext_authz_http: Option<HttpAuthorizer>,
+        /// An external authorization service that speaks gRPC. It checks HTTP requests and TCP connections.
         envoy_ext_authz_grpc: Option<GrpcAuthorizer>,
+        /// An OpenTelemetry collector for traces.
         opentelemetry: Option<Collector>,
+        /// An OpenTelemetry collector for access logs.
         envoy_otel_als: Option<Collector>,
+        /// An access log file that each proxy writes on its own host.
         envoy_file_access_log: Option<FileLog>,
+        /// Names the metrics that Prometheus scrapes, so that `Telemetry` resources can refer to them.
         prometheus: Option<Prometheus>,
     }
 }
 
 message! {
-    /// Asked by HTTP. It allows a request by the status 200. In lists of headers, `x-*` and `*-id` stand for several.
+    /// An external authorization service for Envoy's `ext_authz` over HTTP. Status 200 allows the request. Header lists
+    /// may use `PREFIX*` and `*SUFFIX`.
     HttpAuthorizer {
-        /// `HOST`, or `NAMESPACE/HOST` of a Service or `ServiceEntry`.
+        /// Required. The host of a Service or `ServiceEntry`, as `HOST` or `NAMESPACE/HOST`.
         service: String,
+        /// Required. The port of that service.
         port: u32,
-        /// By default 10 minutes.
+        /// The timeout of a check request. Default: `600s`.
         timeout: Option<GoDuration>,
-        /// Precedes the path of the request.
+        /// Prepended to the original path in the check request.
         path_prefix: String,
-        /// Allow requests while the service does not answer.
+        /// Allows requests when the service is unreachable or returns a server error.
         fail_open: bool,
-        /// Choose the route again, by the headers that the service has changed.
+        /// Matches the route again after the service has changed headers.
         clear_route_cache: bool,
-        /// The status for the client if the service does not answer. By default 403.
+        /// The HTTP status for the client when the check fails and `failOpen` is off. Default: `"403"`.
         status_on_error: String,
-        /// The older name of `includeRequestHeadersInCheck`, which has precedence.
+        /// Deprecated. Used only if `includeRequestHeadersInCheck` is empty.
         include_headers_in_check: Vec<String>,
-        /// Headers of the request that the service gets, besides `host`.
+        /// Request headers to copy into the check request, which always has the original method, path and host.
         include_request_headers_in_check: Vec<String>,
-        /// Headers that the service gets with each request.
+        /// Fixed headers to add to every check request.
         include_additional_headers_in_check: BTreeMap<String, String>,
+        /// Buffers the request body and sends it with the check request. Default: no body.
         include_request_body_in_check: Option<RequestBody>,
-        /// Headers of the service's answer that the application gets.
+        /// Headers of the check response to set on an allowed request.
         headers_to_upstream_on_allow: Vec<String>,
-        /// Headers of the service's answer that the client gets with a refusal. Without any, all.
+        /// Headers of the check response to send to the client with a denial. Default: all.
         headers_to_downstream_on_deny: Vec<String>,
-        /// Headers of the service's answer that the client gets with the application's response.
+        /// Headers of the check response to add to the application's response.
         headers_to_downstream_on_allow: Vec<String>,
     }
 }
 
 message! {
-    /// Asked by gRPC, as `envoy.service.auth.v3.Authorization`.
+    /// An external authorization service that implements `envoy.service.auth.v3.Authorization`.
     GrpcAuthorizer {
-        /// `HOST`, or `NAMESPACE/HOST` of a Service or `ServiceEntry`.
+        /// Required. The host of a Service or `ServiceEntry`, as `HOST` or `NAMESPACE/HOST`.
         service: String,
+        /// Required. The port of that service.
         port: u32,
-        /// By default 10 minutes.
+        /// The timeout of a check request. Default: `600s`.
         timeout: Option<GoDuration>,
-        /// Allow requests while the service does not answer.
+        /// Allows requests and connections when the service is unreachable or returns an error.
         fail_open: bool,
-        /// Choose the route again, by the headers that the service has changed.
+        /// Matches the route again after the service has changed headers.
         clear_route_cache: bool,
-        /// The status for the client if the service does not answer. By default 403.
+        /// The HTTP status for the client when the check fails and `failOpen` is off. Default: `"403"`.
         status_on_error: String,
+        /// Buffers the request body and sends it with the check request. Default: no body.
         include_request_body_in_check: Option<RequestBody>,
     }
 }
 
 message! {
-    /// How the service gets the body of a request.
+    /// How much of a request body the authorization service receives.
     RequestBody {
+        /// Required. The most bytes to buffer, up to 16 MiB.
         max_request_bytes: u32,
-        /// Send the first bytes of a larger body. Otherwise such a request is refused with the status 413.
+        /// Sends the first `maxRequestBytes` of a larger body. Otherwise such a request gets status 413.
         allow_partial_message: bool,
-        /// Send bytes, not text. Only by gRPC.
+        /// Sends the body in `raw_body` rather than as a UTF-8 string. Only for gRPC.
         pack_as_bytes: bool,
     }
 }

@@ -7,75 +7,108 @@ use crate::{
 };
 
 message! {
+    /// The headers that proxies add to requests and responses.
     ProxyHeaders {
-        /// What sidecars do with `x-forwarded-client-cert` in requests for their workloads.
+        /// What sidecars do with `x-forwarded-client-cert` (XFCC) on inbound requests. Default: `SANITIZE_SET`;
+        /// `APPEND_FORWARD` if `gatewayTopology.forwardClientCertDetails` is set to anything but `SANITIZE`.
         forwarded_client_cert: ForwardClientCert,
+        /// The parts of the client certificate that a proxy writes into XFCC.
         set_current_client_cert_details: Option<ClientCertDetails>,
+        /// Whether proxies generate `x-request-id`. Default: on.
         request_id: Option<Disabled>,
+        /// The `server` header of responses. Default: left as the application sent it, unlike in Istio.
         server: Option<ServerHeader>,
-        /// `x-envoy-attempt-count` is sent only if this is present.
+        /// Set it to `{}` to send `x-envoy-attempt-count` with each attempt. Default: off, unlike in Istio.
         attempt_count: Option<Disabled>,
+        /// Whether proxies add debug headers such as `x-envoy-upstream-service-time`. Default: on.
         envoy_debug_headers: Option<Disabled>,
+        /// Has no effect: peer metadata headers never leave the mesh.
         metadata_exchange_headers: Option<MetadataExchange>,
+        /// Has no effect: proxies write header names in lower case.
         preserve_http1_header_case: bool,
-        /// Tells the original host of a request whose host is rewritten.
+        /// Whether a route that rewrites the host puts the original one into `x-forwarded-host`. Default: off.
         x_forwarded_host: Option<Enabled>,
+        /// Whether gateways and inbound listeners add `x-forwarded-port`. Default: off.
         x_forwarded_port: Option<Enabled>,
     }
 }
 
 choice! {
-    /// Whether a proxy passes on the client's `x-forwarded-client-cert`, and whether it adds the client's certificate.
+    /// What a proxy does with the header `x-forwarded-client-cert` (XFCC).
     ForwardClientCert {
+        /// Uses the default.
         Undefined = "UNDEFINED",
+        /// Removes the header.
         Sanitize = "SANITIZE",
+        /// Forwards the header if the client uses mTLS, and removes it otherwise.
         ForwardOnly = "FORWARD_ONLY",
+        /// If the client uses mTLS, appends its certificate to the header; removes the header otherwise.
         AppendForward = "APPEND_FORWARD",
+        /// Replaces the header with the client's certificate, or removes it if there is none.
         SanitizeSet = "SANITIZE_SET",
+        /// Forwards the header unchanged, even without mTLS.
         AlwaysForwardOnly = "ALWAYS_FORWARD_ONLY",
     }
 }
 
 message! {
-    /// The parts of a client's certificate that `x-forwarded-client-cert` has.
+    /// The parts of the client certificate in `x-forwarded-client-cert`, in addition to its hash.
     ClientCertDetails {
+        /// The subject. Default: `true` at gateways, `false` at sidecars.
         subject: Option<bool>,
+        /// The whole certificate, as URL-encoded PEM. Default: `true` at gateways, `false` at sidecars.
         cert: Option<bool>,
+        /// The whole certificate chain, as URL-encoded PEM. Default: `false`.
         chain: Option<bool>,
+        /// The DNS subject alternative names. Default: `true` at gateways, `false` at sidecars.
         dns: Option<bool>,
+        /// The URI subject alternative name, such as a SPIFFE ID. Default: `true`.
         uri: Option<bool>,
     }
 }
 
 message! {
+    /// Turns a header off.
     Disabled {
+        /// Whether proxies omit the header.
         disabled: bool,
     }
 }
 
 message! {
+    /// Turns a header on.
     Enabled {
+        /// Whether proxies add the header.
         enabled: bool,
     }
 }
 
 message! {
+    /// The `server` header of responses.
     ServerHeader {
+        /// Ignores `value`, and leaves the header unchanged.
         disabled: bool,
-        /// Replaces the `server` header of responses. Without it, proxies leave that header alone.
+        /// Replaces the header. Default: the header stays unchanged.
         value: String,
     }
 }
 
 message! {
+    /// Where proxies send peer metadata headers.
     MetadataExchange {
+        /// Has no effect: both modes behave like `IN_MESH`.
         mode: MetadataExchangeMode,
     }
 }
 
 choice! {
-    /// Both mean the same here: only proxies of the mesh learn which workload calls.
-    MetadataExchangeMode { Undefined = "UNDEFINED", InMesh = "IN_MESH", }
+    /// Where proxies send peer metadata headers.
+    MetadataExchangeMode {
+        /// The same as `IN_MESH`.
+        Undefined = "UNDEFINED",
+        /// Only to other proxies of the mesh.
+        InMesh = "IN_MESH",
+    }
 }
 
 impl MeshConfig {

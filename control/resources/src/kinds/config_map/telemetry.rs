@@ -22,54 +22,73 @@ use crate::{
 };
 
 message! {
-    /// A collector of OpenTelemetry. Members send to it by gRPC, without TLS.
+    /// An OpenTelemetry collector. The control plane exports to it by OTLP over gRPC, without TLS.
     Collector {
-        /// `HOST`, or `NAMESPACE/HOST` of a Service or `ServiceEntry`.
+        /// Required. The host of a Service or `ServiceEntry`, as `HOST` or `NAMESPACE/HOST`. Any other name is resolved
+        /// by DNS.
         service: String,
+        /// Required. The collector's OTLP gRPC port.
         port: u32,
     }
 }
 
 message! {
-    /// A file that each proxy writes.
+    /// An access log file that each proxy writes on its own host.
     FileLog {
-        /// `/dev/stdout`, which is the default, `/dev/stderr`, or a path below `/var/log/`.
+        /// `/dev/stdout`, `/dev/stderr`, or a path below `/var/log/`. Default: `/dev/stdout`.
         path: String,
+        /// The format of each entry. Default: `accessLogFormat` and `accessLogEncoding`.
         log_format: Option<LogFormat>,
+        /// Omits missing values instead of writing `-` or `null`.
         omit_empty_values: bool,
     }
 }
 
 message! {
-    /// In Envoy's format language. It has at most one of the fields.
+    /// An access log format with Envoy's command operators, such as `%RESPONSE_CODE%`. Set one of the fields.
     LogFormat {
+        /// The format string of a text log.
         text: String,
-        /// The fields of a JSON object.
+        /// The keys of a JSON log, each with its format string.
         labels: BTreeMap<String, String>,
     }
 }
 
 message! {
+    /// The metrics that Prometheus scrapes. It has no settings.
     Prometheus {}
 }
 
 message! {
+    /// The providers to use where no `Telemetry` resource names any: names of `extensionProviders` or of
+    /// `TelemetryBackend` resources.
     DefaultProviders {
+        /// Turns tracing on for the whole mesh, with these providers.
         tracing: Vec<String>,
+        /// Has no effect: proxies always record metrics.
         metrics: Vec<String>,
+        /// Turns access logging on for the whole mesh, with these providers.
         access_logging: Vec<String>,
     }
 }
 
 message! {
+    /// Mesh-wide tracing defaults.
     ProxyTracing {
-        /// The share of requests that get a trace, in percent. By default 1.
+        /// The percentage of requests that start a trace, unless a `Telemetry` resource sets it. 0 counts as unset.
+        /// Default: 1.
         sampling: f64,
     }
 }
 
 choice! {
-    LogEncoding { Text = "TEXT", Json = "JSON", }
+    /// The encoding of access log files.
+    LogEncoding {
+        /// One line of text for each entry.
+        Text = "TEXT",
+        /// One JSON object for each entry.
+        Json = "JSON",
+    }
 }
 
 /// Where proxies may write below. Otherwise the settings could make them write to any file of their hosts.

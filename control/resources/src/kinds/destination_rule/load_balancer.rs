@@ -14,81 +14,110 @@ const RING_SIZE_MAX: u32 = 8_388_608;
 const TABLE_SIZE_MAX: u32 = 5_000_011;
 
 message! {
+    /// How a client proxy chooses an endpoint.
     LoadBalancer {
+        /// The load balancing algorithm. Default: `LEAST_REQUEST`.
         simple: SimpleLb,
-        /// Excludes `simple`.
+        /// Session affinity by consistent hashing. Excludes `simple`.
         consistent_hash: Option<ConsistentHash>,
-        /// Replaces that of the mesh.
+        /// Locality load balancing. Default: the `localityLbSetting` of the `MeshConfig`.
         locality_lb_setting: Option<LocalityLbSetting>,
+        /// Slow start for new endpoints. Only for `ROUND_ROBIN` and `LEAST_REQUEST`. Default: off.
         warmup: Option<Warmup>,
-        /// The older form of `warmup.duration`.
+        /// Deprecated form of `warmup.duration`.
         warmup_duration_secs: Option<GoDuration>,
     }
 }
 
 choice! {
+    /// A load balancing algorithm.
     SimpleLb {
+        /// The same as `LEAST_REQUEST`.
         Unspecified = "UNSPECIFIED",
+        /// Deprecated name of `LEAST_REQUEST`.
         LeastConn = "LEAST_CONN",
+        /// Prefers endpoints with fewer active requests.
         LeastRequest = "LEAST_REQUEST",
+        /// Picks an endpoint at random.
         Random = "RANDOM",
+        /// Takes the endpoints in turn, by weight.
         RoundRobin = "ROUND_ROBIN",
+        /// For a `ServiceEntry`, connects to the address that DNS returns for the host. For a Service, the same as
+        /// `RANDOM`.
         Passthrough = "PASSTHROUGH",
     }
 }
 
 message! {
-    /// Requests with the same key go to the same endpoint. One of the first four fields names the key.
+    /// Session affinity: requests with the same hash key go to the same endpoint. Set one of the first four fields. A
+    /// request without the key goes to a random endpoint.
     ConsistentHash {
+        /// Hashes this request header.
         http_header_name: String,
+        /// Hashes a cookie.
         http_cookie: Option<HashCookie>,
+        /// Hashes the client's IP address. The only key that also works for TCP.
         use_source_ip: bool,
+        /// Hashes this query parameter.
         http_query_parameter_name: String,
+        /// Settings of the ring hash algorithm, which is used unless `maglev` is set.
         ring_hash: Option<RingHash>,
+        /// Uses the Maglev algorithm. Excludes `ringHash`.
         maglev: Option<Maglev>,
-        /// The older form of `ringHash.minimumRingSize`.
+        /// Deprecated form of `ringHash.minimumRingSize`.
         minimum_ring_size: u32,
     }
 }
 
 message! {
+    /// The cookie for sticky sessions.
     HashCookie {
+        /// Required. The name of the cookie.
         name: String,
+        /// The `Path` attribute of a generated cookie.
         path: String,
-        /// With it, the proxy gives the cookie to clients that have none. 0 means a session cookie.
+        /// If set, the proxy generates the cookie for clients without one, with this lifetime. `0s` makes it a session
+        /// cookie. Default: no cookie is generated.
         ttl: Option<GoDuration>,
+        /// More attributes of a generated cookie, such as `SameSite`.
         attributes: Vec<CookieAttribute>,
     }
 }
 
 message! {
+    /// An attribute of a generated cookie.
     CookieAttribute {
+        /// Required. The attribute's name.
         name: String,
+        /// Its value; empty for a flag such as `Secure`.
         value: String,
     }
 }
 
 message! {
+    /// Settings of the ring hash algorithm.
     RingHash {
-        /// By default 1,024.
+        /// The least number of entries on the ring, up to 8,388,608. More spread the load more evenly. Default: 1024.
         minimum_ring_size: u32,
     }
 }
 
 message! {
+    /// Settings of the Maglev algorithm.
     Maglev {
-        /// A prime number. By default 65,537.
+        /// The size of the lookup table: a prime number up to 5,000,011. Default: 65537.
         table_size: u32,
     }
 }
 
 message! {
-    /// Slow start: the share of a new endpoint grows over time.
+    /// Slow start: a new endpoint's share of the traffic grows over time.
     Warmup {
+        /// Required. The time until the endpoint has its full weight.
         duration: Option<GoDuration>,
-        /// The least part of its full weight. By default 10.
+        /// The percentage of its full weight that the endpoint starts with. Default: 10.
         minimum_percent: Option<f64>,
-        /// By default 1, which is linear. With more, the share grows faster at first.
+        /// The shape of the ramp: 1 is linear, and higher values grow faster at first. Default: 1.
         aggression: Option<f64>,
     }
 }

@@ -18,30 +18,37 @@ const WHOLE_LABEL: &str = "istio-locality";
 const PRIORITY_LABELS_MAX: usize = 20;
 
 message! {
-    /// Which endpoints a caller prefers, by region, zone and subzone. Also that of the mesh.
+    /// Locality load balancing. Without `distribute`, clients prefer endpoints in their own subzone, then zone, then
+    /// region. That failover needs outlier detection or a `HealthCheck` to notice failures, and is off without them.
     LocalityLbSetting {
-        /// By default `true`. It has an effect for hosts with outlier detection or a `HealthCheck` only, unless `distribute` is set.
+        /// `false` turns locality load balancing off. Default: the value in the `MeshConfig`, else `true`.
         enabled: Option<bool>,
+        /// Splits traffic among localities by weight. Excludes `failover` and `failoverPriority`.
         distribute: Vec<LocalityDistribute>,
+        /// The region to prefer when the client's own region has no healthy endpoints.
         failover: Vec<LocalityFailover>,
-        /// Names of labels, or `NAME=VALUE`. The more of them an endpoint shares with the caller, from the first on, the sooner it is
-        /// used.
+        /// Up to 20 label names, or `NAME=VALUE` pairs. The more of them an endpoint shares with the client, counted
+        /// from the first, the higher its priority.
         failover_priority: Vec<String>,
     }
 }
 
 message! {
+    /// The traffic split for clients in some localities.
     LocalityDistribute {
-        /// `REGION/ZONE/SUBZONE`, where `*` means all at its end.
+        /// Required. The clients' locality, as `REGION/ZONE/SUBZONE`. It may end with `*`.
         from: String,
-        /// The share of each locality, in percent. Their sum is 100.
+        /// Required. The percentage for each destination locality. They must add up to 100.
         to: BTreeMap<String, u32>,
     }
 }
 
 message! {
+    /// The failover region for the clients of one region.
     LocalityFailover {
+        /// Required. The clients' region.
         from: String,
+        /// Required. The region that they fail over to.
         to: String,
     }
 }

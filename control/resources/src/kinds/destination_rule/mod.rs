@@ -17,183 +17,290 @@ pub use locality::{Distance, LOCALITY_LABELS, Locality, LocalityLbSetting};
 pub(crate) use validate::check_pool;
 
 message! {
-    /// How clients connect to a host, and the subsets of its workloads.
+    /// Configures traffic to a host after routing: subsets, load balancing, circuit breaking, outlier detection and
+    /// TLS.
+    ///
+    /// A client uses the rules of its own namespace, else those of the service's namespace, else those of
+    /// `istio-system`. Within a namespace, the most specific host wins.
     DestinationRule {
+        /// Required. The host of a Service or `ServiceEntry`, or a wildcard. A name without dots is a Service in the
+        /// rule's namespace.
         host: String,
+        /// The policy for all ports and subsets of the host.
         traffic_policy: Option<TrafficPolicy>,
+        /// Named groups of endpoints, such as versions, that routes can send traffic to.
         subsets: Vec<Subset>,
+        /// The namespaces whose clients see the rule: names, `.` for its own, `*` for all, `~` for none. Default:
+        /// `defaultDestinationRuleExportTo` of the `MeshConfig`, else `*`.
         export_to: Vec<String>,
-        /// The callers of the rule's namespace that follow it, instead of the rules without a selector.
+        /// Limits the rule to these client workloads of its own namespace. For them it replaces rules without a
+        /// selector. Default: all clients.
         workload_selector: Option<MatchLabels>,
     }
 }
 
 message! {
+    /// A named group of a host's endpoints.
     Subset {
+        /// Required. The name that routes use in `destination.subset`.
         name: String,
+        /// An endpoint belongs to the subset if it has all of these labels.
         labels: BTreeMap<String, String>,
+        /// Each block that is set here replaces the same block of the host's policy. Default: the host's policy.
         traffic_policy: Option<TrafficPolicy>,
     }
 }
 
 message! {
+    /// How client proxies connect to endpoints.
     TrafficPolicy {
+        /// The load balancing algorithm, session affinity and locality settings. Default: least request.
         load_balancer: Option<Box<LoadBalancer>>,
+        /// Circuit breaking limits, and timeouts of connections. Default: no limits.
         connection_pool: Option<Box<ConnectionPool>>,
+        /// Ejects failing endpoints from load balancing. Default: off.
         outlier_detection: Option<OutlierDetection>,
+        /// TLS to the endpoints. Default: auto mTLS, which uses mTLS for endpoints with a sidecar and plaintext for
+        /// others.
         tls: Option<Box<ClientTls>>,
-        /// Each one replaces the whole policy for its port.
+        /// Overrides for single ports. An entry replaces all four blocks above: what it omits is not inherited.
         port_level_settings: Vec<PortPolicy>,
+        /// Tunnels TCP connections through the host, which is an HTTP proxy.
         tunnel: Option<Box<Tunnel>>,
+        /// Sends a PROXY protocol header on each connection, except to endpoints reached by auto mTLS. Default: off.
         proxy_protocol: Option<ProxyProtocol>,
-        /// Replaces `maxRetries`.
+        /// Limits concurrent retries to a share of the active requests. Replaces `maxRetries`.
         retry_budget: Option<RetryBudget>,
     }
 }
 
 message! {
-    /// The host is an HTTP proxy. TCP connections that are routed to it go through it, to the target.
+    /// Tunnels TCP connections through an HTTP proxy to a target.
     Tunnel {
+        /// The HTTP method that opens the tunnel.
         protocol: TunnelProtocol,
+        /// Required. The DNS name or IP address that the HTTP proxy connects to.
         target_host: String,
+        /// Required. The port that the HTTP proxy connects to.
         target_port: u32,
     }
 }
 
 choice! {
-    TunnelProtocol { Connect = "CONNECT", }
+    /// The HTTP method that opens a tunnel.
+    TunnelProtocol {
+        /// HTTP `CONNECT`.
+        Connect = "CONNECT",
+    }
 }
 
 message! {
-    /// Limits the retries that are under way to a share of the requests.
+    /// Limits concurrent retries, to prevent retry storms.
     RetryBudget {
-        /// By default 20.
+        /// Concurrent retries as a percentage of the active requests. Default: 20.
         percent: Option<f64>,
-        /// So many are always allowed. By default 3.
+        /// This many concurrent retries are always allowed. Default: 3.
         min_retry_concurrency: u32,
-        /// The requests that began within this time count, instead of those that are under way.
+        /// Counts the requests that started within this interval instead. Default: counts active requests.
         budget_interval: Option<GoDuration>,
     }
 }
 
 message! {
+    /// The traffic policy of one port. It inherits nothing from the enclosing policy's four blocks.
     PortPolicy {
+        /// Required. The port of the service.
         port: Option<PortSelector>,
+        /// The load balancer for this port. Default: least request.
         load_balancer: Option<Box<LoadBalancer>>,
+        /// Circuit breaking limits and timeouts for this port. Default: no limits.
         connection_pool: Option<Box<ConnectionPool>>,
+        /// Outlier detection for this port. Default: off.
         outlier_detection: Option<OutlierDetection>,
+        /// TLS for this port. Default: auto mTLS.
         tls: Option<Box<ClientTls>>,
     }
 }
 
 message! {
+    /// Circuit breaking and connection settings. Each proxy counts by itself, for each port and subset. A request over
+    /// a limit gets status 503 with the response flag `UO`.
     ConnectionPool {
+        /// Settings for all connections, HTTP included.
         tcp: Option<TcpPool>,
+        /// Settings for HTTP/1.1, HTTP/2 and gRPC.
         http: Option<HttpPool>,
     }
 }
 
 message! {
+    /// Settings for all connections.
     TcpPool {
+        /// The most open connections to the destination. Default: unlimited.
         max_connections: u32,
+        /// The timeout for connecting, including the TLS handshake. Default: `connectTimeout` of the `MeshConfig`, else
+        /// `10s`.
         connect_timeout: Option<GoDuration>,
+        /// TCP keepalive. Default: `tcpKeepalive` of the `MeshConfig`.
         tcp_keepalive: Option<TcpKeepalive>,
+        /// The maximum age of a connection. An older TCP connection is closed, and an HTTP connection gets no new
+        /// requests. Default: unlimited.
         max_connection_duration: Option<GoDuration>,
-        /// Also for HTTP, unless that has its own. 0 means none.
+        /// Closes a connection without traffic after this time; `0s` never does. Also applies to HTTP unless
+        /// `http.idleTimeout` is set. Default: `1h` for TCP.
         idle_timeout: Option<GoDuration>,
     }
 }
 
 message! {
+    /// TCP keepalive. Durations are whole seconds.
     TcpKeepalive {
+        /// Unanswered probes before the connection is dropped, up to 127. Default: the operating system's.
         probes: u32,
+        /// The idle time before the first probe. Default: the operating system's.
         time: Option<GoDuration>,
+        /// The time between probes. Default: the operating system's.
         interval: Option<GoDuration>,
     }
 }
 
 message! {
+    /// Settings for HTTP connections and requests.
     HttpPool {
+        /// The most requests that wait for a connection, in any HTTP version. Default: unlimited.
         http1_max_pending_requests: u32,
+        /// The most active requests to the destination, in any HTTP version. Default: unlimited.
         http2_max_requests: u32,
+        /// Closes a connection after this many requests; 1 turns keep-alive off. Default: unlimited.
         max_requests_per_connection: u32,
+        /// The most concurrent retries to the destination. Default: unlimited.
         max_retries: u32,
+        /// Closes a pooled connection without requests after this time; `0s` never does. Default: `tcp.idleTimeout`,
+        /// else `1m` in the built-in proxy and `1h` in Envoy.
         idle_timeout: Option<GoDuration>,
+        /// Whether HTTP/1.1 requests are upgraded to HTTP/2.
         h2_upgrade_policy: H2Upgrade,
-        /// Requests keep their version of HTTP. It has precedence over `h2UpgradePolicy`.
+        /// Forwards each request in the HTTP version that the client used. Overrides `h2UpgradePolicy`.
         use_client_protocol: bool,
-        /// Of one HTTP/2 connection.
+        /// The most concurrent streams on one HTTP/2 connection. Default: the proxy's own limit.
         max_concurrent_streams: u32,
+        /// Sends HTTP/2 pings to detect dead connections.
         http2_keep_alive: Option<Http2KeepAlive>,
     }
 }
 
 message! {
-    /// HTTP/2 pings. A connection ends if one gets no answer in time.
+    /// HTTP/2 pings.
     Http2KeepAlive {
+        /// Required. The time between pings.
         interval: Option<GoDuration>,
+        /// Required. Closes the connection if a ping is not acknowledged within this time.
         timeout: Option<GoDuration>,
     }
 }
 
 choice! {
-    H2Upgrade { Default = "DEFAULT", DoNotUpgrade = "DO_NOT_UPGRADE", Upgrade = "UPGRADE", }
+    /// Whether HTTP/1.1 requests are upgraded to HTTP/2.
+    H2Upgrade {
+        /// Follows `h2UpgradePolicy` of the `MeshConfig`.
+        Default = "DEFAULT",
+        /// Keeps HTTP/1.1.
+        DoNotUpgrade = "DO_NOT_UPGRADE",
+        /// Uses HTTP/2.
+        Upgrade = "UPGRADE",
+    }
 }
 
 message! {
+    /// Outlier detection (passive health checking): each client proxy temporarily ejects endpoints that keep failing.
     OutlierDetection {
+        /// Ejects an endpoint after this many 5xx responses or connection failures in a row; 0 turns that off. Default:
+        /// 5.
         consecutive_5xx_errors: Option<u32>,
-        /// The older name of `consecutive_5xx_errors`.
+        /// Deprecated. Used as `consecutive5xxErrors` if that is unset.
         consecutive_errors: u32,
+        /// Ejects an endpoint after this many responses with status 502, 503 or 504 in a row. Default: off.
         consecutive_gateway_errors: Option<u32>,
+        /// The time between sweeps that return ejected endpoints to the pool. Default: `10s`.
         interval: Option<GoDuration>,
+        /// The duration of the first ejection. Repeated ejections last longer, up to 300 seconds or this value.
+        /// Default: `30s`.
         base_ejection_time: Option<GoDuration>,
+        /// The highest percentage of endpoints ejected at once. Unlike in Istio, one endpoint can always be ejected.
+        /// Default: 10.
         max_ejection_percent: u32,
+        /// The panic threshold: with fewer healthy endpoints than this percentage, the proxy balances over all of them.
+        /// Default: 0.
         min_health_percent: u32,
-        /// Failed connections, resets and timeouts count apart from responses, for `consecutiveLocalOriginFailures`.
+        /// Counts connection failures, resets and timeouts separately from error responses, against
+        /// `consecutiveLocalOriginFailures`.
         split_external_local_origin_errors: bool,
+        /// Ejects an endpoint after this many local-origin failures in a row; 0 turns that off. Needs
+        /// `splitExternalLocalOriginErrors`. Default: 5.
         consecutive_local_origin_failures: Option<u32>,
-        /// The statuses that count for `consecutive5xxErrors`, instead of 500 to 599.
+        /// The HTTP statuses that count for `consecutive5xxErrors`. Default: 500 to 599.
         #[serde(rename = "outlierDetectionHttpErrorCodes")]
         error_statuses: Vec<u32>,
     }
 }
 
 message! {
+    /// TLS from the client proxy to the endpoints: mesh mTLS, or TLS origination. Files are absolute paths on the
+    /// proxy's host.
     ClientTls {
+        /// Which kind of TLS to use.
         mode: ClientTlsMode,
-        /// The SPIFFE IDs that endpoints may have. If empty, they follow from the endpoints' service accounts. With `SIMPLE`
-        /// and `MUTUAL`: the DNS names that they may have; if empty, the host.
+        /// The server certificate must have one of these names: SPIFFE IDs for `ISTIO_MUTUAL`, DNS names for `SIMPLE`
+        /// and `MUTUAL`. Default: the endpoints' service accounts for `ISTIO_MUTUAL`, else the host.
         subject_alt_names: Vec<String>,
+        /// The server name (SNI) in the handshake. Default: the host for `SIMPLE` and `MUTUAL`.
         sni: String,
-        /// A PEM file of the proxy's host. Without it, the authorities count that the host trusts.
+        /// A PEM file with the CA certificates that verify the server. Default: the system's trust store.
         ca_certificates: String,
-        /// The client's certificate for `MUTUAL`, a PEM file of the proxy's host.
+        /// A PEM file with the client certificate. `MUTUAL` needs it, or `credentialName`.
         client_certificate: String,
+        /// A PEM file with the key of `clientCertificate`.
         private_key: String,
-        /// Revocation lists for `caCertificates`, a PEM file of the proxy's host.
+        /// A PEM file with certificate revocation lists (CRLs). Needs `caCertificates`.
         ca_crl: String,
-        /// A `Secret` in the caller's namespace, instead of the files.
+        /// A `Secret` in the client's namespace that replaces the files. Sidecars get its private key only if the rule
+        /// has a `workloadSelector`.
         credential_name: String,
-        /// Accepts every certificate.
+        /// Skips verification of the server certificate.
         insecure_skip_verify: bool,
     }
 }
 
 choice! {
-    /// `IstioMutual` is the TLS of the mesh. The others are for servers outside of it.
-    ClientTlsMode { Disable = "DISABLE", IstioMutual = "ISTIO_MUTUAL", Simple = "SIMPLE", Mutual = "MUTUAL", }
+    /// The kind of TLS to endpoints.
+    ClientTlsMode {
+        /// Plaintext.
+        Disable = "DISABLE",
+        /// mTLS with the workload's mesh certificate.
+        IstioMutual = "ISTIO_MUTUAL",
+        /// TLS origination: the proxy verifies the server.
+        Simple = "SIMPLE",
+        /// TLS origination with a client certificate from files or a `Secret`.
+        Mutual = "MUTUAL",
+    }
 }
 
 message! {
-    /// Each connection to a server without a sidecar begins with the address of its client.
+    /// The PROXY protocol, which tells a server the client's address at the start of each connection.
     ProxyProtocol {
+        /// The version of the header.
         version: ProxyProtocolVersion,
     }
 }
 
 choice! {
-    ProxyProtocolVersion { V1 = "V1", V2 = "V2", }
+    /// A version of the PROXY protocol.
+    ProxyProtocolVersion {
+        /// The text header.
+        V1 = "V1",
+        /// The binary header.
+        V2 = "V2",
+    }
 }
 
 impl ConfigKind for DestinationRule {

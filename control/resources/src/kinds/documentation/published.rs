@@ -1,7 +1,9 @@
 //! Every published kind, field and value is read, or has a reason why not.
 
-use super::fields::Type;
-use crate::kinds::{Kind, other_kind};
+use crate::{
+    document::reflection::{Scalar, Type},
+    kinds::{Kind, other_kind},
+};
 
 const PUBLISHED: &str = include_str!("../../../testdata/published-fields.txt");
 
@@ -32,11 +34,12 @@ fn is_known(kind: Kind, of: &Type, path: &[&str]) -> bool {
     let has_reason = |name: &str| kind.unsupported().iter().any(|row| row.of == name && row.names.contains(step));
     match of {
         // An enum that is read as text, and checked by the kind.
-        Type::Plain(word) => *word == "TEXT" && rest.is_empty(),
-        Type::List(inner) | Type::Map(_, inner) => is_known(kind, inner, path),
-        Type::Enum(name, values) => values.contains(step) || has_reason(name),
-        Type::Struct(name, fields) => {
-            fields.iter().any(|(field, inner)| field == step && is_known(kind, inner, rest)) || has_reason(name)
+        Type::Scalar(scalar) => *scalar == Scalar::String && rest.is_empty(),
+        Type::Optional(inner) | Type::List(inner) | Type::Map(_, inner) => is_known(kind, inner, path),
+        Type::Enum(choice) => choice.values.iter().any(|(value, _)| value == step) || has_reason(choice.name),
+        Type::Message(message) => {
+            message.fields.iter().any(|field| field.name == *step && is_known(kind, &field.of, rest))
+                || has_reason(message.name)
         }
     }
 }

@@ -13,59 +13,93 @@ const CERTIFICATES_MAX: usize = 2;
 const SHA256_BYTES: usize = 32;
 
 message! {
+    /// TLS settings of a gateway server. Secrets are in the namespace of the gateway proxy, and take precedence over
+    /// files. Files are PEM, on the proxy's host.
     ServerTls {
-        /// Redirects requests without TLS to HTTPS. Only for HTTP.
+        /// Redirects every plaintext request to HTTPS with status 301. Only for HTTP servers.
         https_redirect: bool,
+        /// Whether the gateway terminates TLS, and whether clients need a certificate.
         mode: TlsMode,
-        /// The name of a `Secret` in the namespace of the gateway's proxy. Secrets have precedence over files.
+        /// The `Secret` with the server certificate and key. While it is missing, the server accepts no connections.
         credential_name: String,
+        /// Up to two such secrets, one RSA and one ECDSA.
         credential_names: Vec<String>,
-        /// The `Secret` with the authorities of clients. By default that of the first certificate.
+        /// The `Secret` with the CA certificates that verify clients. Default: the first certificate's secret; a secret
+        /// named `NAME-cacert` takes precedence.
         ca_cert_credential_name: String,
-        /// This and the next three are PEM files on the gateway's machine.
+        /// The file with the server certificate chain.
         server_certificate: String,
+        /// The file with the server's private key.
         private_key: String,
+        /// The file with the CA certificates that verify clients.
         ca_certificates: String,
+        /// The file with certificate revocation lists (CRLs) for `caCertificates`.
         ca_crl: String,
+        /// Up to two certificates from files, one RSA and one ECDSA.
         tls_certificates: Vec<CertificateFiles>,
-        /// A client's certificate must have one of them.
+        /// A client certificate must have one of these subject alternative names. Default: any name.
         subject_alt_names: Vec<String>,
-        /// SHA-256 hashes of clients' public keys, in Base64. A client must fit one of these or of the next ones.
+        /// Pins client public keys by their SHA-256 hashes, in Base64. A client must match this list or
+        /// `verifyCertificateHash`.
         verify_certificate_spki: Vec<String>,
-        /// SHA-256 hashes of clients' certificates, in hexadecimal digits.
+        /// Pins client certificates by their SHA-256 hashes, in hexadecimal.
         verify_certificate_hash: Vec<String>,
-        /// Accepts any certificate that a client shows.
+        /// Accepts client certificates that fail verification.
         insecure_skip_verify: bool,
+        /// The lowest TLS version. Default: that of `tlsDefaults` in the `MeshConfig`, else TLS 1.2.
         min_protocol_version: TlsProtocol,
+        /// The highest TLS version. Default: TLS 1.3.
         max_protocol_version: TlsProtocol,
-        /// Names of OpenSSL. They count up to TLS 1.2.
+        /// Cipher suites for TLS 1.2, by their OpenSSL names. Default: those of `tlsDefaults`, else the ECDHE suites
+        /// with AES-GCM or ChaCha20-Poly1305.
         cipher_suites: Vec<String>,
     }
 }
 
 message! {
+    /// A server certificate in PEM files on the proxy's host.
     CertificateFiles {
+        /// Required. The file with the certificate chain.
         server_certificate: String,
+        /// Required. The file with the private key.
         private_key: String,
+        /// The file with the CA certificates that verify clients. Only the first one named is used.
         ca_certificates: String,
     }
 }
 
 choice! {
-    /// Who ends TLS, and who needs a certificate. `Passthrough`: the workload ends it.
+    /// How a gateway server handles TLS.
     TlsMode {
+        /// Does not terminate TLS. `tls` routes choose the destination by SNI.
         Passthrough = "PASSTHROUGH",
+        /// Terminates TLS with the server certificate.
         Simple = "SIMPLE",
+        /// Terminates TLS, and requires a client certificate from the configured CA.
         Mutual = "MUTUAL",
+        /// Terminates mesh mTLS with the gateway's own workload certificate.
         IstioMutual = "ISTIO_MUTUAL",
+        /// Does not terminate TLS and needs no routes: the SNI that sidecars send names the service, port and subset.
         AutoPassthrough = "AUTO_PASSTHROUGH",
+        /// Terminates TLS, and verifies a client certificate if the client presents one.
         OptionalMutual = "OPTIONAL_MUTUAL",
     }
 }
 
 choice! {
-    /// A version of TLS. `TLS_AUTO` means 1.2 as the minimum, and 1.3 as the maximum.
-    TlsProtocol { Auto = "TLS_AUTO", V1_0 = "TLSV1_0", V1_1 = "TLSV1_1", V1_2 = "TLSV1_2", V1_3 = "TLSV1_3", }
+    /// A TLS version.
+    TlsProtocol {
+        /// Uses the default.
+        Auto = "TLS_AUTO",
+        /// Not supported: as a minimum it means TLS 1.2, with a warning; as a maximum it is rejected.
+        V1_0 = "TLSV1_0",
+        /// Not supported, like `TLSV1_0`.
+        V1_1 = "TLSV1_1",
+        /// TLS 1.2.
+        V1_2 = "TLSV1_2",
+        /// TLS 1.3.
+        V1_3 = "TLSV1_3",
+    }
 }
 
 impl ServerTls {

@@ -12,46 +12,71 @@ use crate::{
 };
 
 message! {
-    /// The TLS of the connections to some Services of its namespace.
+    /// Makes proxies originate TLS to a Service and verify its certificate.
+    ///
+    /// A policy for one port takes precedence over one for the whole Service, and `tls` in a `DestinationRule` over
+    /// both. Without a valid CA certificate, connections fail rather than fall back to plaintext.
     BackendTlsPolicy {
+        /// Required. Up to 16 Services in the policy's namespace.
         target_refs: Vec<PolicyTarget>,
+        /// Required. How the backend's certificate is verified.
         validation: BackendValidation,
+        /// Implementation-specific options. None has an effect here.
         options: BTreeMap<String, String>,
     }
 }
 
 reference! {
-    PolicyTarget to Service {
-        /// The name of a port; unset means all.
+    /// The Service that a policy applies to.
+    PolicyTarget to Service, "the core group", "Service" {
+        /// The name of one port. Default: all ports.
         section_name: Option<String>,
     }
 }
 
 message! {
+    /// How a backend's certificate is verified. Set either `caCertificateRefs` or `wellKnownCACertificates`.
     BackendValidation {
+        /// Up to 8 `ConfigMap` or `Secret` resources in the policy's namespace, with CA certificates in `ca.crt`.
         ca_certificate_refs: Vec<ObjectRef>,
+        /// Uses a built-in set of CA certificates.
         #[serde(rename = "wellKnownCACertificates")]
         well_known_ca_certificates: Option<WellKnown>,
-        /// The server name. Without `subject_alt_names`, the certificate must have it.
+        /// Required. The server name (SNI). Without `subjectAltNames`, the certificate must be valid for it.
         hostname: String,
+        /// Up to 5 names, of which the certificate must have one. Default: `hostname`.
         subject_alt_names: Vec<SubjectAltName>,
     }
 }
 
 choice! {
-    WellKnown { System = "System", }
+    /// A built-in set of CA certificates.
+    WellKnown {
+        /// The trust store of the proxy's host.
+        System = "System",
+    }
 }
 
 message! {
+    /// A subject alternative name (SAN).
     SubjectAltName {
+        /// Required. Which of the other fields is set.
         r#type: Option<NameType>,
+        /// A DNS name, which may start with `*.`.
         hostname: Option<String>,
+        /// An absolute URI, such as a SPIFFE ID.
         uri: Option<String>,
     }
 }
 
 choice! {
-    NameType { Hostname = "Hostname", Uri = "URI", }
+    /// The type of a subject alternative name.
+    NameType {
+        /// A DNS name.
+        Hostname = "Hostname",
+        /// A URI.
+        Uri = "URI",
+    }
 }
 
 impl ConfigKind for BackendTlsPolicy {

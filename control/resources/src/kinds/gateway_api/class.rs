@@ -7,10 +7,16 @@ use crate::{
 };
 
 message! {
-    /// Names the implementation that serves the Gateways of the class.
+    /// Says which controller serves the Gateways of a class.
+    ///
+    /// The classes `meshstore` and `istio` exist without this resource.
     GatewayClass {
+        /// Required. This mesh serves the class if it is `meshstore.io/gateway-controller` or
+        /// `istio.io/gateway-controller`.
         controller_name: String,
+        /// A description for the reader.
         description: String,
+        /// Has no effect: classes have no parameters here.
         parameters_ref: Option<ObjectRef>,
     }
 }

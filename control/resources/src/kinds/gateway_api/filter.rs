@@ -19,114 +19,172 @@ use crate::{
 const VALUE_BYTES_MAX: usize = 4096;
 
 message! {
-    /// Only the field that `type` names is set.
+    /// Changes a request or its response. Set `type`, and the one field that belongs to it.
     Filter {
+        /// Required. The kind of filter. Only `RequestMirror` and `ExtensionRef` may repeat.
         r#type: Option<FilterType>,
+        /// Changes request headers.
         request_header_modifier: Option<HeaderModifier>,
+        /// Changes response headers.
         response_header_modifier: Option<HeaderModifier>,
+        /// Responds with a redirect. The rule must have no `backendRefs`. Only in an `HTTPRoute`.
         request_redirect: Option<Redirect>,
+        /// Rewrites the host or path before forwarding. Excludes `requestRedirect`. Only in an `HTTPRoute`.
         url_rewrite: Option<Rewrite>,
+        /// Mirrors requests to another backend, and discards its responses.
         request_mirror: Option<Mirror>,
+        /// Handles cross-origin resource sharing (CORS). Only in an `HTTPRoute`.
         cors: Option<Cors>,
-        /// There are no extensions. Requests that would pass one get an error, as the specification demands.
+        /// No extension filters exist. As the specification requires, requests that would pass one fail.
         extension_ref: Option<ObjectRef>,
     }
 }
 
 choice! {
+    /// The kind of a filter.
     FilterType {
+        /// Uses `requestHeaderModifier`.
         RequestHeaders = "RequestHeaderModifier",
+        /// Uses `responseHeaderModifier`.
         ResponseHeaders = "ResponseHeaderModifier",
+        /// Uses `requestRedirect`.
         Redirect = "RequestRedirect",
+        /// Uses `urlRewrite`.
         Rewrite = "URLRewrite",
+        /// Uses `requestMirror`.
         Mirror = "RequestMirror",
+        /// Uses `cors`.
         Cors = "CORS",
+        /// Uses `extensionRef`.
         Extension = "ExtensionRef",
     }
 }
 
 message! {
+    /// Changes to headers. Each list has at most 16 entries.
     HeaderModifier {
+        /// Headers to overwrite, or to add if they are missing.
         set: Vec<Header>,
+        /// Values to append to headers.
         add: Vec<Header>,
+        /// Names of headers to remove.
         remove: Vec<String>,
     }
 }
 
 message! {
+    /// An HTTP header.
     Header {
+        /// Required. The name, case-insensitive.
         name: String,
+        /// Required. The literal value, of at most 4,096 bytes.
         value: String,
     }
 }
 
 message! {
+    /// An HTTP redirect.
     Redirect {
+        /// The scheme of the `Location`. Default: the request's.
         scheme: Option<Scheme>,
+        /// The host of the `Location`. Default: the request's.
         hostname: Option<String>,
+        /// The path of the `Location`. Default: the request's.
         path: Option<PathModifier>,
-        /// Unset means the usual port of `scheme`, and without that the listener's port.
+        /// The port of the `Location`. Default: the well-known port of `scheme` if that is set, else the listener's
+        /// port.
         port: Option<u32>,
-        /// Unset means 302.
+        /// 301, 302, 303, 307 or 308. Default: 302.
         status_code: Option<u32>,
     }
 }
 
 choice! {
-    Scheme { Http = "http", Https = "https", }
+    /// A URL scheme.
+    Scheme {
+        /// Plaintext HTTP, on port 80 by default.
+        Http = "http",
+        /// HTTP over TLS, on port 443 by default.
+        Https = "https",
+    }
 }
 
 message! {
+    /// Rewrites a request before it is forwarded.
     Rewrite {
+        /// The new `Host` header. Default: unchanged.
         hostname: Option<String>,
+        /// The new path. Default: unchanged.
         path: Option<PathModifier>,
     }
 }
 
 message! {
+    /// Replaces a path or its prefix.
     PathModifier {
+        /// Required. Which of the other fields is set.
         r#type: Option<PathModifierType>,
+        /// The new path.
         replace_full_path: Option<String>,
+        /// Replaces the matched prefix. The rule must have exactly one match, of type `PathPrefix`.
         replace_prefix_match: Option<String>,
     }
 }
 
 choice! {
-    PathModifierType { FullPath = "ReplaceFullPath", PrefixMatch = "ReplacePrefixMatch", }
+    /// Which part of a path is replaced.
+    PathModifierType {
+        /// The whole path.
+        FullPath = "ReplaceFullPath",
+        /// The prefix that the rule matched.
+        PrefixMatch = "ReplacePrefixMatch",
+    }
 }
 
 message! {
-    /// Without `percent` and `fraction`, every request is copied.
+    /// Traffic mirroring.
     Mirror {
+        /// Required. The backend that receives the mirrored requests.
         backend_ref: MirrorRef,
+        /// The percentage of requests to mirror. Excludes `fraction`. Default: 100.
         percent: Option<u32>,
+        /// The share of requests to mirror, as a fraction.
         fraction: Option<Fraction>,
     }
 }
 
 reference! {
-    MirrorRef to Service {
+    /// The backend of a mirror.
+    MirrorRef to Service, "the core group", "Service" {
+        /// The port of the backend. Required for a Service.
         port: Option<u32>,
     }
 }
 
 message! {
+    /// A share from 0 to 1.
     Fraction {
+        /// At most `denominator`. Default: 0.
         numerator: u32,
-        /// Unset means 100.
+        /// Greater than 0. Default: 100.
         denominator: Option<u32>,
     }
 }
 
 message! {
+    /// A CORS policy. The proxy responds to preflight requests itself.
     Cors {
-        /// `SCHEME://HOST[:PORT]` or `*`. The host may start with `*`.
+        /// Allowed origins: `SCHEME://HOST[:PORT]`, where the host may start with `*`, or `*` for all.
         allow_origins: Vec<String>,
+        /// Whether browsers may send credentials (`Access-Control-Allow-Credentials`).
         allow_credentials: bool,
+        /// Allowed methods, or `*` (`Access-Control-Allow-Methods`).
         allow_methods: Vec<String>,
+        /// Allowed request headers (`Access-Control-Allow-Headers`).
         allow_headers: Vec<String>,
+        /// Response headers that scripts may read (`Access-Control-Expose-Headers`).
         expose_headers: Vec<String>,
-        /// In seconds; unset means 5.
+        /// Seconds for which browsers may cache a preflight response. Default: 5.
         max_age: Option<u32>,
     }
 }

@@ -17,78 +17,108 @@ use crate::{
 pub const GATEWAY_LABEL: &str = "gateway.networking.k8s.io/gateway-name";
 
 message! {
-    /// The listeners of the proxies that name it by [`GATEWAY_LABEL`].
+    /// The Gateway API's gateway: declares the listeners that routes attach to.
+    ///
+    /// It does not start a proxy. Start one in the same namespace, with the label
+    /// `gateway.networking.k8s.io/gateway-name` set to the Gateway's name.
     KubernetesGateway {
+        /// Required. `meshstore`, `istio`, or a `GatewayClass` that this mesh serves.
         gateway_class_name: String,
+        /// Required. Up to 64 listeners.
         listeners: Vec<ListenerSpec>,
-        /// The addresses to listen on; empty means all.
+        /// The IP addresses to listen on. Default: `0.0.0.0`.
         addresses: Vec<GatewayAddress>,
+        /// Has no effect: the mesh does not deploy gateway proxies.
         infrastructure: Option<Box<Infrastructure>>,
+        /// Which `ListenerSet` resources may attach. Default: none.
         allowed_listeners: AllowedListeners,
+        /// Client certificate validation, and the Gateway's own client certificate for backends.
         tls: Box<GatewayTls>,
     }
 }
 
 message! {
-    /// More listeners for a Gateway that allows them.
+    /// Adds listeners to a Gateway that allows it in `allowedListeners`.
+    ///
+    /// In a conflict the Gateway's own listener wins, then that of the oldest set.
     ListenerSet {
+        /// Required. The Gateway.
         parent_ref: GatewayRef,
+        /// Required. Up to 64 listeners.
         listeners: Vec<ListenerSpec>,
     }
 }
 
 reference! {
-    GatewayRef to KubernetesGateway {}
+    /// Refers to a Gateway.
+    GatewayRef to KubernetesGateway, "`gateway.networking.k8s.io`", "Gateway" {}
 }
 
 message! {
+    /// A port, protocol and hostname on which a Gateway accepts traffic.
     ListenerSpec {
+        /// Required. Unique within the resource. Routes refer to it in `sectionName`.
         name: String,
-        /// Unset means all hosts.
+        /// The host or SNI to match, which may start with `*.`. Not for `TCP`. Default: all hosts.
         hostname: Option<String>,
+        /// Required. The port to listen on.
         port: u32,
+        /// Required. `HTTP`, `HTTPS`, `TLS` or `TCP`. A listener with another protocol is not accepted.
         protocol: String,
+        /// TLS settings. Required for `HTTPS` and `TLS`, and not allowed otherwise.
         tls: Option<ListenerTls>,
+        /// Which routes may attach.
         allowed_routes: AllowedRoutes,
     }
 }
 
 message! {
+    /// Which routes may attach to a listener.
     AllowedRoutes {
-        /// By default, the listener's own.
+        /// The namespaces of the routes. Default: `Same`.
         namespaces: Namespaces,
-        /// Empty means all kinds that fit the protocol.
+        /// The kinds of routes. Default: all that fit the protocol.
         kinds: Vec<RouteKind>,
     }
 }
 
 message! {
+    /// A kind of route.
     RouteKind {
+        /// Its API group. Default: `gateway.networking.k8s.io`.
         group: Option<String>,
+        /// Required. `HTTPRoute`, `GRPCRoute`, `TLSRoute` or `TCPRoute`.
         kind: String,
     }
 }
 
 message! {
+    /// Which listener sets may attach to a Gateway.
     AllowedListeners {
-        /// By default, none.
+        /// The namespaces of the listener sets. Default: `None`.
         namespaces: Namespaces,
     }
 }
 
 message! {
+    /// An address of a Gateway.
     GatewayAddress {
-        /// Unset means `IPAddress`.
+        /// `IPAddress`, or `Hostname`, which has no effect. With another type the Gateway is not accepted. Default:
+        /// `IPAddress`.
         r#type: Option<String>,
+        /// An IP address of the proxy's host.
         value: String,
     }
 }
 
 message! {
-    /// Describes the pods that Kubernetes would start.
+    /// Settings for the pods that a Kubernetes controller would deploy. They have no effect here.
     Infrastructure {
+        /// Labels for generated resources. No effect.
         labels: BTreeMap<String, String>,
+        /// Annotations for generated resources. No effect.
         annotations: BTreeMap<String, String>,
+        /// Implementation-specific parameters. No effect.
         parameters_ref: Option<ObjectRef>,
     }
 }

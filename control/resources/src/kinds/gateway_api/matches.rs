@@ -16,54 +16,81 @@ const METHODS: [&str; 9] = ["GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "
 const PATH_BYTES_MAX: usize = 1024;
 
 message! {
-    /// All conditions that are set must hold.
+    /// Matches a request if all conditions that are set hold.
     HttpRouteMatch {
+        /// A condition on the path. Default: the prefix `/`.
         path: PathMatch,
+        /// Up to 16 conditions on headers, whose names are case-insensitive.
         headers: Vec<ValueMatch>,
+        /// Up to 16 conditions on query parameters.
         query_params: Vec<ValueMatch>,
+        /// The HTTP method, in upper case. Default: any.
         method: Option<String>,
     }
 }
 
 message! {
+    /// A condition on the request path.
     PathMatch {
-        /// Unset means `PathPrefix`.
+        /// How the path is compared. Default: `PathPrefix`.
         r#type: Option<PathType>,
-        /// Unset means `/`.
+        /// The path, prefix or regular expression. Default: `/`.
         value: Option<String>,
     }
 }
 
 choice! {
-    /// A prefix consists of whole segments.
-    PathType { Prefix = "PathPrefix", Exact = "Exact", Regex = "RegularExpression", }
+    /// How a path is compared.
+    PathType {
+        /// Matches whole segments: `/a` matches `/a` and `/a/b`, but not `/ab`.
+        Prefix = "PathPrefix",
+        /// Matches the whole path.
+        Exact = "Exact",
+        /// The whole path must match an RE2 regular expression. It ranks below every prefix but `/`.
+        Regex = "RegularExpression",
+    }
 }
 
 message! {
-    /// Of several with the same name, the first counts.
+    /// A condition on a header or query parameter. Of several with the same name, only the first is used.
     ValueMatch {
+        /// How the value is compared.
         r#type: MatchType,
+        /// Required. The name of the header or parameter.
         name: String,
+        /// Required. The value or regular expression.
         value: String,
     }
 }
 
 choice! {
-    MatchType { Exact = "Exact", Regex = "RegularExpression", }
+    /// How a string is compared.
+    MatchType {
+        /// The string must be equal.
+        Exact = "Exact",
+        /// The whole string must match an RE2 regular expression.
+        Regex = "RegularExpression",
+    }
 }
 
 message! {
+    /// Matches a gRPC call if all conditions that are set hold.
     GrpcRouteMatch {
+        /// A condition on the service and method. Default: all calls.
         method: Option<MethodMatch>,
+        /// Up to 16 conditions on request metadata.
         headers: Vec<ValueMatch>,
     }
 }
 
 message! {
-    /// An empty name matches all.
+    /// A condition on a gRPC method. Set `service`, `method` or both.
     MethodMatch {
+        /// How both names are compared.
         r#type: MatchType,
+        /// The service with its package, such as `shop.Orders`. Default: any service.
         service: String,
+        /// The method, such as `Get`. Default: any method.
         method: String,
     }
 }

@@ -8,12 +8,23 @@ use crate::{
     kinds::{ConfigKind, Kind, Names, check::Check, resource::Id},
 };
 
-/// Declares a reference with more fields. `$default` is the kind that it means if it names none.
+/// Declares a reference with more fields. `$default` is the kind that it means if it names none; `$group` and `$kind` name
+/// that kind in the documentation.
 macro_rules! reference {
-    ($(#[$doc:meta])* $name:ident to $default:ident { $($fields:tt)* }) => {
+    ($(#[doc = $doc:expr])* $name:ident to $default:ident, $group:literal, $kind:literal { $($fields:tt)* }) => {
         $crate::document::field::message! {
-            $(#[$doc])*
-            $name { group: Option<String>, kind: Option<String>, namespace: Option<String>, name: String, $($fields)* }
+            $(#[doc = $doc])*
+            $name {
+                #[doc = concat!("The API group of the referent; `\"\"` is the core group. Default: ", $group, ".")]
+                group: Option<String>,
+                #[doc = concat!("The kind of the referent. Default: `", $kind, "`.")]
+                kind: Option<String>,
+                /// The namespace of the referent. Default: that of this resource.
+                namespace: Option<String>,
+                /// Required. The name of the referent.
+                name: String,
+                $($fields)*
+            }
         }
 
         impl $name {
@@ -33,8 +44,8 @@ macro_rules! reference {
 pub(super) use reference;
 
 reference! {
-    /// Any resource.
-    ObjectRef to Secret {}
+    /// Refers to another resource.
+    ObjectRef to Secret, "the core group", "Secret" {}
 }
 
 /// A reference with its defaults filled in.
@@ -72,26 +83,35 @@ impl fmt::Display for Target<'_> {
 }
 
 message! {
-    /// Lets resources of other namespaces refer to resources of its own.
+    /// Lets routes and Gateways in other namespaces refer to Services, Secrets and other resources in its own.
     ReferenceGrant {
+        /// Required. Up to 16 kinds and namespaces that may refer.
         from: Vec<GrantFrom>,
+        /// Required. Up to 16 kinds or resources that they may refer to.
         to: Vec<GrantTo>,
     }
 }
 
 message! {
+    /// The resources that may refer.
     GrantFrom {
+        /// Their API group, such as `gateway.networking.k8s.io`. Default: the core group.
         group: String,
+        /// Required. Their kind, such as `HTTPRoute`.
         kind: String,
+        /// Required. Their namespace.
         namespace: String,
     }
 }
 
 message! {
+    /// The resources that may be referred to.
     GrantTo {
+        /// Their API group. Default: the core group.
         group: String,
+        /// Required. Their kind, such as `Service` or `Secret`.
         kind: String,
-        /// Unset means all resources of the kind.
+        /// The name of one resource. Default: all resources of the kind.
         name: Option<String>,
     }
 }

@@ -17,109 +17,154 @@ const NO_SESSIONS: &str = "it is experimental: use consistentHash in a Destinati
 const NO_EXTERNAL_AUTH: &str = "it is experimental: use an AuthorizationPolicy with the action CUSTOM";
 
 message! {
-    /// Routes HTTP requests.
+    /// Routes HTTP requests at a Gateway, or within the mesh on their way to a Service.
+    ///
+    /// The most specific match wins: an exact path, then the longest prefix, then a method, then the most headers, then
+    /// the most query parameters. Ties go to the oldest route and its first rule. On a Service port, attached routes
+    /// replace a `VirtualService`.
     HttpRoute {
+        /// Up to 32 Gateways, listener sets, Services or service entries to attach to. Without any, the route has no
+        /// effect.
         parent_refs: Vec<ParentRef>,
-        /// Empty means all hosts of the listener.
+        /// Up to 16 hosts to match at a Gateway; they may start with `*.`. Default: all hosts of the listener.
         hostnames: Vec<String>,
+        /// Up to 16 rules. Default: one rule that matches everything and has no backend.
         rules: Vec<HttpRule>,
     }
 }
 
 message! {
-    /// Routes gRPC calls.
+    /// Routes gRPC calls by service, method and metadata, at a Gateway or within the mesh.
     GrpcRoute {
+        /// Up to 32 Gateways, listener sets, Services or service entries to attach to. Without any, the route has no
+        /// effect.
         parent_refs: Vec<ParentRef>,
+        /// Up to 16 hosts to match at a Gateway; they may start with `*.`. Default: all hosts of the listener.
         hostnames: Vec<String>,
+        /// Up to 16 rules.
         rules: Vec<GrpcRule>,
     }
 }
 
 message! {
-    /// Routes TLS connections by their server names.
+    /// Routes TLS connections by their server name (SNI).
     TlsRoute {
+        /// Up to 32 Gateways, listener sets, Services or service entries to attach to. Without any, the route has no
+        /// effect.
         parent_refs: Vec<ParentRef>,
+        /// The server names to match; they may start with `*.`. Default: all hosts of the listener.
         hostnames: Vec<String>,
+        /// Required. Exactly one rule.
         rules: Vec<ConnectionRule>,
     }
 }
 
 message! {
-    /// Routes all connections of a port.
+    /// Routes all TCP connections of a listener or Service port.
     TcpRoute {
+        /// Up to 32 Gateways, listener sets, Services or service entries to attach to. Without any, the route has no
+        /// effect.
         parent_refs: Vec<ParentRef>,
+        /// Required. Exactly one rule.
         rules: Vec<ConnectionRule>,
     }
 }
 
 reference! {
-    /// A Gateway, `ListenerSet`, Service or `ServiceEntry`.
-    ParentRef to KubernetesGateway {
-        /// The name of a listener, or of a Service's port.
+    /// The Gateway, `ListenerSet`, Service or `ServiceEntry` that a route attaches to. For a Service, set `group: ""`
+    /// and `kind: Service`.
+    ParentRef to KubernetesGateway, "`gateway.networking.k8s.io`", "Gateway" {
+        /// The name of one listener, or of one Service port. Default: all.
         section_name: Option<String>,
+        /// Attaches only to listeners or Service ports with this number. Default: all.
         port: Option<u32>,
     }
 }
 
 message! {
+    /// Matches requests, filters them, and forwards them to backends.
     HttpRule {
+        /// Appears in the route name in access logs. Default: the rule's index.
         name: String,
-        /// One of them has to fit. Empty means every request.
+        /// Up to 64 matches, of which one must hold. Default: every request.
         matches: Vec<HttpRouteMatch>,
+        /// Up to 16 filters for all requests of the rule.
         filters: Vec<Filter>,
+        /// Up to 16 backends that share the requests by weight. Requests for a missing or invalid backend get status
+        /// 500.
         backend_refs: Vec<HttpBackendRef>,
+        /// Request timeouts. Default: none.
         timeouts: Timeouts,
+        /// The retry policy. Default: `defaultHttpRetryPolicy` of the `MeshConfig`.
         retry: Option<Retry>,
     }
 }
 
 message! {
+    /// Matches calls, filters them, and forwards them to backends.
     GrpcRule {
+        /// Appears in the route name in access logs. Default: the rule's index.
         name: String,
+        /// Up to 64 matches, of which one must hold. Default: every call.
         matches: Vec<GrpcRouteMatch>,
+        /// Up to 16 filters for all calls of the rule.
         filters: Vec<Filter>,
+        /// Up to 16 backends that share the calls by weight. Calls for a missing or invalid backend fail with
+        /// `UNAVAILABLE`.
         backend_refs: Vec<HttpBackendRef>,
     }
 }
 
 message! {
+    /// Forwards connections to backends.
     ConnectionRule {
+        /// A name for the reader; the mesh does not use it.
         name: String,
+        /// Up to 16 backends that share the connections by weight. Connections for an invalid backend are closed.
         backend_refs: Vec<BackendRef>,
     }
 }
 
 reference! {
-    BackendRef to Service {
+    /// A backend for connections. At a Gateway, a backend in another namespace needs a `ReferenceGrant`.
+    BackendRef to Service, "the core group", "Service" {
+        /// The port of the backend. Required for a Service.
         port: Option<u32>,
-        /// Unset means 1.
+        /// Its share relative to the rule's other backends, from 0 to 1,000,000. Default: 1.
         weight: Option<u32>,
     }
 }
 
 reference! {
-    HttpBackendRef to Service {
+    /// A backend for requests. At a Gateway, a backend in another namespace needs a `ReferenceGrant`.
+    HttpBackendRef to Service, "the core group", "Service" {
+        /// The port of the backend. Required for a Service.
         port: Option<u32>,
+        /// Its share relative to the rule's other backends, from 0 to 1,000,000. Default: 1.
         weight: Option<u32>,
-        /// They follow the filters of the rule.
+        /// Filters for this backend only. They run after those of the rule.
         filters: Vec<Filter>,
     }
 }
 
 message! {
-    /// Unset or 0 means no timeout.
+    /// Request timeouts. `0s` turns one off.
     Timeouts {
+        /// The timeout for the whole request, including retries. Default: none.
         request: Option<GoDuration>,
-        /// For each attempt.
+        /// The timeout for each attempt, at most `request`. Default: none.
         backend_request: Option<GoDuration>,
     }
 }
 
 message! {
-    /// From the experimental channel.
+    /// A retry policy, from the Gateway API's experimental channel. Connection failures and resets are always retried.
     Retry {
+        /// HTTP statuses from 400 to 599 that are retried too.
         codes: Vec<u32>,
+        /// The most retries after the first attempt; 0 turns retries off. Default: 2.
         attempts: Option<u32>,
+        /// The base interval of the exponential backoff. Default: `25ms`.
         backoff: Option<GoDuration>,
     }
 }

@@ -6,14 +6,28 @@ use crate::{
 };
 
 message! {
+    /// Selects namespaces.
     Namespaces {
+        /// Which namespaces are selected. Default: `Same` for routes, `None` for listener sets.
         from: Option<FromNamespaces>,
+        /// With `from: Selector`, matches the labels of `Namespace` resources. Every namespace has the label
+        /// `kubernetes.io/metadata.name`.
         selector: Option<LabelSelector>,
     }
 }
 
 choice! {
-    FromNamespaces { Same = "Same", All = "All", Selector = "Selector", None = "None", }
+    /// Which namespaces are selected.
+    FromNamespaces {
+        /// Only the resource's own namespace.
+        Same = "Same",
+        /// Every namespace.
+        All = "All",
+        /// The namespaces that `selector` matches.
+        Selector = "Selector",
+        /// No namespace.
+        None = "None",
+    }
 }
 
 impl Namespaces {

@@ -12,62 +12,94 @@ use crate::{
 pub const MODE_OPTION: &str = "gateway.istio.io/tls-terminate-mode";
 
 message! {
+    /// TLS settings of a listener.
     ListenerTls {
+        /// Whether the listener terminates TLS.
         mode: ListenerTlsMode,
+        /// The secrets with server certificates. Required to terminate TLS, except with `ISTIO_MUTUAL`. A secret in
+        /// another namespace needs a `ReferenceGrant`.
         certificate_refs: Vec<ObjectRef>,
+        /// The only option is `gateway.istio.io/tls-terminate-mode`: `MUTUAL`, `OPTIONAL_MUTUAL` or `ISTIO_MUTUAL`, as
+        /// in Istio's `Gateway`.
         options: BTreeMap<String, String>,
     }
 }
 
 choice! {
-    ListenerTlsMode { Terminate = "Terminate", Passthrough = "Passthrough", }
+    /// Whether a listener terminates TLS.
+    ListenerTlsMode {
+        /// The gateway terminates TLS.
+        Terminate = "Terminate",
+        /// The gateway routes by SNI, and the backend terminates TLS. Only for the protocol `TLS`.
+        Passthrough = "Passthrough",
+    }
 }
 
 message! {
+    /// TLS settings for a whole Gateway.
     GatewayTls {
+        /// Client certificate validation (mTLS) on HTTPS listeners. Default: off.
         frontend: Frontend,
+        /// TLS from the Gateway to backends.
         backend: GatewayBackendTls,
     }
 }
 
 message! {
+    /// TLS from a Gateway to backends.
     GatewayBackendTls {
-        /// What the Gateway shows to backends with a `BackendTLSPolicy`.
+        /// The `Secret` with the client certificate for backends that have a `BackendTLSPolicy`. Default: no client
+        /// certificate.
         client_certificate_ref: Option<ObjectRef>,
     }
 }
 
 message! {
-    /// Which certificates the clients of HTTPS listeners need.
+    /// Client certificate validation on HTTPS listeners.
     Frontend {
+        /// The settings for all ports without an entry in `perPort`.
         default: FrontendTls,
-        /// Each replaces the default for its port.
+        /// Replaces `default` for single ports.
         per_port: Vec<FrontendPort>,
     }
 }
 
 message! {
+    /// Client certificate validation on one port.
     FrontendPort {
+        /// Required. The port of the listeners.
         port: u32,
+        /// The settings for this port.
         tls: FrontendTls,
     }
 }
 
 message! {
+    /// TLS settings towards clients.
     FrontendTls {
+        /// How client certificates are verified. Default: none is requested.
         validation: Option<FrontendValidation>,
     }
 }
 
 message! {
+    /// How client certificates are verified.
     FrontendValidation {
+        /// Required. Up to 16 `ConfigMap` or `Secret` resources with CA certificates in `ca.crt`.
         ca_certificate_refs: Vec<ObjectRef>,
+        /// What happens to a client without a valid certificate.
         mode: FrontendMode,
     }
 }
 
 choice! {
-    FrontendMode { AllowValidOnly = "AllowValidOnly", AllowInsecureFallback = "AllowInsecureFallback", }
+    /// What happens to a client without a valid certificate.
+    FrontendMode {
+        /// The handshake fails.
+        AllowValidOnly = "AllowValidOnly",
+        /// The client is accepted anyway.
+        AllowInsecureFallback = "AllowInsecureFallback",
+    }
 }
 
 impl ListenerTls {

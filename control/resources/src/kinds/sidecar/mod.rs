@@ -20,69 +20,106 @@ use crate::{
 };
 
 message! {
-    /// Which hosts some sidecars can reach, and how they forward to their workloads.
+    /// Limits the hosts that sidecars can reach, sets their egress policy, and configures their listeners.
+    ///
+    /// A workload uses one `Sidecar`: the oldest that selects it, else that of its namespace, else that of
+    /// `istio-system`.
     Sidecar {
-        /// Unset means all sidecars of the namespace, or of the mesh in the root namespace.
+        /// The workloads that it applies to. Default: all sidecars of the namespace; in `istio-system`, of the whole
+        /// mesh.
         workload_selector: Option<WorkloadSelector>,
+        /// Settings for inbound ports.
         ingress: Vec<IngressListener>,
-        /// Empty means all hosts that the namespace sees.
+        /// The hosts that the sidecars import, and more outbound listeners. Default: all hosts exported to the
+        /// namespace.
         egress: Vec<EgressListener>,
-        /// For the connections from the sidecar to its workload.
+        /// Circuit breaking and connection settings from the sidecar to its application. Default: no limits.
         inbound_connection_pool: Option<ConnectionPool>,
+        /// What happens to traffic for unknown hosts. Default: `outboundTrafficPolicy` of the `MeshConfig`, else
+        /// `ALLOW_ANY`.
         outbound_traffic_policy: Option<OutboundTrafficPolicy>,
     }
 }
 
 message! {
-    /// Settings for a port of the workload.
+    /// Settings for one inbound port.
     IngressListener {
+        /// Required. The port. Its protocol applies unless the proxy's command line declares one.
         port: Option<SidecarPort>,
+        /// With `captureMode: NONE`, the IP address to listen on. Default: `0.0.0.0`.
         bind: String,
+        /// Whether the sidecar opens the port itself.
         capture_mode: CaptureMode,
-        /// Where the workload listens: `127.0.0.1:PORT`.
+        /// Where the application listens, as `127.0.0.1:PORT` or `[::1]:PORT`. Required with `captureMode: NONE`.
+        /// Default: the application's port on `127.0.0.1`.
         default_endpoint: String,
-        /// Replaces `inbound_connection_pool`.
+        /// Replaces `inboundConnectionPool` for this port.
         connection_pool: Option<ConnectionPool>,
     }
 }
 
 message! {
+    /// The hosts that a sidecar imports, for one port or for all.
     EgressListener {
-        /// Unset means all ports that have no listener of their own.
+        /// Limits the entry to this port. Default: all ports without an entry of their own.
         port: Option<SidecarPort>,
+        /// The IP address to listen on, if the sidecar opens the port. A loopback address makes it open the port.
+        /// Default: `127.0.0.1`.
         bind: String,
+        /// Whether the sidecar opens the port itself.
         capture_mode: CaptureMode,
-        /// `NAMESPACE/HOST`. `~` before the namespace excludes the hosts.
+        /// Required. Entries of the form `NAMESPACE/HOST`, with full host names or wildcards. The namespace may be `*`,
+        /// or `.` for the workload's own; a leading `~` excludes the hosts.
         hosts: Vec<String>,
     }
 }
 
 message! {
+    /// The port of a listener.
     SidecarPort {
+        /// Required. The port number.
         number: u32,
+        /// Such as `HTTP`, `GRPC` or `TCP`. For egress, `HTTP_PROXY` opens an HTTP proxy for all ports. Default:
+        /// undeclared.
         protocol: String,
+        /// The name of the port.
         name: String,
     }
 }
 
 choice! {
-    /// With `NONE`, the sidecar opens the port. Otherwise the traffic arrives at the listeners that the sidecar has anyway.
-    CaptureMode { Default = "DEFAULT", Iptables = "IPTABLES", None = "NONE", }
+    /// How traffic reaches a listener.
+    CaptureMode {
+        /// The same as `IPTABLES`.
+        Default = "DEFAULT",
+        /// Traffic arrives at the listeners that the sidecar already has.
+        Iptables = "IPTABLES",
+        /// The sidecar opens the port, and clients connect to it explicitly.
+        None = "NONE",
+    }
 }
 
 message! {
+    /// What sidecars do with egress traffic to hosts outside the service registry.
     OutboundTrafficPolicy {
+        /// Whether such traffic is allowed. Note that an empty policy blocks it.
         mode: OutboundTrafficMode,
-        /// Gets the traffic for unknown hosts.
+        /// Sends such traffic to this destination, such as an egress gateway. Needs a port and `ALLOW_ANY`. Only in a
+        /// `Sidecar`.
         egress_proxy: Option<Destination>,
     }
 }
 
 choice! {
-    /// What happens to requests for hosts that the mesh does not know. `ALLOW_ANY` sends them to the address that the host
-    /// names, so `ALLOW_ANY_DYNAMIC_DNS` is the same. It is the mode if neither a `Sidecar` nor the settings of the mesh have an
-    /// `outboundTrafficPolicy`.
-    OutboundTrafficMode { RegistryOnly = "REGISTRY_ONLY", AllowAny = "ALLOW_ANY", DynamicDns = "ALLOW_ANY_DYNAMIC_DNS", }
+    /// Whether sidecars allow traffic to unknown hosts.
+    OutboundTrafficMode {
+        /// Blocks it: requests get status 502.
+        RegistryOnly = "REGISTRY_ONLY",
+        /// Passes it through to the host that the client asked for.
+        AllowAny = "ALLOW_ANY",
+        /// The same as `ALLOW_ANY`.
+        DynamicDns = "ALLOW_ANY_DYNAMIC_DNS",
+    }
 }
 
 impl ConfigKind for Sidecar {

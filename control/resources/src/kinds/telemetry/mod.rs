@@ -24,155 +24,220 @@ use crate::document::{
 pub use merged::{MetricOverride, Overrides, Side, is_for};
 
 message! {
-    /// Traces, access logs and metrics of workloads.
+    /// Configures tracing, access logging and metrics for workloads.
+    ///
+    /// Up to three resources apply to a workload: that of `istio-system`, that of its namespace, and one that selects
+    /// it. A field set in a narrower one overrides the wider ones. Among resources of the same scope, the oldest wins.
     Telemetry {
-        /// Unset means all workloads of the namespace, or of the mesh in the root namespace.
+        /// The workloads that it applies to. Default: all workloads of the namespace; in `istio-system`, of the whole
+        /// mesh.
         selector: Option<MatchLabels>,
-        /// The older form of `target_refs`.
+        /// Deprecated form of `targetRefs`, for a single target.
         target_ref: Option<Box<TargetRef>>,
-        /// Instead of `selector`: Gateways, their classes, or Services.
+        /// Applies it to at most 16 Gateways, gateway classes or Services. Excludes `selector`.
         target_refs: Vec<TargetRef>,
+        /// Turns on and configures distributed tracing. Later entries override earlier ones.
         tracing: Vec<Tracing>,
+        /// Turns standard metrics off, or changes their labels.
         metrics: Vec<Metrics>,
+        /// Turns on and filters access logs.
         access_logging: Vec<AccessLogging>,
     }
 }
 
 message! {
-    /// Which requests are traced. Later entries replace what earlier ones set.
+    /// Distributed tracing settings.
     Tracing {
+        /// The side of the traffic that the entry applies to. Default: both.
         r#match: Option<ModeMatch>,
-        /// Names of `TelemetryBackend`s. Without any, all that take traces.
+        /// Where spans go. Default: `defaultProviders.tracing` of the `MeshConfig`, else every backend that accepts
+        /// traces.
         providers: Vec<ProviderRef>,
-        /// The share of requests without a trace that get one. By default 1.
+        /// The percentage of requests without a trace context that start a trace. Default:
+        /// `defaultConfig.tracing.sampling` of the `MeshConfig`, else 1.
         random_sampling_percentage: Option<f64>,
+        /// Turns tracing off. Default: `false`.
         disable_span_reporting: Option<bool>,
+        /// More span attributes, by name.
         custom_tags: BTreeMap<String, CustomTag>,
-        /// Whether an Envoy chooses requests by their `x-request-id`, which is the default.
+        /// Whether Envoy bases its sampling decision on `x-request-id`. Default: `true`.
         use_request_id_for_trace_sampling: Option<bool>,
-        /// Do not pass the trace on to the called service.
+        /// Does not pass trace context headers upstream. Default: `false`.
         disable_context_propagation: Option<bool>,
-        /// Add `istio.canonical_service`, `istio.canonical_revision`, `istio.namespace` and `istio.mesh_id`. By default true.
+        /// Adds the span attributes `istio.canonical_service`, `istio.canonical_revision`, `istio.namespace` and
+        /// `istio.mesh_id`. Default: `true`.
         enable_istio_tags: Option<bool>,
     }
 }
 
 message! {
+    /// Selects traffic by the workload's role in it.
     ModeMatch {
+        /// The workload's role.
         mode: WorkloadMode,
     }
 }
 
 choice! {
-    /// `CLIENT`: requests that the workload sends, and all of a gateway. `SERVER`: those that it gets.
-    WorkloadMode { ClientAndServer = "CLIENT_AND_SERVER", Client = "CLIENT", Server = "SERVER", }
+    /// A workload's role in a request.
+    WorkloadMode {
+        /// Both outbound and inbound traffic.
+        ClientAndServer = "CLIENT_AND_SERVER",
+        /// Outbound traffic, and all traffic of a gateway.
+        Client = "CLIENT",
+        /// Inbound traffic.
+        Server = "SERVER",
+    }
 }
 
 message! {
+    /// Refers to a telemetry provider.
     ProviderRef {
+        /// Required. A `TelemetryBackend`, an entry of `extensionProviders` in the `MeshConfig`, or the built-in
+        /// `envoy` (access log file) or `prometheus`.
         name: String,
     }
 }
 
 message! {
-    /// A tag of spans. It has exactly one field.
+    /// The source of a span attribute. Set exactly one field.
     CustomTag {
+        /// A fixed value.
         literal: Option<LiteralTag>,
-        /// A variable of the proxy's environment.
+        /// An environment variable of the proxy.
         environment: Option<NamedTag>,
-        /// A header of the request.
+        /// A request header.
         header: Option<NamedTag>,
+        /// A format string.
         formatter: Option<FormattedTag>,
     }
 }
 
 message! {
+    /// A fixed value.
     LiteralTag {
+        /// Required. The value.
         value: String,
     }
 }
 
 message! {
+    /// A value that is looked up by name.
     NamedTag {
+        /// Required. The name of the variable or header.
         name: String,
+        /// The value if it is missing. Default: the attribute is omitted.
         default_value: String,
     }
 }
 
 message! {
+    /// A value from a format string.
     FormattedTag {
-        /// In Envoy's format language, for example `%REQ(USER-AGENT)%`.
+        /// Required. A string with Envoy's command operators, such as `%REQ(USER-AGENT)%`.
         value: String,
     }
 }
 
 message! {
+    /// Changes to Istio's standard metrics. Only the built-in proxy applies them.
     Metrics {
-        /// Has no effect: the settings hold for the metrics of all back ends.
+        /// Has no effect: overrides apply to the metrics of all backends.
         providers: Vec<ProviderRef>,
+        /// The changes, applied in order.
         overrides: Vec<MetricsOverride>,
     }
 }
 
 message! {
+    /// A change to some metrics.
     MetricsOverride {
-        /// Unset means all metrics.
+        /// The metrics to change. Default: all metrics, on both sides.
         r#match: Option<MetricMatch>,
+        /// Turns the metrics off; `false` turns them on again. Default: inherited, else `false`.
         disabled: Option<bool>,
-        /// By the name of the label.
+        /// Labels to add, replace or remove, by name.
         tag_overrides: BTreeMap<String, TagOverride>,
     }
 }
 
 message! {
+    /// Selects metrics.
     MetricMatch {
+        /// The metric.
         metric: Metric,
+        /// The side that reports it.
         mode: WorkloadMode,
     }
 }
 
 choice! {
+    /// One of Istio's standard metrics.
     Metric {
+        /// All of them.
         All = "ALL_METRICS",
+        /// `istio_requests_total`.
         RequestCount = "REQUEST_COUNT",
+        /// `istio_request_duration_milliseconds`.
         RequestDuration = "REQUEST_DURATION",
+        /// `istio_request_bytes`.
         RequestSize = "REQUEST_SIZE",
+        /// `istio_response_bytes`.
         ResponseSize = "RESPONSE_SIZE",
+        /// `istio_tcp_connections_opened_total`.
         TcpOpenedConnections = "TCP_OPENED_CONNECTIONS",
+        /// `istio_tcp_connections_closed_total`.
         TcpClosedConnections = "TCP_CLOSED_CONNECTIONS",
+        /// `istio_tcp_sent_bytes_total`.
         TcpSentBytes = "TCP_SENT_BYTES",
+        /// `istio_tcp_received_bytes_total`.
         TcpReceivedBytes = "TCP_RECEIVED_BYTES",
+        /// `istio_request_messages_total`.
         GrpcRequestMessages = "GRPC_REQUEST_MESSAGES",
+        /// `istio_response_messages_total`.
         GrpcResponseMessages = "GRPC_RESPONSE_MESSAGES",
     }
 }
 
 message! {
+    /// A change to one label.
     TagOverride {
+        /// Whether the label is set or removed.
         operation: TagOperation,
-        /// An expression in CEL, for example `request.url_path`.
+        /// A CEL expression for the value, such as `request.url_path`. Required for `UPSERT`.
         value: String,
     }
 }
 
 choice! {
-    TagOperation { Upsert = "UPSERT", Remove = "REMOVE", }
+    /// What happens to a label.
+    TagOperation {
+        /// Adds the label, or replaces its value.
+        Upsert = "UPSERT",
+        /// Removes the label.
+        Remove = "REMOVE",
+    }
 }
 
 message! {
-    /// Which requests and connections are logged.
+    /// Access log settings.
     AccessLogging {
+        /// The side of the traffic that the entry applies to. Default: both.
         r#match: Option<ModeMatch>,
-        /// Names of `TelemetryBackend`s and `extensionProviders`. Without any, all back ends that take logs.
+        /// Where entries go. Default: inherited, else `defaultProviders.accessLogging` of the `MeshConfig`, else every
+        /// backend that accepts logs.
         providers: Vec<ProviderRef>,
+        /// Turns logging to these providers off. Default: `false`.
         disabled: Option<bool>,
+        /// Logs only some requests and connections. Default: all.
         filter: Option<LogFilter>,
     }
 }
 
 message! {
+    /// Selects the requests and connections to log.
     LogFilter {
-        /// In CEL, for example `response.code >= 400`. Only what it is true for is logged.
+        /// Required. A CEL expression that must be true, such as `response.code >= 400`.
         expression: String,
     }
 }

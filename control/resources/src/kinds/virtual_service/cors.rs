@@ -9,25 +9,38 @@ use crate::{
 };
 
 message! {
-    /// Proxies answer the preflight requests of these origins, and let their pages read responses.
+    /// Cross-origin resource sharing (CORS). The proxy responds to preflight requests from allowed origins, and adds
+    /// CORS headers to their responses.
     CorsPolicy {
-        /// `exact: "*"` allows every origin.
+        /// The allowed origins. `exact: "*"` allows all.
         allow_origins: Vec<StringMatch>,
-        /// The older form of `allowOrigins`, which has precedence.
+        /// Deprecated list of exact origins. Used only if `allowOrigins` is empty.
         allow_origin: Vec<String>,
+        /// Allowed methods (`Access-Control-Allow-Methods`).
         allow_methods: Vec<String>,
+        /// Allowed request headers (`Access-Control-Allow-Headers`).
         allow_headers: Vec<String>,
+        /// Response headers that scripts may read (`Access-Control-Expose-Headers`).
         expose_headers: Vec<String>,
-        /// How long browsers may remember the answer to a preflight request.
+        /// How long browsers may cache a preflight response, in whole seconds. Default: the browser decides.
         max_age: Option<GoDuration>,
+        /// Whether browsers may send credentials (`Access-Control-Allow-Credentials`). Default: `false`.
         allow_credentials: Option<bool>,
+        /// What happens to preflight requests from other origins.
         unmatched_preflights: UnmatchedPreflights,
     }
 }
 
 choice! {
-    /// Whether the service gets the preflight requests of other origins. By default it does.
-    UnmatchedPreflights { Unspecified = "UNSPECIFIED", Forward = "FORWARD", Ignore = "IGNORE", }
+    /// What happens to preflight requests from origins that are not allowed.
+    UnmatchedPreflights {
+        /// The same as `FORWARD`.
+        Unspecified = "UNSPECIFIED",
+        /// They are forwarded to the service.
+        Forward = "FORWARD",
+        /// The proxy responds itself, without CORS headers.
+        Ignore = "IGNORE",
+    }
 }
 
 impl CorsPolicy {

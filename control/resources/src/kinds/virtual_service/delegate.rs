@@ -11,10 +11,12 @@ use crate::{
 };
 
 message! {
-    /// A virtual service without hosts.
+    /// Refers to a delegate: a `VirtualService` without hosts, which cannot delegate further. Its routes inherit the
+    /// settings that they omit, and are skipped if they match more than the delegating route.
     Delegate {
+        /// Required. The name of the delegate.
         name: String,
-        /// By default that of the virtual service which delegates.
+        /// Its namespace. Default: that of the delegating `VirtualService`.
         namespace: String,
     }
 }

@@ -7,9 +7,11 @@ use crate::{
 };
 
 message! {
+    /// One destination for mirrored requests.
     HttpMirror {
+        /// Required. Where the mirrored requests go.
         destination: Option<Destination>,
-        /// Unset means 100.
+        /// The share of requests to mirror. Default: 100.
         percentage: Option<Percent>,
     }
 }

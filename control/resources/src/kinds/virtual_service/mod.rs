@@ -27,136 +27,208 @@ pub(crate) use validate::retries;
 pub use validate::{DIRECT_BODY_BYTES_MAX, ignoring_case};
 
 message! {
-    /// How requests to some hosts are routed.
+    /// Routes traffic for some hosts: matching, traffic splitting, timeouts, retries, fault injection and mirroring.
+    ///
+    /// Sidecars use one `VirtualService` for a host: that with the most specific host, then the oldest. Gateways merge
+    /// all that are bound to them.
     VirtualService {
-        /// A virtual service without hosts is a delegate.
+        /// The hosts that clients call: DNS names, wildcards or IP addresses. A name without dots is a Service in the
+        /// same namespace. Required, except in a delegate.
         hosts: Vec<String>,
-        /// `NAMESPACE/NAME`, `NAME` for a gateway of the same namespace, or `mesh` for all sidecars; empty means `mesh`.
+        /// Where the routes apply: gateways as `NAME` or `NAMESPACE/NAME`, and `mesh` for all sidecars. Default:
+        /// `mesh`.
         gateways: Vec<String>,
+        /// Routes for HTTP, HTTP/2 and gRPC. The first that matches wins; a request that matches none gets status 404.
         http: Vec<HttpRoute>,
+        /// Routes for opaque TCP. The first that matches wins.
         tcp: Vec<TcpRoute>,
-        /// For TLS connections that the proxy does not end.
+        /// Routes by SNI for TLS connections that the proxy does not terminate. The first that matches wins.
         tls: Vec<TlsRoute>,
+        /// The namespaces whose proxies see it: names, `.` for its own, `*` for all, `~` for none. Default:
+        /// `defaultVirtualServiceExportTo` of the `MeshConfig`, else `*`.
         export_to: Vec<String>,
     }
 }
 
 message! {
-    /// One entry of `http`. A request takes the first entry with a `match` that fits, or without any `match`.
+    /// An HTTP route. Set exactly one of `route`, `redirect`, `directResponse` and `delegate`.
     HttpRoute {
+        /// The route name in access logs. Default: `default`.
         name: String,
+        /// Conditions, of which one must hold. Default: every request.
         r#match: Vec<HttpMatch>,
+        /// The destinations, which share the requests by weight.
         route: Vec<HttpDestination>,
+        /// Responds with a redirect.
         redirect: Option<HttpRedirect>,
+        /// Responds with a fixed status and body.
         direct_response: Option<HttpDirectResponse>,
+        /// Hands matching requests to the routes of another `VirtualService`.
         delegate: Option<Delegate>,
+        /// Rewrites the path or host before forwarding.
         rewrite: Option<HttpRewrite>,
-        /// For the whole request with its retries; unset or 0 means no timeout.
+        /// The timeout for the whole request, including retries. On expiry the client gets status 504. Default: none.
         timeout: Option<GoDuration>,
+        /// The retry policy. Default: `defaultHttpRetryPolicy` of the `MeshConfig`, else 2 retries of requests that no
+        /// server has processed.
         retries: Option<HttpRetry>,
+        /// Injects delays or errors. A route with a fault has no timeout and no retries.
         fault: Option<HttpFault>,
-        /// Gets copies of the requests. Its responses are discarded.
+        /// Mirrors requests to this destination, and discards its responses. Unlike in Istio, the host gets no
+        /// `-shadow` suffix.
         mirror: Option<Destination>,
-        /// Unset means 100.
+        /// The share of requests that `mirror` receives. Default: 100.
         mirror_percentage: Option<Percent>,
-        /// The older form of `mirrorPercentage`, a whole number.
+        /// Deprecated form of `mirrorPercentage`, as an integer.
         mirror_percent: Option<u32>,
+        /// Mirrors requests to several destinations. Excludes `mirror`.
         mirrors: Vec<HttpMirror>,
+        /// Cross-origin resource sharing (CORS).
         cors_policy: Option<CorsPolicy>,
+        /// Changes request and response headers.
         headers: Option<Headers>,
     }
 }
 
 message! {
-    /// All conditions that are set must hold.
+    /// Matches a request if all conditions that are set hold.
     HttpMatch {
+        /// Appended to the route name in access logs.
         name: String,
-        /// An Envoy keeps statistics of the route under this name.
+        /// The prefix of Envoy's per-route statistics. The built-in proxy ignores it.
         stat_prefix: String,
+        /// A condition on the normalized path, without the query.
         uri: Option<StringMatch>,
+        /// A condition on the scheme.
         scheme: Option<StringMatch>,
+        /// A condition on the HTTP method.
         method: Option<StringMatch>,
+        /// A condition on the `Host` or `:authority` header.
         authority: Option<StringMatch>,
-        /// At gateways, `@request.auth.claims[NAME]` is a claim of the user's token.
+        /// Conditions on headers, by name. At gateways, the name `@request.auth.claims[NAME]` matches a claim of the
+        /// verified JWT.
         headers: BTreeMap<String, StringMatch>,
+        /// Conditions on headers, none of which may hold.
         without_headers: BTreeMap<String, StringMatch>,
+        /// Conditions on query parameters, by name.
         query_params: BTreeMap<String, StringMatch>,
+        /// The service or gateway port that the request was sent to. Default: any.
         port: u32,
+        /// Makes `uri` case-insensitive.
         ignore_uri_case: bool,
+        /// Applies the match only in proxies whose workload has these labels.
         source_labels: BTreeMap<String, String>,
+        /// Applies the match only in proxies of this namespace.
         source_namespace: String,
+        /// Applies the match only at these entries of `spec.gateways`. Default: all of them.
         gateways: Vec<String>,
     }
 }
 
 message! {
+    /// One destination of an HTTP route.
     HttpDestination {
+        /// Required. The service to forward to.
         destination: Option<Destination>,
-        /// The destination's share of the requests. A single destination gets all.
+        /// Its share is this weight divided by the sum of all weights. A single destination gets everything. Default:
+        /// 0.
         weight: u32,
+        /// Header changes for this destination only.
         headers: Option<Headers>,
     }
 }
 
 message! {
+    /// A service, or a subset of it.
     Destination {
+        /// Required. The host of a Service or `ServiceEntry`. A name without dots is a Service in the namespace of this
+        /// resource.
         host: String,
+        /// A subset from the host's `DestinationRule`. If it does not exist, requests get status 503. Default: all
+        /// endpoints.
         subset: String,
+        /// The service port. Default: the host's only port, else the port that the client called.
         port: Option<PortSelector>,
     }
 }
 
 message! {
+    /// Selects a port of a service.
     PortSelector {
+        /// Required. The port number.
         number: u32,
     }
 }
 
 message! {
+    /// Header manipulation.
     Headers {
+        /// Changes to the request before it is forwarded.
         request: Option<HeaderOperations>,
+        /// Changes to the response before it is returned.
         response: Option<HeaderOperations>,
     }
 }
 
 message! {
+    /// Changes to headers. Values may contain Envoy's command operators, such as `%DOWNSTREAM_REMOTE_ADDRESS%`; write
+    /// `%%` for a percent sign.
     HeaderOperations {
+        /// Headers to overwrite, or to add if they are missing.
         set: BTreeMap<String, String>,
+        /// Values to append to headers.
         add: BTreeMap<String, String>,
+        /// Names of headers to remove.
         remove: Vec<String>,
     }
 }
 
 message! {
+    /// An HTTP redirect.
     HttpRedirect {
+        /// Replaces the whole path. Default: the request's path.
         uri: String,
-        /// Replaces the prefix of the path that matched.
+        /// Replaces the matched prefix of the path. Excludes `uri`.
         prefix_rewrite: String,
+        /// Replaces the host. Default: the request's host.
         authority: String,
+        /// Replaces the port. Excludes `derivePort`.
         port: u32,
+        /// Chooses the port automatically.
         derive_port: Option<DerivePort>,
+        /// `http` or `https`. Default: the request's scheme.
         scheme: String,
-        /// 301, 302, 303, 307 or 308; 0 means 301.
+        /// 301, 302, 303, 307 or 308. Default: 301.
         redirect_code: u32,
     }
 }
 
 choice! {
-    /// The port of a redirect: the default of its scheme, or the one that the request was sent to.
-    DerivePort { FromProtocolDefault = "FROM_PROTOCOL_DEFAULT", FromRequestPort = "FROM_REQUEST_PORT", }
+    /// How the port of a redirect is chosen.
+    DerivePort {
+        /// No port is added, which means 80 for HTTP and 443 for HTTPS.
+        FromProtocolDefault = "FROM_PROTOCOL_DEFAULT",
+        /// The port that the request was sent to.
+        FromRequestPort = "FROM_REQUEST_PORT",
+    }
 }
 
 message! {
+    /// A fixed response from the proxy.
     HttpDirectResponse {
+        /// Required. The HTTP status, from 200 to 599.
         status: u32,
+        /// The body, of at most 1 MiB. Default: empty.
         body: Option<HttpBody>,
     }
 }
 
 message! {
+    /// A response body. Set one of the fields.
     HttpBody {
+        /// The body as a string.
         string: Option<String>,
-        /// In Base64.
+        /// The body in Base64.
         bytes: Option<String>,
     }
 }
@@ -172,102 +244,143 @@ impl HttpBody {
 }
 
 message! {
+    /// Rewrites a request before it is forwarded.
     HttpRewrite {
+        /// Replaces the matched prefix of the path, or the whole path after an exact or regex match.
         uri: String,
+        /// Replaces the `Host` or `:authority` header.
         authority: String,
+        /// Rewrites the path with a regular expression. Excludes `uri`.
         uri_regex_rewrite: Option<RegexRewrite>,
     }
 }
 
 message! {
+    /// A substitution in the path.
     RegexRewrite {
+        /// Required. An RE2 regular expression. Every match is replaced.
         r#match: String,
+        /// The replacement, in which `\1` is the first capture group.
         rewrite: String,
     }
 }
 
 message! {
+    /// A retry policy.
     HttpRetry {
-        /// Retries after the first attempt; 0 means none.
+        /// The most retries after the first attempt, up to 100. Default: 0, which turns retries off.
         attempts: u32,
+        /// The timeout for each attempt. Default: only the route's `timeout` applies.
         per_try_timeout: Option<GoDuration>,
-        /// Conditions and status codes, separated by commas. Empty means: only if no server can have processed the request.
+        /// Comma-separated HTTP statuses and Envoy retry conditions, such as `5xx`, `gateway-error`, `reset` or
+        /// `unavailable`. Default: `connect-failure,refused-stream,reset-before-request`, which is narrower than
+        /// Istio's.
         retry_on: String,
-        /// Whether retries go on to the localities that are there for failover.
+        /// Lets retries move on to failover localities, after two attempts in each.
         retry_remote_localities: bool,
+        /// Whether a retry avoids the endpoints that were already tried. Default: `true`.
         retry_ignore_previous_hosts: Option<bool>,
+        /// The base interval of the exponential backoff with jitter. Default: `25ms`.
         backoff: Option<GoDuration>,
     }
 }
 
 message! {
+    /// Fault injection in the client's proxy. Set `delay`, `abort` or both; each picks its requests independently.
     HttpFault {
+        /// Delays requests before they are forwarded.
         delay: Option<FaultDelay>,
+        /// Fails requests without forwarding them.
         abort: Option<FaultAbort>,
     }
 }
 
 message! {
+    /// An injected delay.
     FaultDelay {
+        /// Required. The length of the delay.
         fixed_delay: Option<GoDuration>,
-        /// Unset means 0.
+        /// The share of requests to delay. Default: 0.
         percentage: Option<Percent>,
-        /// The older form of `percentage`, a whole number.
+        /// Deprecated form of `percentage`, as an integer.
         percent: u32,
     }
 }
 
 message! {
+    /// An injected error. Set exactly one of `httpStatus` and `grpcStatus`.
     FaultAbort {
+        /// The HTTP status, from 200 to 599.
         http_status: Option<u32>,
-        /// The name of a gRPC status, for example `UNAVAILABLE`, or its number.
+        /// The gRPC status by name, such as `UNAVAILABLE`, or by number.
         grpc_status: Option<String>,
-        /// Unset means 0.
+        /// The share of requests to abort. Default: 0.
         percentage: Option<Percent>,
     }
 }
 
 message! {
+    /// A route for TCP connections.
     TcpRoute {
+        /// Conditions, of which one must hold. Default: every connection.
         r#match: Vec<L4Match>,
+        /// Required. The destinations, which share the connections by weight.
         route: Vec<TcpDestination>,
     }
 }
 
 message! {
+    /// Matches a connection if all conditions that are set hold.
     L4Match {
-        /// At sidecars: some of the addresses of the host. Gateways ignore it, as in Istio.
+        /// IP addresses or IPv4 CIDR ranges that the client connected to. Gateways ignore it, as in Istio.
         destination_subnets: Vec<String>,
+        /// The service or gateway port that the client connected to. Default: any.
         port: u32,
+        /// Applies the match only in proxies whose workload has these labels.
         source_labels: BTreeMap<String, String>,
+        /// Applies the match only in proxies of this namespace.
         source_namespace: String,
+        /// Applies the match only at these entries of `spec.gateways`. Default: all of them.
         gateways: Vec<String>,
     }
 }
 
 message! {
-    /// Connections that ask for one of some server names.
+    /// A route for TLS passthrough.
     TlsRoute {
+        /// Required. Conditions, of which one must hold.
         r#match: Vec<TlsMatch>,
+        /// Required. The destinations, which share the connections by weight.
         route: Vec<TcpDestination>,
     }
 }
 
 message! {
+    /// Matches a TLS connection if all conditions that are set hold.
     TlsMatch {
+        /// Required. Server names (SNI) or wildcards, which `spec.hosts` must cover. A sidecar matches them against the
+        /// host that the client called.
         sni_hosts: Vec<String>,
-        /// At sidecars: some of the addresses of the host. Gateways ignore it, as in Istio.
+        /// IP addresses or IPv4 CIDR ranges that the client connected to. Gateways ignore it, as in Istio.
         destination_subnets: Vec<String>,
+        /// The service or gateway port that the client connected to. Default: any.
         port: u32,
+        /// Applies the match only in proxies whose workload has these labels.
         source_labels: BTreeMap<String, String>,
+        /// Applies the match only in proxies of this namespace.
         source_namespace: String,
+        /// Applies the match only at these entries of `spec.gateways`. Default: all of them.
         gateways: Vec<String>,
     }
 }
 
 message! {
+    /// One destination of a TCP or TLS route.
     TcpDestination {
+        /// Required. The service to forward to.
         destination: Option<Destination>,
+        /// Its share is this weight divided by the sum of all weights. A single destination gets everything. Default:
+        /// 0.
         weight: u32,
     }
 }

@@ -24,18 +24,28 @@ pub use probe::ip;
 pub type Labels = BTreeMap<String, String>;
 
 message! {
-    /// A template for the entries of workloads, and their readiness probe.
+    /// A template and a readiness probe for workloads that register themselves.
+    ///
+    /// A workload belongs to the group in its namespace whose labels it has; of several, to that with the most labels.
+    /// A workload of the group's service account may instead name it in the label `meshstore.io/workload-group`. A
+    /// workload's own values take precedence.
     WorkloadGroup {
+        /// Labels and annotations for the members' `WorkloadEntry` resources.
         metadata: GroupMetadata,
-        /// Without an address.
+        /// Defaults for the members' entries. Its `address` has no effect, and its `serviceAccount` defaults to
+        /// `default`.
         template: WorkloadEntry,
+        /// A readiness probe. Each member's proxy runs it, and registers the workload only while it passes.
         probe: Option<Box<ReadinessProbe>>,
     }
 }
 
 message! {
+    /// Metadata for the members of a group.
     GroupMetadata {
+        /// The labels of the members. They take precedence over those of `template`.
         labels: BTreeMap<String, String>,
+        /// Annotations for the members' entries.
         annotations: BTreeMap<String, String>,
     }
 }

@@ -10,52 +10,80 @@ use crate::{
 };
 
 message! {
-    /// As in Kubernetes. Exactly one of `httpGet`, `tcpSocket` and `grpc` is set.
+    /// A readiness probe, as in Kubernetes. Set exactly one of `httpGet`, `tcpSocket` and `grpc`. A Service's port
+    /// stands for the application port behind it.
     ReadinessProbe {
+        /// Seconds before the first probe. Default: 0.
         initial_delay_seconds: u32,
+        /// Seconds after which a probe fails. Default: 1.
         timeout_seconds: u32,
+        /// Seconds between probes. Default: 10.
         period_seconds: u32,
+        /// The passed probes in a row that make the workload ready. Default: 1.
         success_threshold: u32,
+        /// The failed probes in a row that make it unready. Default: 3.
         failure_threshold: u32,
+        /// Probes with an HTTP request.
         http_get: Option<HttpGet>,
+        /// Probes by opening a connection.
         tcp_socket: Option<TcpSocket>,
+        /// Probes with the gRPC health checking protocol.
         grpc: Option<GrpcProbe>,
     }
 }
 
 message! {
-    /// Passes with a status from 200 to 399.
+    /// A `GET` request, which passes with a status from 200 to 399.
     HttpGet {
+        /// The path. Default: `/`.
         path: String,
+        /// Required. The port to probe.
         port: u32,
-        /// An IP address. By default the loopback.
+        /// The IP address to probe. For a virtual host, set `Host` in `httpHeaders`. Default: `127.0.0.1`.
         host: String,
+        /// Whether the probe uses TLS.
         scheme: ProbeScheme,
+        /// More request headers.
         http_headers: Vec<ProbeHeader>,
     }
 }
 
 choice! {
-    ProbeScheme { Http = "HTTP", Https = "HTTPS", }
+    /// The scheme of an HTTP probe.
+    ProbeScheme {
+        /// Plaintext.
+        Http = "HTTP",
+        /// TLS.
+        Https = "HTTPS",
+    }
 }
 
 message! {
+    /// A request header of a probe.
     ProbeHeader {
+        /// Required. The name of the header.
         name: String,
+        /// Its value.
         value: String,
     }
 }
 
 message! {
+    /// A TCP connection, which passes if the application accepts it.
     TcpSocket {
+        /// The IP address to probe. Default: `127.0.0.1`.
         host: String,
+        /// Required. The port to probe.
         port: u32,
     }
 }
 
 message! {
+    /// A call of `grpc.health.v1.Health/Check` on loopback.
     GrpcProbe {
+        /// Required. The port to probe.
         port: u32,
+        /// The service name in the request. Default: empty, which means the whole server.
         service: String,
     }
 }

@@ -1,0 +1,42 @@
+//! Renders the first page of the reference: the table of kinds, the common metadata, and the kinds that are not stored.
+
+use super::page::{Page, field_table, unsupported_table};
+use crate::{
+    document::reflection::{Reflect, Type},
+    kinds::{
+        other_kinds::OTHER_KINDS,
+        resource::{Metadata, UNSUPPORTED},
+    },
+};
+
+const INTRODUCTION: &str = "\
+meshstore reads the same YAML as Istio, Kubernetes and the Gateway API, and adds a few kinds in the group `meshstore.io`.
+Each page lists every field of a kind with its type, meaning and default in meshstore.
+
+`meshstore mesh apply` never drops a field silently. A field that meshstore does not support is rejected with the reason,
+or accepted with a warning if ignoring it is harmless. An unknown field is rejected with a suggestion. The exception is
+what a Kubernetes API server fills in, such as `status` and `metadata.uid`: those fields are dropped, so the output of
+`kubectl get -o yaml` can be applied as it is.
+
+A *duration* is a string with units, such as `300ms`, `1.5s` or `1h30m`. Most are limited to 24 hours. An *integer* is
+never negative.";
+
+pub(super) fn render(pages: &[Page]) -> String {
+    let Type::Message(metadata) = Metadata::reflect() else { panic!("Metadata is a message") };
+    let row =
+        |page: &Page| format!("| [{}]({}) | `{}` | {} |\n", page.title, page.file, page.api_version, page.summary());
+    let kinds = pages.iter().map(row).collect::<Vec<_>>().concat();
+    let group = |name: &str| if name.is_empty() { "core".to_owned() } else { format!("`{name}`") };
+    [
+        format!("# Resource kinds\n\n{INTRODUCTION}\n"),
+        format!("## Kinds\n\n| Kind | API version | Purpose |\n|---|---|---|\n{kinds}"),
+        "## Metadata\n\nEvery resource has `apiVersion`, `kind`, and these fields in `metadata`.\n".to_owned(),
+        field_table(&metadata),
+        unsupported_table(["In", "Field"], UNSUPPORTED, |_| "`metadata`".to_owned()),
+        "## Other kinds\n\nThe mesh does not store these kinds. Kinds of API groups that are unrelated to a mesh are \
+         skipped with a warning too.\n"
+            .to_owned(),
+        unsupported_table(["API group", "Kind"], OTHER_KINDS, group),
+    ]
+    .join("\n")
+}
