@@ -209,7 +209,7 @@ impl LogLimiter {
         let (mut lines, now) = (self.0.lock(), Instant::now());
         let allowed = lines.allowed.take(account, 1, now).is_ok();
         if !allowed && lines.notices.take(account, 1, now).is_ok() {
-            warn!(%account, "the proxies of a service account cause too many log lines, leaving most of them out");
+            warn!(%account, "the proxies of a service account cause too many log lines, suppressing most of them");
         }
         allowed
     }

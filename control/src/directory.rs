@@ -34,7 +34,7 @@ const STALE_STREAM: Duration = Duration::from_secs(10);
 const TTL: Duration = Duration::from_mins(1);
 
 /// Why a member that has no leader ends its streams.
-pub(crate) const NO_LEADER: &str = "this member has no leader, so it delivers no changes: ask another member";
+pub(crate) const NO_LEADER: &str = "this member has no leader, so it delivers no changes: connect to another member";
 
 /// The mesh port of a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -156,8 +156,8 @@ impl Follower {
             let before = state.clone();
             change(state);
             match (before.has_leader, state.has_leader) {
-                (true, false) => warn!("no leader answers: proxies go on with other members"),
-                (false, true) => info!("a leader answers again"),
+                (true, false) => warn!("lost the leader, proxies will fail over to other members"),
+                (false, true) => info!("the leader is reachable again"),
                 _ => {}
             }
             *state != before

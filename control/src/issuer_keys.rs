@@ -98,8 +98,8 @@ async fn refresh(
                 }
                 Err(error) => {
                     let has_keys = snapshot.issuer_keys.contains_key(&url);
-                    let effect = if has_keys { "its last keys stay in use" } else { "its tokens are refused" };
-                    warn!(%url, %error, "cannot get the keys of an issuer, {effect}");
+                    let effect = if has_keys { "its last JWKS stays in use" } else { "its JWTs are rejected" };
+                    warn!(%url, %error, "cannot fetch the JWKS of an issuer, {effect}");
                     backoff.next_delay()
                 }
             };
@@ -122,6 +122,6 @@ async fn store(
         return Ok(());
     }
     client.write_fenced(fence, vec![Op::put(format!("{KEY_PREFIX}{url}"), keys)]).await?;
-    info!(%url, "the issuer has new keys");
+    info!(%url, "fetched a new JWKS");
     Ok(())
 }

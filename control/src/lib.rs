@@ -63,39 +63,39 @@ types::limits! {
     /// The limits of the control plane.
     #[derive(Clone, Debug)]
     pub struct Limits {
-        /// Bytes of a request to the mesh API, such as all files of one `mesh apply`.
+        /// Largest request to the mesh API, in bytes, such as all files of one `mesh apply`.
         pub apply_bytes_max: usize = 32 << 20,
-        /// A workload stays registered for this time after its proxy is gone, in whole seconds.
+        /// How long a workload stays registered after its proxy disconnects: the TTL of its lease, in whole seconds.
         pub workload_ttl: Duration = Duration::from_secs(10),
-        /// Bytes of a registered workload in the store, with its labels and ports.
+        /// Largest `WorkloadEntry` that a proxy may register, in bytes, including labels and ports.
         pub workload_bytes_max: usize = 32 << 10,
-        /// Registered workloads of one service account.
+        /// Most registered workloads per service account.
         pub account_workloads_max: usize = 2000,
-        /// Bytes that the registrations of one service account write to the store in an hour. Most take less than 1 KiB.
+        /// Most bytes per hour that one service account's registrations may write to the store. One usually takes under 1 KiB.
         pub account_registration_bytes_max: u64 = 16 << 20,
-        /// Bytes of a request for configuration, with the names and versions of all resources that a proxy has.
+        /// Largest xDS request, in bytes. On reconnect, a proxy sends the name and version of every resource that it has.
         pub xds_request_bytes_max: usize = 4 << 20,
-        /// Bytes of a proxy's description of itself: the metadata of its xDS node.
+        /// Largest xDS node metadata of a proxy, in bytes.
         pub node_bytes_max: usize = 64 << 10,
-        /// Bytes of the names of missing resources that the proxies of one service account wait for.
+        /// Most bytes, per service account, of the names of subscribed xDS resources that do not exist.
         pub account_names_bytes_max: usize = 32 << 20,
-        /// Hosts that one sidecar loads on demand. It must not be below the sidecars' `loaded-hosts-max`.
+        /// Most hosts that one sidecar may subscribe to by on-demand xDS. Keep it at or above the sidecars' `loaded-hosts-max`.
         pub proxy_hosts_max: usize = 4096,
-        /// Streams of each kind that the proxies of one service account have open. A proxy needs one of each kind.
+        /// Most open streams per service account and gRPC method. A proxy needs one for each method.
         pub account_streams_max: usize = 2000,
-        /// Streams of each kind that one certificate has open. A new one ends the oldest.
+        /// Most open streams per certificate and gRPC method. A new stream evicts the oldest.
         pub certificate_streams_max: usize = 8,
-        /// Streams of each kind that one certificate opens in a minute.
+        /// Most new streams per minute, per certificate and gRPC method.
         pub stream_opens_max: u64 = 120,
-        /// Log lines about the proxies of one service account in an hour; more are left out.
+        /// Most log lines per hour about one service account's proxies. Further lines are suppressed.
         pub account_log_lines_max: u64 = 10_000,
-        /// An issuer of users' tokens is asked for its keys again after this time.
+        /// How often the control plane fetches the JWKS of each JWT issuer again.
         pub jwks_refresh_interval: Duration = Duration::from_mins(20),
-        /// Time in which an issuer has to answer.
+        /// Timeout for fetching a JWKS, including OIDC discovery.
         pub jwks_fetch_timeout: Duration = Duration::from_secs(5),
-        /// Bytes of an issuer's answer.
+        /// Largest JWKS or OIDC discovery document, in bytes.
         pub jwks_bytes_max: usize = 256 << 10,
-        /// Whether the URL of an issuer may lead to the server's own host, or to a cloud's metadata.
+        /// Whether a JWKS URL may resolve to the server's own host or a cloud metadata service. Off, to prevent SSRF.
         pub jwks_local_addresses: bool = false,
     }
 }

@@ -148,24 +148,24 @@ impl Metrics {
         .is(counts.unreadable.load(Relaxed));
         let proxies = self.registry.list().len();
         page.gauge("pilot_xds", "Proxies that get their configuration from this member.").is(proxies);
-        counts.pushes.write("pilot_xds_pushes", "Responses to proxies.", page);
-        counts.rejections.write("pilot_total_xds_rejects", "Responses that proxies refused.", page);
+        counts.pushes.write("pilot_xds_pushes", "xDS responses pushed to proxies.", page);
+        counts.rejections.write("pilot_total_xds_rejects", "xDS responses that proxies rejected (NACK).", page);
         page.counter("pilot_total_xds_internal_errors", "Revisions that could not be compiled.")
             .is(counts.failures.load(Relaxed));
         page.histogram("pilot_xds_push_time", "Seconds to compile a proxy's configuration.")
             .durations(&[], &counts.compiled);
         let sizes = *counts.sizes.lock();
         let buckets = SIZES.into_iter().map(as_float).zip(sizes.up_to);
-        page.histogram("pilot_xds_config_size_bytes", "Sizes of responses to proxies.").distribution(
+        page.histogram("pilot_xds_config_size_bytes", "Sizes of xDS responses, in bytes.").distribution(
             &[],
             buckets,
             as_float(sizes.sum),
             sizes.count,
         );
         self.write_events(page);
-        page.counter("galley_validation_passed", "Accepted changes of the configuration.")
+        page.counter("galley_validation_passed", "Configuration changes that passed validation.")
             .is(counts.valid.load(Relaxed));
-        page.counter("galley_validation_failed", "Refused changes of the configuration.")
+        page.counter("galley_validation_failed", "Configuration changes that failed validation.")
             .is(counts.invalid.load(Relaxed));
     }
 
@@ -191,7 +191,7 @@ impl Metrics {
         for ((kind, _), count) in &events {
             *triggers.entry(if is_workload(kind) { "endpoint" } else { "config" }).or_default() += count;
         }
-        let mut family = page.counter("pilot_push_triggers", "Changes that proxies have to learn.");
+        let mut family = page.counter("pilot_push_triggers", "Changes that triggered an xDS push.");
         for (kind, count) in triggers {
             family.with(&[("type", kind)], count);
         }

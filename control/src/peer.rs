@@ -41,5 +41,5 @@ pub fn require_operator<T>(request: &Request<T>) -> Result<(), Status> {
 }
 
 fn refused(id: &SpiffeId) -> Status {
-    Status::permission_denied(format!("{id} is no administrator of the cluster"))
+    Status::permission_denied(format!("{id} is not an administrator of the cluster"))
 }

@@ -204,7 +204,7 @@ impl workloads_server::Workloads for Workloads {
             ended = open.ended() => Err(ended),
             answered = timeout(PROXIES_TIMEOUT, answered) => match answered {
                 Ok(()) => Ok(Response::new(AwaitProxiesResponse {})),
-                Err(_) => Err(Status::deadline_exceeded("some proxies do not answer")),
+                Err(_) => Err(Status::deadline_exceeded("some proxies have not acknowledged the change")),
             },
         }
     }
@@ -319,7 +319,7 @@ impl Registration {
         let found = self.entry(&resource).await?;
         if let Some((lease, ttl)) = self.unchanged(&resource, found.as_ref()).await? {
             if self.may_log() {
-                info!(peer = %self.peer(), workload = %resource.id, %lease, "registration goes on here");
+                info!(peer = %self.peer(), workload = %resource.id, %lease, "resumed a registration");
             }
             self.registered = Some(Registered { described, resource, lease });
             return Ok(ttl);
@@ -496,7 +496,7 @@ fn is_gateway(workload: &Workload) -> bool {
 /// The entry of a workload. It is named after workload and account, `reviews-v1.reviews`.
 fn resource(workload: Workload) -> Result<Resource, Status> {
     if !is_dns_name(&workload.name) {
-        let text = format!("{:?} is no valid --name: use a-z, 0-9 and '-'", workload.name);
+        let text = format!("{:?} is not a valid --name: use a-z, 0-9 and '-'", workload.name);
         return Err(Status::invalid_argument(text));
     }
     // Accounts may have dots. With dots in both, `a.b` of the account `c` would be `a` of the account `b.c`.

@@ -86,11 +86,11 @@ fn check_command(text: &str) -> Result<&str, CheckError> {
     };
     let needs_name = matches!(argument, Argument::Headers | Argument::Name);
     let example = if needs_name { "(NAME)" } else { "" };
-    let unfinished = || CheckError::new(format!("%{name} is not finished"), format!("for example %{name}{example}%"));
+    let unfinished = || CheckError::new(format!("%{name} is not terminated"), format!("for example %{name}{example}%"));
     let (command, rest) = Command::read(text).ok_or_else(unfinished)?;
     match (argument, command.arguments) {
         (Argument::None, Some(_)) => {
-            Err(CheckError::new(format!("%{name}% has nothing in brackets"), format!("write %{name}%")))
+            Err(CheckError::new(format!("%{name}% takes no argument"), format!("write %{name}%")))
         }
         (_, Some("")) | (Argument::Headers | Argument::Name, None) => Err(unfinished()),
         // Envoy takes one alternative only.
@@ -98,7 +98,7 @@ fn check_command(text: &str) -> Result<&str, CheckError> {
             if headers.matches('?').count() > 1 || Format::header(headers, String::new()).is_err() =>
         {
             let suggestion = format!("write %{name}(NAME)% or %{name}(NAME?OTHER)%");
-            Err(CheckError::new(format!("{headers:?} is not the name of a header"), suggestion))
+            Err(CheckError::new(format!("{headers:?} is not a valid header name"), suggestion))
         }
         // Envoy truncates only the values that are looked up by name.
         _ if command.length.is_some() && !needs_name => Err(unfinished()),
@@ -153,12 +153,12 @@ mod tests {
             ("%RESPONSE_CODES%", "do not know %RESPONSE_CODES%"),
             ("50 % off", "do not know %%"),
             ("%REQ%", "not finished"),
-            ("%REQ(a b)%", "not the name of a header"),
+            ("%REQ(a b)%", "not a valid header name"),
             ("%REQ(a", "not finished"),
             ("%REQ()%", "not finished"),
             ("%PROTOCOL:3%", "not finished"),
             ("%PROTOCOL(a)%", "nothing in brackets"),
-            ("%REQ(a?b?c)%", "not the name of a header"),
+            ("%REQ(a?b?c)%", "not a valid header name"),
             ("%REQ(a):%", "not finished"),
             ("%START_TIME(%Q)%", "time format"),
         ] {

@@ -45,7 +45,7 @@ impl ClaimMatch {
         if mem::take(&mut matcher.filter) != "envoy.filters.http.jwt_authn"
             || path.first().is_none_or(|name| name != CLAIMS)
         {
-            return Err(Invalid::Unsupported("metadata other than the claims of tokens".to_owned()));
+            return Err(Invalid::Unsupported("dynamic metadata other than JWT claims".to_owned()));
         }
         path.remove(0);
         let test = ValueMatcher::compile(matcher.value.take().ok_or(Invalid::Missing("value"))?)?;
@@ -74,7 +74,9 @@ impl ValueMatcher {
             Some(MatchPattern::OrMatch(any)) => {
                 any.value_matchers.into_iter().map(Self::compile).collect::<Result<_, _>>().map(Self::Any)
             }
-            _ => Err(Invalid::Unsupported("a matcher for metadata other than text, list and any".to_owned())),
+            _ => Err(Invalid::Unsupported(
+                "a metadata matcher other than string_match, list_match and or_match".to_owned(),
+            )),
         }
     }
 

@@ -161,7 +161,7 @@ fn ca_certificates(wire: ValidationContextType) -> Result<(SecretSource, Certifi
             let revocations = checks.crl.take().map(|lists| file("crl", Some(lists))).transpose()?;
             Ok((SecretSource::Files(SecretFiles::CaCertificates { roots, revocations }), checks))
         }
-        _ => Err(Invalid::Unsupported("authorities from a certificate provider".to_owned())),
+        _ => Err(Invalid::Unsupported("CA certificates from a certificate provider".to_owned())),
     }
 }
 

@@ -114,7 +114,7 @@ impl MetricOverrides {
         let source = match &value.kind {
             None | Some(Kind::NullValue(_)) => return Ok(None),
             Some(Kind::StringValue(source)) => source,
-            Some(_) => return Err(Invalid::bad("tags", "the value is no expression")),
+            Some(_) => return Err(Invalid::bad("tags", "the value is not an expression")),
         };
         let expression = Expression::compile(source)?;
         let known = self.expressions.iter().position(|known| *known == expression);

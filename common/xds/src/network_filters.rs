@@ -90,7 +90,7 @@ impl NetworkFilter for Authorization {
         let peer = connection.peer_address;
         let shadow_denial = self.shadow_rules.as_ref().and_then(|rules| rules.check(subject, &mut notes.metadata));
         if let Some(denied) = shadow_denial {
-            tracing::debug!(%peer, verdict = %denied, "a policy on trial would refuse this connection");
+            tracing::debug!(%peer, verdict = %denied, "a dry-run policy would deny this connection");
         }
         match self.enforced.as_ref().map(|rules| rules.check(subject)).transpose() {
             Ok(admitted) => {
@@ -100,7 +100,7 @@ impl NetworkFilter for Authorization {
                 Admission::Admitted
             }
             Err(denied) => {
-                tracing::debug!(%peer, verdict = %denied, "connection refused by a policy");
+                tracing::debug!(%peer, verdict = %denied, "connection denied by a policy");
                 notes.denied = Some(denied);
                 Admission::Refused
             }

@@ -77,7 +77,11 @@ impl Secret {
         let content = match wire.r#type.take() {
             Some(Type::TlsCertificate(certificate)) => SecretContent::certificate(certificate)?,
             Some(Type::ValidationContext(context)) => SecretContent::ca_certificates(context)?,
-            _ => return Err(Invalid::Unsupported("a secret other than a certificate or authorities".to_owned())),
+            _ => {
+                return Err(Invalid::Unsupported(
+                    "a secret other than a TLS certificate or validation context".to_owned(),
+                ));
+            }
         };
         Ok(Self { name: mem::take(&mut wire.name).into(), content })
     }

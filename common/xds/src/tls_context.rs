@@ -323,7 +323,9 @@ fn common(mut wire: CommonTlsContext) -> Result<Common, Invalid> {
                 }
                 Validation::Secret(_) if peers == Peers::Any => Some(secret),
                 Validation::Secret(name) => {
-                    return Err(Invalid::Unsupported(format!("names of peers together with authorities {name:?}")));
+                    return Err(Invalid::Unsupported(format!(
+                        "subject alternative names together with the validation context {name:?}"
+                    )));
                 }
             }
         }

@@ -34,7 +34,7 @@ pub enum VerdictError {
     #[error(transparent)]
     Invalid(#[from] Invalid),
     /// The proxy would refuse the request before any filter sees it.
-    #[error("the proxy refuses the request: {0}")]
+    #[error("the proxy rejects the request: {0}")]
     Malformed(#[from] Malformed),
 }
 

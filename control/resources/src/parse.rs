@@ -252,7 +252,7 @@ fn kind_of(document: &Node) -> Result<Kind, Finding> {
             None => (document.line, format!("a resource needs the field {field:?}")),
             Some(entry) => match entry.node.text() {
                 Some(text) => return Ok(text),
-                None => (entry.line, format!("expected text, found {}", entry.node.describe())),
+                None => (entry.line, format!("expected a string, found {}", entry.node.describe())),
             },
         };
         Err(Finding { line, field: field.to_owned(), message, ..Finding::default() })

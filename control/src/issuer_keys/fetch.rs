@@ -14,13 +14,13 @@ use crate::Limits;
 /// Why an issuer's keys are not available.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FetchError {
-    #[error("{0:?} is not the URL of a web server")]
+    #[error("{0:?} is not an http or https URL")]
     Url(String),
-    #[error("{0}. The server needs --limit jwks-local-addresses=true to ask it")]
+    #[error("{0}. The server needs --limit jwks-local-addresses=true to fetch it")]
     Forbidden(HttpError),
-    #[error("the issuer uses https, but names {0:?} for its keys")]
+    #[error("the issuer uses https, but names {0:?} as its jwks_uri")]
     Downgrade(String),
-    #[error("no answer within {0:?}")]
+    #[error("no response within {0:?}")]
     Timeout(Duration),
     #[error(transparent)]
     Http(HttpError),

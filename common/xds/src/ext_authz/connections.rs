@@ -55,7 +55,7 @@ impl ConnectionAuthorizer {
         let admitted = match reply.and_then(|reply| grpc_service::check_result(&reply)) {
             Ok(result) => matches!(result, CheckResult::Allowed(_)),
             Err(error) => {
-                tracing::debug!(cluster = %self.cluster.name, %error, "no decision about a connection");
+                tracing::debug!(cluster = %self.cluster.name, %error, "external authorization of a connection failed");
                 self.failure_mode_allow
             }
         };

@@ -72,7 +72,7 @@ pub(super) fn check_result(reply: &AuthzResponse) -> Result<CheckResult, AuthzEr
     let status = reply.trailers.get("grpc-status").or_else(|| reply.headers.get("grpc-status"));
     if reply.status != StatusCode::OK || status.is_none_or(|status| status != "0") {
         let status = status.map_or(reply.status.as_str().into(), |status| String::from_utf8_lossy(status.as_bytes()));
-        return Err(AuthzError::Unavailable(format!("the service answers with the status {status}")));
+        return Err(AuthzError::Unavailable(format!("the authorization service responded with status {status}")));
     }
     let response: CheckResponse =
         grpc::message(&reply.body).ok_or_else(|| AuthzError::Unavailable("malformed".to_owned()))?;
@@ -80,7 +80,9 @@ pub(super) fn check_result(reply: &AuthzResponse) -> Result<CheckResult, AuthzEr
     match response.http_response {
         Some(HttpResponse::OkResponse(ok)) if code == 0 => Ok(CheckResult::Allowed(Box::new(allowed(ok)?))),
         _ if code == 0 => Ok(CheckResult::Allowed(Box::default())),
-        Some(HttpResponse::ErrorResponse(_)) => Err(AuthzError::Unavailable("the service reports an error".to_owned())),
+        Some(HttpResponse::ErrorResponse(_)) => {
+            Err(AuthzError::Unavailable("the authorization service reported an error".to_owned()))
+        }
         Some(HttpResponse::DeniedResponse(denied)) => Ok(self::denied(denied)?),
         _ => Ok(denied(DeniedHttpResponse::default())?),
     }

@@ -108,7 +108,7 @@ impl HttpService {
     pub(super) fn check_result(&self, reply: AuthzResponse) -> Result<CheckResult, AuthzError> {
         let AuthzResponse { status, mut headers, body, .. } = reply;
         if status.is_server_error() {
-            return Err(AuthzError::Unavailable(format!("the service answers with the status {status}")));
+            return Err(AuthzError::Unavailable(format!("the authorization service responded with status {status}")));
         }
         if status != StatusCode::OK {
             headers.remove(CONTENT_LENGTH);

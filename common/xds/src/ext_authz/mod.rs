@@ -55,7 +55,7 @@ pub enum AuthzError {
     #[error("{0}")]
     Unavailable(String),
     /// The service asks for changes that cannot be made.
-    #[error("the answer is invalid: {0}")]
+    #[error("the authorization response is invalid: {0}")]
     Invalid(#[from] Invalid),
 }
 

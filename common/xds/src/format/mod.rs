@@ -53,7 +53,7 @@ impl Format {
                 rest = after;
                 continue;
             }
-            let malformed = || format!("%{after:?} is no command operator; write %% for a percent sign");
+            let malformed = || format!("%{after:?} is not a command operator; write %% for a percent sign");
             let (command, after) = Command::read(after).ok_or_else(|| Invalid::bad("format", malformed()))?;
             parts.push(Part::Operator(Operator::compile(command.name, command.arguments)?, command.length));
             rest = after;

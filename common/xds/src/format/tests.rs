@@ -52,8 +52,8 @@ fn what_is_not_supported_is_refused_by_name() {
         ("%FILTER_STATE(a)%", "%FILTER_STATE%"),
         ("%DURATION(a)%", "%DURATION(a)%"),
         ("%START_TIME(%Q)%", "%Q"),
-        ("50 % off", "no command operator"),
-        ("%REQ(a%", "no command operator"),
+        ("50 % off", "not a command operator"),
+        ("%REQ(a%", "not a command operator"),
     ] {
         let reason = Format::compile(format).expect_err(format).to_string();
         assert!(reason.contains(expected), "{reason}");

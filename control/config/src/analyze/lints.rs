@@ -59,8 +59,8 @@ impl Lints<'_> {
                 (Some(own), Some(other)) if selects(own, other) || selects(other, own) => Code::ConflictingSidecars,
                 _ => continue,
             };
-            let message = format!("{} is for the same workloads, and only the older one counts", stored.id());
-            return self.note(code, "spec.workloadSelector", message, "join the two");
+            let message = format!("{} selects the same workloads, and only the older one applies", stored.id());
+            return self.note(code, "spec.workloadSelector", message, "merge the two");
         }
     }
 
@@ -86,7 +86,7 @@ impl Lints<'_> {
     }
 
     fn unreachable(&mut self, entries: &[HttpRoute]) {
-        const REORDER: &str = "put the more specific entry first";
+        const REORDER: &str = "put the more specific route first";
         for (index, entry) in entries.iter().enumerate() {
             let taken_by = |matched: &HttpMatch| entries[..index].iter().position(|earlier| takes(earlier, matched));
             let everything = [HttpMatch::default()];
@@ -94,12 +94,12 @@ impl Lints<'_> {
             let taken: Vec<_> =
                 matches.iter().enumerate().filter_map(|(at, matched)| Some((at, taken_by(matched)?))).collect();
             if taken.len() == matches.len() {
-                let message = "earlier entries take all requests of this one".to_owned();
+                let message = "this route is unreachable: earlier routes match all of its requests".to_owned();
                 self.note(Code::UnreachableRule, &format!("spec.http[{index}]"), message, REORDER);
                 continue;
             }
             for (at, earlier) in taken {
-                let message = format!("spec.http[{earlier}] takes all requests of this match");
+                let message = format!("spec.http[{earlier}] already matches all requests of this match");
                 self.note(Code::IneffectiveMatch, &format!("spec.http[{index}].match[{at}]"), message, REORDER);
             }
         }

@@ -95,7 +95,7 @@ impl<'a> Subject<'a> {
 
     fn export(&self, stored: &Stored, export: &ServiceExport) -> Option<String> {
         let peers = if export.to.is_empty() { "all other clusters".to_owned() } else { export.to.join(", ") };
-        let merged = if export.merge { ", and lets its callers fail over to theirs" } else { "" };
+        let merged = if export.merge { ", and lets local clients fail over to theirs" } else { "" };
         let is_for_host = stored.full_name(&stored.id().name) == self.host.name;
         is_for_host.then(|| format!("Exports the service to {peers}{merged}."))
     }
@@ -132,14 +132,14 @@ impl<'a> Subject<'a> {
         let mut does = rule.traffic_policy.as_ref().map(policy_settings).unwrap_or_default();
         if !rule.subsets.is_empty() {
             let names: Vec<_> = rule.subsets.iter().map(|subset| &*subset.name).collect();
-            does.push(format!("know the subsets {}", names.join(", ")));
+            does.push(format!("can route to the subsets {}", names.join(", ")));
         }
         let callers = if rule.selector().is_some() {
-            format!("Selected callers in {namespace}")
+            format!("Selected clients in {namespace}")
         } else if namespace == owner || namespace == ROOT_NAMESPACE {
-            "Callers".to_owned()
+            "Clients".to_owned()
         } else {
-            format!("Callers in {namespace}")
+            format!("Clients in {namespace}")
         };
         let does = if does.is_empty() { "use the default settings".to_owned() } else { does.join(", ") };
         Some(format!("{callers} {does}."))
@@ -149,7 +149,7 @@ impl<'a> Subject<'a> {
         let rules = &self.compiled.destination_rules;
         let made = rules.health_checks(&self.host.name, self.host.namespace(), &stored.id().namespace);
         let is_made = made.iter().any(|check| Arc::ptr_eq(check, stored));
-        is_made.then(|| "Callers check each endpoint, and avoid those that fail.".to_owned())
+        is_made.then(|| "Clients run active health checks, and skip unhealthy endpoints.".to_owned())
     }
 
     /// A gateway matters if one of its virtual services leads here.
@@ -161,17 +161,17 @@ impl<'a> Subject<'a> {
             format!("port {} for {}", server.port.as_ref().map_or(0, |port| port.number), hosts.join(", "))
         };
         let ports: Vec<_> = gateway.servers.iter().map(port).collect();
-        leads_here.then(|| format!("Lets requests from outside the mesh in by {}.", ports.join("; ")))
+        leads_here.then(|| format!("Accepts ingress traffic on {}.", ports.join("; ")))
     }
 
     fn peer_authentication(&self, stored: &Stored, policy: &PeerAuthentication) -> Option<String> {
         let mode = policy.mtls.as_ref().map(|mtls| mtls.mode).unwrap_or_default();
         let accepts = match mode {
-            MutualTlsMode::Strict => "Refuses connections without mutual TLS",
-            MutualTlsMode::Permissive => "Accepts connections with and without mutual TLS",
-            MutualTlsMode::Disable => "Accepts only connections without mutual TLS",
+            MutualTlsMode::Strict => "Requires mutual TLS (STRICT)",
+            MutualTlsMode::Permissive => "Accepts mutual TLS and plaintext (PERMISSIVE)",
+            MutualTlsMode::Disable => "Disables mutual TLS",
             MutualTlsMode::Unset if policy.port_level_mtls.is_empty() => return None,
-            MutualTlsMode::Unset => "Sets whether single ports need mutual TLS",
+            MutualTlsMode::Unset => "Sets the mutual TLS mode for each port",
         };
         let narrower = if policy.selector.is_none() { ", unless a narrower policy says otherwise" } else { "" };
         self.labels
@@ -183,7 +183,7 @@ impl<'a> Subject<'a> {
     fn request_authentication(&self, stored: &Stored, policy: &RequestAuthentication) -> Option<String> {
         let issuers: Vec<_> = policy.jwt_rules.iter().map(|rule| &*rule.issuer).collect();
         let holds = self.holds(stored, policy.scope()) && !issuers.is_empty();
-        holds.then(|| format!("Checks users' tokens of {}, and refuses invalid ones.", issuers.join(", ")))
+        holds.then(|| format!("Verifies JWTs from {}, and rejects invalid ones.", issuers.join(", ")))
     }
 
     fn authorization_policy(&self, stored: &Stored, policy: &AuthorizationPolicy) -> Option<String> {
@@ -196,13 +196,13 @@ impl<'a> Subject<'a> {
         };
         let provider = policy.provider.as_ref().map(|provider| &*provider.name).unwrap_or_default();
         let effect = match policy.action {
-            Action::Allow if policy.rules.is_empty() => "Refuses requests that no other policy allows".to_owned(),
+            Action::Allow if policy.rules.is_empty() => "Denies requests that no other policy allows".to_owned(),
             Action::Allow => format!("Allows requests that match {rules}; others need another policy"),
-            Action::Deny => format!("Refuses requests that match {rules}"),
-            Action::Audit => format!("Marks requests that match {rules}"),
-            Action::Custom => format!("Asks {provider} about requests that match {rules}"),
+            Action::Deny => format!("Denies requests that match {rules}"),
+            Action::Audit => format!("Audits requests that match {rules}"),
+            Action::Custom => format!("Lets {provider} authorize requests that match {rules}"),
         };
-        Some(if is_dry_run(stored) { format!("On trial, only counted: {effect}.") } else { format!("{effect}.") })
+        Some(if is_dry_run(stored) { format!("Dry run, not enforced: {effect}.") } else { format!("{effect}.") })
     }
 
     fn sidecar(&self, stored: &Stored, sidecar: &Sidecar) -> Option<String> {
@@ -211,9 +211,9 @@ impl<'a> Subject<'a> {
         let selects_one = selector.is_none_or(|selector| self.labels.iter().any(|labels| selects(selector, labels)));
         let holds = (namespace == self.host.namespace() || namespace == ROOT_NAMESPACE) && selects_one;
         let does = match sidecar.outbound_traffic_policy.as_ref()?.mode {
-            OutboundTrafficMode::RegistryOnly => "may call only hosts that the mesh knows",
+            OutboundTrafficMode::RegistryOnly => "may call only hosts in the service registry (REGISTRY_ONLY)",
             OutboundTrafficMode::AllowAny | OutboundTrafficMode::DynamicDns => {
-                "may call hosts that the mesh does not know"
+                "may call hosts outside the service registry (ALLOW_ANY)"
             }
         };
         holds.then(|| format!("Its workloads {does}."))
@@ -244,9 +244,9 @@ impl<'a> Subject<'a> {
     fn objective(&self, stored: &Stored, objective: &Objective) -> Option<String> {
         let is_for = stored.full_name(&objective.service) == self.host.name;
         let rollback = objective.rollback.as_ref().map(|rollback| {
-            format!(" Otherwise, a change of VirtualService {} is set back.", rollback.virtual_service)
+            format!(" Otherwise, a change of VirtualService {} is rolled back.", rollback.virtual_service)
         });
-        is_for.then(|| format!("Asks that {}.{}", objective.goal(), rollback.unwrap_or_default()))
+        is_for.then(|| format!("SLO: {}.{}", objective.goal(), rollback.unwrap_or_default()))
     }
 
     /// Whether a policy holds for one of the workloads.
@@ -273,11 +273,11 @@ fn route_settings(route: &HttpRoute) -> Vec<String> {
     let settings = [
         route.timeout.filter(|timeout| !timeout.0.is_zero()).map(|timeout| format!("a timeout of {timeout}")),
         route.retries.as_ref().filter(|retries| retries.attempts > 0).map(|_| "retries".to_owned()),
-        route.fault.as_ref().map(|_| "injected faults".to_owned()),
+        route.fault.as_ref().map(|_| "fault injection".to_owned()),
         route.rewrite.as_ref().map(|_| "rewritten paths or hosts".to_owned()),
-        route.headers.as_ref().map(|_| "changed headers".to_owned()),
+        route.headers.as_ref().map(|_| "header manipulation".to_owned()),
         route.redirect.as_ref().map(|_| "redirects".to_owned()),
-        route.direct_response.as_ref().map(|_| "fixed responses".to_owned()),
+        route.direct_response.as_ref().map(|_| "direct responses".to_owned()),
     ];
     settings.into_iter().flatten().collect()
 }
@@ -289,25 +289,25 @@ fn policy_settings(policy: &TrafficPolicy) -> Vec<String> {
     let tls = policy.tls.as_ref().map(|tls| match tls.mode {
         ClientTlsMode::Disable => "use no TLS",
         ClientTlsMode::IstioMutual => "use mutual TLS",
-        ClientTlsMode::Simple | ClientTlsMode::Mutual => "use TLS of their own settings",
+        ClientTlsMode::Simple | ClientTlsMode::Mutual => "originate TLS",
     });
     let settings = [
         policy.load_balancer.as_deref().and_then(balancing).map(str::to_owned),
         (connections > 0).then(|| format!("open at most {connections} connections")),
-        pool.and_then(|pool| pool.http.as_ref()).map(|_| "limit their requests".to_owned()),
-        policy.outlier_detection.as_ref().map(|_| "avoid failing endpoints".to_owned()),
+        pool.and_then(|pool| pool.http.as_ref()).map(|_| "apply HTTP circuit breaking".to_owned()),
+        policy.outlier_detection.as_ref().map(|_| "use outlier detection".to_owned()),
         tls.map(str::to_owned),
-        (!policy.port_level_settings.is_empty()).then(|| "have settings for single ports".to_owned()),
+        (!policy.port_level_settings.is_empty()).then(|| "have port-level settings".to_owned()),
     ];
     settings.into_iter().flatten().collect()
 }
 
 fn balancing(balancer: &LoadBalancer) -> Option<&'static str> {
     match balancer.simple {
-        SimpleLb::Unspecified => balancer.consistent_hash.as_ref().map(|_| "choose endpoints by a hash"),
+        SimpleLb::Unspecified => balancer.consistent_hash.as_ref().map(|_| "balance by consistent hashing"),
         SimpleLb::Passthrough => Some("do not balance the load"),
-        SimpleLb::LeastConn | SimpleLb::LeastRequest => Some("prefer endpoints with fewer requests"),
+        SimpleLb::LeastConn | SimpleLb::LeastRequest => Some("balance by least request"),
         SimpleLb::Random => Some("choose endpoints at random"),
-        SimpleLb::RoundRobin => Some("take endpoints in turn"),
+        SimpleLb::RoundRobin => Some("balance by round robin"),
     }
 }

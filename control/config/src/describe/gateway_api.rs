@@ -39,11 +39,11 @@ pub(super) fn listeners(
         .filter(|listener| resolver.routes_of_listener(owner.id(), listener).into_iter().any(leads_here));
     let ports: Vec<_> =
         used.map(|one| format!("port {} for {}", one.port, one.hostname.as_deref().unwrap_or("all hosts"))).collect();
-    (!ports.is_empty()).then(|| format!("Lets requests from outside the mesh in by {}.", ports.join("; ")))
+    (!ports.is_empty()).then(|| format!("Accepts ingress traffic on {}.", ports.join("; ")))
 }
 
 /// A `BackendTLSPolicy` matters if it counts for a port of `host`.
 pub(super) fn policy(compiled: &Compiled, stored: &Stored, host: &Host) -> Option<String> {
     let mut all = host.ports.iter().filter_map(|port| backend_tls(&compiled.snapshot, host, port));
-    all.find(|tls| tls.policy == stored.id()).map(|tls| format!("Callers use TLS with the server name {}.", tls.sni))
+    all.find(|tls| tls.policy == stored.id()).map(|tls| format!("Clients originate TLS with the SNI {}.", tls.sni))
 }

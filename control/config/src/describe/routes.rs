@@ -136,13 +136,13 @@ fn tcp_match(matched: &L4Match) -> Vec<String> {
 }
 
 fn tls_match(matched: &TlsMatch) -> Vec<String> {
-    let names = (!matched.sni_hosts.is_empty()).then(|| format!("server name is {}", matched.sni_hosts.join(" or ")));
+    let names = (!matched.sni_hosts.is_empty()).then(|| format!("SNI is {}", matched.sni_hosts.join(" or ")));
     names.into_iter().chain(at_gateways(&matched.gateways)).collect()
 }
 
 fn callers(labels: &BTreeMap<String, String>, namespace: &str) -> Vec<String> {
-    let labels = labels.iter().map(|(name, value)| format!("the caller has {name}={value}"));
-    labels.chain((!namespace.is_empty()).then(|| format!("the caller is in {namespace}"))).collect()
+    let labels = labels.iter().map(|(name, value)| format!("the client has {name}={value}"));
+    labels.chain((!namespace.is_empty()).then(|| format!("the client is in {namespace}"))).collect()
 }
 
 fn at_gateways(gateways: &[String]) -> Option<String> {

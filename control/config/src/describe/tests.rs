@@ -73,16 +73,16 @@ fn each_resource_says_what_it_does_to_a_service() {
         [
             "Service reviews: Declares the service with port 9080.",
             "VirtualService reviews: Routes requests for reviews, with a timeout of 2s.",
-            "DestinationRule reviews: Callers choose endpoints at random, open at most 7 connections, limit their requests, avoid \
-         failing endpoints, know the subsets v1, v2, v3.",
-            "PeerAuthentication default: Refuses connections without mutual TLS, unless a narrower policy says otherwise.",
+            "DestinationRule reviews: Clients choose endpoints at random, open at most 7 connections, apply HTTP circuit \
+         breaking, use outlier detection, can route to the subsets v1, v2, v3.",
+            "PeerAuthentication default: Requires mutual TLS (STRICT), unless a narrower policy says otherwise.",
             "AuthorizationPolicy only: Allows requests that match its rule; others need another policy.",
             "Telemetry all: Its proxy traces 5 % of requests, logs requests with response.code >= 500 to envoy, unless a \
          narrower resource says otherwise.",
         ]
     );
     let page = effects("productpage.default.svc.cluster.local");
-    let gateway = "Gateway bookinfo: Lets requests from outside the mesh in by port 8080 for all hosts.";
+    let gateway = "Gateway bookinfo: Accepts ingress traffic on port 8080 for all hosts.";
     assert!(page.iter().any(|effect| effect == gateway), "{page:?}");
     assert_eq!(effects("unknown"), [""; 0]);
     assert!(mesh.resources(REVIEWS)[1].yaml.contains("kind: VirtualService\n"));

@@ -128,7 +128,7 @@ impl Snapshot {
             let effect = match substitute.as_ref().map(|id| id.kind) {
                 None => "it has no effect",
                 Some(Kind::PeerAuthentication) => "its workloads require mutual TLS",
-                Some(_) => "the traffic that it may apply to is refused",
+                Some(_) => "the traffic that it may apply to is denied",
             };
             Problem {
                 message: format!("{reason}; {effect}"),

@@ -169,8 +169,8 @@ impl de::Error for Failure {
 /// What serde expects, without names of Rust types.
 fn in_words(expected: &dyn de::Expected) -> String {
     match expected.to_string().as_str() {
-        "u8" | "u16" | "u32" | "u64" => "a whole number from 0 to 4294967295".to_owned(),
-        "i8" | "i16" | "i32" | "i64" => "a whole number".to_owned(),
+        "u8" | "u16" | "u32" | "u64" => "an integer from 0 to 4294967295".to_owned(),
+        "i8" | "i16" | "i32" | "i64" => "an integer".to_owned(),
         other => other.to_owned(),
     }
 }
@@ -181,7 +181,7 @@ fn value_in_words(found: de::Unexpected<'_>) -> String {
         de::Unexpected::Unsigned(number) => number.to_string(),
         de::Unexpected::Float(number) => number.to_string(),
         de::Unexpected::Bool(value) => value.to_string(),
-        de::Unexpected::Str(text) => format!("the text {text:?}"),
+        de::Unexpected::Str(text) => format!("the string {text:?}"),
         de::Unexpected::Seq => "a list".to_owned(),
         de::Unexpected::Map => "a map".to_owned(),
         de::Unexpected::Unit => "nothing".to_owned(),
@@ -262,7 +262,7 @@ impl Decoder<'_> {
 macro_rules! integers {
     ($($method:ident)*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
-            let value = self.integer().ok_or_else(|| self.expected("a whole number", String::new()))?;
+            let value = self.integer().ok_or_else(|| self.expected("an integer", String::new()))?;
             visitor.visit_i64(value).map_err(|failure| self.locate(failure))
         }
     )*};
@@ -315,7 +315,7 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
             Value::Bool(value) => format!("quote it: \"{value}\""),
             _ => String::new(),
         };
-        Err(self.expected("text", quoted))
+        Err(self.expected("a string", quoted))
     }
 
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {

@@ -19,14 +19,14 @@ pub(crate) fn decode_text<T: DeserializeOwned + Default>(
     let refused = |message| (None, vec![Finding { message, ..Finding::default() }]);
     let documents = match Node::documents(text) {
         Ok(documents) => documents,
-        Err(error) => return refused(format!("line {} of the text {}", error.line, error.message)),
+        Err(error) => return refused(format!("line {} of the embedded YAML {}", error.line, error.message)),
     };
     let schema = Schema { allows_snake_case: true, unsupported: [unsupported, &[]], ignored: [&[], &[]] };
     match &documents[..] {
         [] => (Some(T::default()), findings),
         [document] if document.value == Value::Null => (Some(T::default()), findings),
         [document] => (decode(document, schema, &mut findings), findings),
-        _ => refused("the text has several YAML documents, but only one has a meaning".to_owned()),
+        _ => refused("the value has several YAML documents, but must have one".to_owned()),
     }
 }
 

@@ -59,7 +59,7 @@ pub(crate) struct SyntaxError {
 
 impl SyntaxError {
     fn too_large(limit: usize, unit: &str) -> Self {
-        Self { line: 0, message: format!("has more than {limit} {unit}: divide it into several") }
+        Self { line: 0, message: format!("has more than {limit} {unit}: split it into several") }
     }
 
     fn of(error: &Error) -> Self {
@@ -130,7 +130,7 @@ impl Node {
             Value::Bool(value) => format!("the boolean {value}"),
             Value::Integer(value) => format!("the number {value}"),
             Value::Float(value) => format!("the number {value}"),
-            Value::Text(text) => format!("the text {:?}", shortened(text)),
+            Value::Text(text) => format!("the string {:?}", shortened(text)),
             Value::List(_) => "a list".to_owned(),
             Value::Map(_) => "a map".to_owned(),
         }
@@ -277,7 +277,7 @@ impl<'de> Deserialize<'de> for Key {
             Value::Integer(value) => Ok(Self(value.to_string())),
             Value::Float(value) => Ok(Self(value.to_string())),
             Value::Bool(value) => Ok(Self(value.to_string())),
-            Value::Null | Value::List(_) | Value::Map(_) => Err(de::Error::custom("a key must be text")),
+            Value::Null | Value::List(_) | Value::Map(_) => Err(de::Error::custom("a key must be a string")),
         }
     }
 }

@@ -40,10 +40,14 @@ impl ConfigKind for ClusterPeer {
 
     fn validate(&self, check: &mut Check) {
         if check.id().namespace != PEERS_NAMESPACE {
-            check.issue("metadata.namespace", "a peer concerns the whole cluster", format!("use {PEERS_NAMESPACE}"));
+            check.issue(
+                "metadata.namespace",
+                "a ClusterPeer applies to the whole cluster",
+                format!("use {PEERS_NAMESPACE}"),
+            );
         }
         if !is_label(&check.id().name) {
-            check.issue("metadata.name", "the name of a peer is one label of host names", "use a-z, 0-9 and '-'");
+            check.issue("metadata.name", "the name of a peer must be a single DNS label", "use a-z, 0-9 and '-'");
         }
         self.check_trust(check);
         if self.servers.is_empty() {
@@ -51,7 +55,7 @@ impl ConfigKind for ClusterPeer {
         }
         for (field, addresses) in [("spec.servers", &self.servers), ("spec.gateways", &self.gateways)] {
             if addresses.len() > ADDRESSES_MAX {
-                check.issue(field, format!("at most {ADDRESSES_MAX} addresses are possible"), "");
+                check.issue(field, format!("at most {ADDRESSES_MAX} addresses are allowed"), "");
             }
             for address in addresses.iter().filter(|address| !is_host_port(address)) {
                 check.issue(field, format!("{address:?} is not an address"), "write HOST:PORT");
@@ -66,7 +70,7 @@ impl ClusterPeer {
             Err(error) => check.issue("spec.trustDomain", error.to_string(), ""),
             Ok(_) if self.trust_domain == DEFAULT_TRUST_DOMAIN => {
                 let message =
-                    format!("in policies, {DEFAULT_TRUST_DOMAIN} means the own cluster, so no peer can have it");
+                    format!("in policies, {DEFAULT_TRUST_DOMAIN} means the local cluster, so no peer can have it");
                 check.issue("spec.trustDomain", message, "bootstrap that cluster with another --trust-domain");
             }
             Ok(trust_domain) => {

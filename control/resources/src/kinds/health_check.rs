@@ -89,7 +89,7 @@ impl ConfigKind for HealthCheck {
         match (&self.http, &self.grpc, &self.tcp) {
             (Some(http), None, None) => http.validate(check),
             (None, None, Some(tcp)) if !tcp.send.is_empty() && tcp.expect.is_empty() => {
-                check.issue("spec.tcp", "send needs expect", "say what a healthy endpoint answers");
+                check.issue("spec.tcp", "send needs expect", "set it to what a healthy endpoint responds");
             }
             (None, Some(_), None) | (None, None, Some(_)) => {}
             _ => check.issue("spec", "exactly one of http, grpc and tcp is required", "`tcp: {}` only connects"),

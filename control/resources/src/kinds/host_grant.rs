@@ -1,4 +1,4 @@
-//! `HostGrant`: which programs a host may run. `meshstore invite` writes it.
+//! `HostGrant`: which programs a host may run. `meshstore host invite` writes it.
 //!
 //! - A grant has the name of its host, and covers service accounts of its own namespace only.
 
@@ -27,8 +27,8 @@ impl ConfigKind for HostGrant {
 
     fn validate(&self, check: &mut Check) {
         if [SYSTEM_NAMESPACE, HOSTS_NAMESPACE].contains(&check.id().namespace.as_str()) {
-            let message = "programs get no identity of the cluster's own namespaces";
-            check.issue("metadata.namespace", message, "use the namespace of the programs");
+            let message = "workloads cannot have an identity in the cluster's system namespaces";
+            check.issue("metadata.namespace", message, "use the namespace of the workloads");
         }
         if self.service_accounts.is_empty() {
             check.issue("spec.serviceAccounts", "the host may run nothing", "name service accounts, or \"*\" for all");

@@ -100,7 +100,7 @@ impl ConfigKind for Objective {
         match (&self.availability, &self.latency) {
             (Some(Availability { target }), None) => validate_target("spec.availability.target", *target, check),
             (None, Some(latency)) => latency.validate(check),
-            _ => check.issue("spec", "exactly one of availability and latency is required", "write two objectives"),
+            _ => check.issue("spec", "exactly one of availability and latency is required", "write two SLOs"),
         }
         if let Some(Window(window)) = self.window
             && !(WINDOW_MIN..=WINDOW_MAX).contains(&window)
@@ -124,12 +124,12 @@ impl Latency {
     fn validate(&self, check: &mut Check) {
         validate_target("spec.latency.target", self.target, check);
         let Some(GoDuration(threshold)) = self.threshold else {
-            return check.issue("spec.latency.threshold", "a latency objective needs a threshold", "for example 250ms");
+            return check.issue("spec.latency.threshold", "a latency SLO needs a threshold", "for example 250ms");
         };
         if !THRESHOLDS_MS.map(Duration::from_millis).contains(&threshold) {
             let next = THRESHOLDS_MS.map(Duration::from_millis).into_iter().find(|known| *known > threshold);
             let next = next.unwrap_or(Duration::from_mins(1));
-            let message = "proxies do not count requests by this threshold";
+            let message = "the threshold is not a bucket boundary of the latency histogram";
             check.issue("spec.latency.threshold", message, format!("use {next:?}"));
         }
     }
@@ -168,7 +168,7 @@ impl Objective {
             (Some(Availability { target }), _) => format!("{target} % of requests succeed in {window}"),
             (None, Some(Latency { threshold, target })) => {
                 let threshold = threshold.map(|GoDuration(threshold)| threshold).unwrap_or_default();
-                format!("{target} % of requests are answered within {threshold:?} in {window}")
+                format!("{target} % of requests complete within {threshold:?} in {window}")
             }
             (None, None) => String::new(),
         }

@@ -14,7 +14,7 @@ pub(super) const OTHER_KINDS: &[Unsupported] = &[
     Unsupported::ignored("apps", &["DaemonSet", "Deployment", "ReplicaSet", "StatefulSet"], NO_PROGRAMS),
     Unsupported::ignored("batch", &["CronJob", "Job"], NO_PROGRAMS),
     Unsupported::ignored("", &["Pod", "PodTemplate", "ReplicationController"], NO_PROGRAMS),
-    Unsupported::ignored("", &["ServiceAccount"], "an account needs no resource, only a join token"),
+    Unsupported::ignored("", &["ServiceAccount"], "a service account needs no resource, only a join token"),
     Unsupported::ignored(
         "",
         &["Event", "LimitRange", "Node", "PersistentVolume", "PersistentVolumeClaim", "ResourceQuota"],
@@ -24,7 +24,7 @@ pub(super) const OTHER_KINDS: &[Unsupported] = &[
     Unsupported::ignored(
         "networking.k8s.io",
         &["NetworkPolicy"],
-        "the mesh filters no packets: use an AuthorizationPolicy",
+        "the mesh does not filter packets: use an AuthorizationPolicy",
     ),
     Unsupported::ignored(
         "install.istio.io",
@@ -49,7 +49,7 @@ pub(super) const OTHER_KINDS: &[Unsupported] = &[
     Unsupported::refused("gateway.networking.k8s.io", &["UDPRoute"], "proxies forward TCP only"),
 ];
 
-const NO_PROGRAMS: &str = "the mesh does not deploy programs: start them with `meshstore run`";
+const NO_PROGRAMS: &str = "the mesh does not deploy workloads: start them with `meshstore run`";
 
 /// The ends of the API groups that configure a mesh.
 const MESH_GROUPS: [&str; 4] = ["istio.io", "gateway.networking.k8s.io", "gateway.networking.x-k8s.io", "meshstore.io"];

@@ -64,7 +64,7 @@ impl ConfigKind for PeerAuthentication {
             check.labels("spec.selector.matchLabels", labels);
             if check.id().namespace == ROOT_NAMESPACE {
                 let message =
-                    format!("a policy in {ROOT_NAMESPACE} holds for the whole mesh and cannot have a selector");
+                    format!("a policy in {ROOT_NAMESPACE} applies to the whole mesh and cannot have a selector");
                 check.issue("spec.selector", message, "move it to the workload's namespace");
             }
         } else if !self.port_level_mtls.is_empty() {

@@ -94,7 +94,7 @@ impl TargetRef {
             }
             Some(Kind::GatewayClass | Kind::KubernetesGateway | Kind::Service) => {}
             Some(Kind::ServiceEntry) => {
-                let message = "no proxy stands in front of a ServiceEntry to enforce the policy";
+                let message = "a ServiceEntry has no proxy that could enforce the policy";
                 check.issue(field, message, "target an egress gateway");
             }
             _ => {

@@ -32,8 +32,9 @@ impl ConfigKind for RegistrationEntry {
 
     fn validate(&self, check: &mut Check) {
         if check.id().namespace == SYSTEM_NAMESPACE {
-            let message =
-                format!("programs get no identity of {SYSTEM_NAMESPACE}: that is the cluster's own namespace");
+            let message = format!(
+                "workloads cannot have an identity in {SYSTEM_NAMESPACE}: it is the cluster's system namespace"
+            );
             check.issue("metadata.namespace", message, "use another namespace");
         }
         if ServiceAccount::parse(&self.service_account).is_err() {
@@ -42,7 +43,7 @@ impl ConfigKind for RegistrationEntry {
         }
         self.validate_selectors(check);
         if self.proxies.is_empty() {
-            let message = "no proxy may hand out the identity";
+            let message = "no proxy may issue the identity";
             check.issue("spec.proxies", message, "name the service accounts of proxies: [default/web]");
         }
         for (index, proxy) in self.proxies.iter().enumerate().filter(|(_, proxy)| account(proxy).is_none()) {
@@ -66,7 +67,7 @@ impl RegistrationEntry {
         if !has("unix:uid:") && !has("unix:user:") {
             let (message, suggestion) = if has("unix:path:") {
                 (
-                    "every user can make a program do what it wants, so a path needs a user",
+                    "any user can run a program and control it, so a path selector needs a user selector",
                     "add unix:uid:ID or unix:user:NAME",
                 )
             } else if has("unix:") {

@@ -101,7 +101,7 @@ impl ConfigKind for RequestAuthentication {
     const UNSUPPORTED: &'static [Unsupported] = &[Unsupported::ignored(
         "JwtRule",
         &["timeout"],
-        "the servers fetch the keys, with one time limit for all issuers",
+        "the control plane fetches every JWKS with the same timeout, the limit jwks-fetch-timeout",
     )];
 
     const HAS_REFERENCES: bool = false;
@@ -129,11 +129,7 @@ impl JwtRule {
 
     fn validate(&self, field: &str, check: &mut Check) {
         if self.issuer.is_empty() {
-            check.issue(
-                format_args!("{field}.issuer"),
-                "a rule needs an issuer",
-                "write the claim \"iss\" of its tokens",
-            );
+            check.issue(format_args!("{field}.issuer"), "a rule needs an issuer", "use the \"iss\" claim of its JWTs");
         }
         match self.key_url() {
             None if !self.jwks_uri.is_empty() => {
@@ -147,12 +143,12 @@ impl JwtRule {
             Some(url) if is_web_url(&url) => {}
             Some(_) if self.jwks_uri.is_empty() => check.issue(
                 format_args!("{field}.jwksUri"),
-                "the issuer's keys are missing, and the issuer is not a URL that would tell them",
+                "the JWKS is missing, and the issuer is not a URL for OIDC discovery",
                 "add jwks or jwksUri",
             ),
             Some(url) => check.issue(
                 format_args!("{field}.jwksUri"),
-                format!("{url:?} is not the URL of a web server, of at most {URL_BYTES_MAX} bytes"),
+                format!("{url:?} is not an http or https URL of at most {URL_BYTES_MAX} bytes"),
                 "",
             ),
         }
@@ -177,7 +173,7 @@ impl JwtRule {
         ];
         for (name, values) in lists {
             for (index, _) in values.iter().enumerate().filter(|(_, value)| value.is_empty()) {
-                check.issue(format_args!("{field}.{name}[{index}]"), "an empty text matches nothing", "");
+                check.issue(format_args!("{field}.{name}[{index}]"), "an empty string matches nothing", "");
             }
         }
     }

@@ -138,11 +138,11 @@ pub(crate) type Content = (Metadata, Spec);
 
 /// Fields that no kind supports.
 pub(crate) const UNSUPPORTED: &[Unsupported] = &[
-    Unsupported::refused("Metadata", &["generateName"], "applying a file twice must not create two resources"),
+    Unsupported::refused("Metadata", &["generateName"], "apply must be idempotent, so a resource needs a fixed name"),
     Unsupported::ignored(
         "Metadata",
         &["finalizers", "ownerReferences", "deletionTimestamp", "deletionGracePeriodSeconds"],
-        "only a command deletes a resource, and it does so at once",
+        "there is no garbage collection, and deletion is immediate",
     ),
 ];
 

@@ -113,7 +113,7 @@ impl ConfigKind for Secret {
             check.warn(self.field(name), message, "");
         }
         for name in REVOCATIONS.iter().filter(|name| self.get(name).is_some_and(|lists| !self.can_revoke_by(&lists))) {
-            let message = "this must be a revocation list of version 2 in PEM, beside the authorities in ca.crt";
+            let message = "this must be a version 2 CRL in PEM, with its CA certificates in ca.crt";
             check.issue(self.field(name), message, "OpenSSL writes version 2 if its configuration has a crlnumber");
         }
         let (certificate, authorities) = (self.certificate(), self.authorities());

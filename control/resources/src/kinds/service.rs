@@ -108,7 +108,7 @@ impl ConfigKind for Service {
         Unsupported::ignored(
             "Service",
             &["internalTrafficPolicy", "trafficDistribution"],
-            "the mesh has no nodes: localityLbSetting of a DestinationRule keeps traffic near",
+            "the mesh has no nodes: use localityLbSetting in a DestinationRule",
         ),
         Unsupported::ignored(
             "Service",
@@ -197,7 +197,7 @@ impl ServicePort {
 
 /// The warning about a port for UDP or SCTP.
 pub(super) const TCP_ONLY: &str = "this port has no effect here: proxies forward TCP only";
-const FROM_OUTSIDE: &str = "only a Gateway lets clients from outside the mesh reach a Service";
+const FROM_OUTSIDE: &str = "use a Gateway for ingress traffic";
 /// The `clusterIP` of a Service without an address.
 const HEADLESS: &str = "None";
 

@@ -71,7 +71,7 @@ impl ConfigKind for ServiceImport {
             check.issue("spec.serviceAccounts", format!("{account:?} is not a service account"), "");
         }
         if self.ports.len() > PORTS_MAX {
-            return check.issue("spec.ports", format!("at most {PORTS_MAX} ports are possible"), "");
+            return check.issue("spec.ports", format!("at most {PORTS_MAX} ports are allowed"), "");
         }
         for (index, port) in self.ports.iter().enumerate() {
             let field = format!("spec.ports[{index}]");

@@ -123,7 +123,11 @@ impl ConfigKind for TelemetryBackend {
 
     fn validate(&self, check: &mut Check) {
         if check.id().name == DASHBOARD {
-            check.issue("metadata.name", format!("{DASHBOARD} is the name of the mesh's own log"), "use another name");
+            check.issue(
+                "metadata.name",
+                format!("{DASHBOARD} is reserved for the dashboard's access log"),
+                "use another name",
+            );
         }
         let Self { otlp, prometheus_remote_write, file, .. } = self;
         let targets = [otlp.is_some(), prometheus_remote_write.is_some(), file.is_some()];
@@ -140,7 +144,7 @@ impl ConfigKind for TelemetryBackend {
             self::url("spec.prometheusRemoteWrite.url", url, example, check);
             self::headers("spec.prometheusRemoteWrite.headers", headers, check);
             for (index, signal) in self.signals.iter().enumerate().filter(|(_, signal)| **signal != Signal::Metrics) {
-                let message = format!("Prometheus takes no {}", signal.name());
+                let message = format!("Prometheus does not accept {}", signal.name());
                 check.issue(format_args!("spec.signals[{index}]"), message, "use otlp or file");
             }
         }
@@ -214,7 +218,11 @@ fn url(field: &str, text: &str, example: &str, check: &mut Check) {
             && url.authority().is_some_and(|name| !name.as_str().contains('@'))
     });
     if valid.is_none() {
-        check.issue(field, format!("{text:?} is not a URL for this"), format!("write {example}"));
+        check.issue(
+            field,
+            format!("{text:?} is not an http or https URL without credentials"),
+            format!("write {example}"),
+        );
     }
 }
 
@@ -234,7 +242,7 @@ fn headers(field: &str, headers: &BTreeMap<String, Confidential>, check: &mut Ch
 fn file(field: impl Display, path: &str, check: &mut Check) {
     let mut parts = Path::new(path).components();
     if path.is_empty() || path.ends_with('/') || !parts.all(|part| matches!(part, Component::Normal(_))) {
-        let message = format!("{path:?} is not a file below the folder of a member's telemetry");
+        let message = format!("{path:?} is not a relative path within the member's telemetry directory");
         check.issue(field, message, "write a name, such as \"traces.json\"");
     }
 }

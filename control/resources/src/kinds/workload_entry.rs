@@ -88,7 +88,7 @@ pub fn app_ports(labels: &BTreeMap<String, String>) -> impl Iterator<Item = (&st
 pub(super) fn check_workload(check: &mut Check, field: &str, entry: &WorkloadEntry, allows_dns: bool) {
     let address = format!("{field}.address");
     if entry.address.starts_with("unix://") {
-        let message = "a Unix socket cannot be an endpoint: callers on other hosts would not reach it";
+        let message = "a Unix socket cannot be an endpoint: clients on other hosts would not reach it";
         check.issue(address, message, "let the workload listen on a TCP port");
     } else if entry.address.is_empty() && !entry.network.is_empty() {
         check.issue(address, "the address is missing, and the mesh has no gateways between networks", "");

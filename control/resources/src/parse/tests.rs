@@ -107,13 +107,13 @@ fn problems_have_line_field_and_suggestion() {
         ),
         ("  http:\n  - timeout: soon\n", 6, "spec.http[0].timeout", "not a duration", ""),
         ("  http:\n  - timeout: 7\n", 6, "spec.http[0].timeout", "expected a duration", "\"7s\""),
-        ("  http:\n  - name: 7\n", 6, "spec.http[0].name", "expected text", "quote it: \"7\""),
+        ("  http:\n  - name: 7\n", 6, "spec.http[0].name", "expected a string", "quote it: \"7\""),
         ("  http:\n  - route: {}\n", 6, "spec.http[0].route", "expected a list", ""),
         (
             "  http:\n  - route:\n    - weight: -1\n",
             7,
             "spec.http[0].route[0].weight",
-            "expected a whole number from 0",
+            "expected an integer from 0",
             "",
         ),
         (
@@ -193,7 +193,7 @@ fn a_file_that_is_too_large_is_refused_with_its_limit() {
         ("- &a x\n".repeat(1001), "1000 anchors or aliases"),
     ] {
         let (_, problems) = parse(&[source(&text)], "default");
-        assert_eq!(problems[0].message, format!("the file has more than {limit}: divide it into several"));
+        assert_eq!(problems[0].message, format!("the file has more than {limit}: split it into several"));
     }
 }
 
@@ -245,6 +245,6 @@ fn an_error_shows_no_private_key() {
     let key = "-----BEGIN PRIVATE KEY-----\nMIGHAgEAMBMG\n-----END PRIVATE KEY-----\n";
     for text in [key.to_owned(), key.replace('\n', " ")] {
         let shown = Node { line: 1, value: Value::Text(text) }.describe();
-        assert_eq!(shown, "the text \"-----BEGIN …\"");
+        assert_eq!(shown, "the string \"-----BEGIN …\"");
     }
 }

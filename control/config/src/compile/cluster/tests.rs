@@ -158,7 +158,7 @@ fn policies_that_cannot_work_are_refused() {
         ("localityLbSetting: {failover: [{from: eu/a, to: eu/b}]}", "two regions"),
     ];
     let others = [
-        ("outlierDetection: {consecutiveLocalOriginFailures: 1}", "not counted apart"),
+        ("outlierDetection: {consecutiveLocalOriginFailures: 1}", "not counted separately"),
         ("retryBudget: {percent: 101}", "not a percentage"),
         ("tls: {mode: SIMPLE, credentialName: a, caCertificates: /a}", "exclude each other"),
         ("tls: {mode: SIMPLE, caCrl: /a}", "needs caCertificates"),
@@ -178,7 +178,7 @@ fn settings_without_effect_get_a_warning() {
     };
     let failover = policy("loadBalancer: {localityLbSetting: {failoverPriority: [version]}}");
     for (text, part) in [
-        (failover.clone(), Some("nothing notices")),
+        (failover.clone(), Some("without outlier detection")),
         (failover + &check("host: shop.test, tcp: {}"), None),
         (
             policy("retryBudget: {}") + &policy("outlierDetection: {}").replace("name: shop", "name: younger"),

@@ -163,7 +163,7 @@ impl<'a> Report<'a> {
         let invalid =
             spec.allowed_routes.kinds.iter().find(|one| !one.kind().is_some_and(|kind| supported.contains(&kind)));
         let kinds = invalid.map(|one| {
-            Fault::new("InvalidRouteKinds", format!("a listener for {} takes no {}", spec.protocol, one.kind))
+            Fault::new("InvalidRouteKinds", format!("a listener for {} does not accept {}", spec.protocol, one.kind))
         });
         self.resolver.termination(parent, spec).err().or(self.resolver.client_authorities(parent, spec).fault).or(kinds)
     }

@@ -52,7 +52,7 @@ fn mistakes_are_found_when_applied() {
     let second = telemetry("a", "default", "tracing: [{}]") + &telemetry("b", "default", "tracing: [{}]");
     assert_eq!(warnings(&mesh(BACKENDS), &second)[0].field, "spec.selector");
     let warned = warnings(&mesh(""), &telemetry("a", "default", "tracing: [{}]"));
-    assert!(warned[0].message.contains("no back end takes traces"), "{warned:?}");
+    assert!(warned[0].message.contains("no backend accepts traces"), "{warned:?}");
     let backends = ["one", "two"].map(|name| {
         let spec = format!("spec: {{file: {{path: {name}.json}}}}");
         format!("---\napiVersion: meshstore.io/v1\nkind: TelemetryBackend\nmetadata: {{name: {name}}}\n{spec}\n")

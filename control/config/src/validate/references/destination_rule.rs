@@ -34,7 +34,7 @@ pub(super) fn check(rule: &DestinationRule, stored: &Arc<Stored>, mesh: &MeshInd
         && !merged.iter().flat_map(|(_, rule)| rule.policies()).any(detects_outliers)
         && mesh.destination_rules.health_checks(&host, owner, &id.namespace).is_empty()
     {
-        let message = "failover and failoverPriority have no effect while nothing notices that endpoints fail";
+        let message = "failover and failoverPriority have no effect without outlier detection or health checks";
         references.warn(id, "spec", message, "add outlierDetection, or a HealthCheck");
     }
 }
@@ -69,8 +69,8 @@ fn check_secrets(rule: &DestinationRule, id: &Id, mesh: &MeshIndex<'_>, referenc
                 && (rule.selector().is_none() || secret.namespace == id.namespace)
         };
         if !mesh.snapshot.all::<Secret>().any(|(secret, _)| fits(secret.id())) {
-            let message = format!("there is no Secret {name:?}, so callers do not connect to this host");
-            references.unresolved(None, id, "spec", message, "create it in the namespace of the callers");
+            let message = format!("there is no Secret {name:?}, so clients cannot connect to this host");
+            references.unresolved(None, id, "spec", message, "create it in the namespace of the clients");
         }
     }
 }

@@ -32,13 +32,14 @@ pub(super) fn check_authorizers(id: &Id, mesh: &MeshIndex<'_>, references: &mut 
         let (service, field) = (authorizer.service(), format!("data.{MESH}.extensionProviders[{index}]"));
         let field = format!("{field}.{}", kind(authorizer));
         let Some(host) = provider_host(service.name, mesh.catalog) else {
-            let message = format!("there is no Service or ServiceEntry {:?} yet: it cannot be asked", service.name);
+            let message =
+                format!("there is no Service or ServiceEntry {:?} yet, so the provider is unavailable", service.name);
             let suggestion = did_you_mean(parts(service.name).1, mesh.catalog.names());
             references.unresolved(None, id, format_args!("{field}.service"), message, suggestion);
             continue;
         };
         if host.ports.iter().all(|port| u32::from(port.number) != service.port) {
-            let message = format!("{} has no port {}: it cannot be asked", host.name, service.port);
+            let message = format!("{} has no port {}, so the provider is unavailable", host.name, service.port);
             references.unresolved(None, id, format_args!("{field}.port"), message, "");
         }
     }
@@ -51,8 +52,10 @@ pub(super) fn check_telemetry_providers(id: &Id, mesh: &MeshIndex<'_>, reference
         let Some((collector, _)) = provider.collector() else { continue };
         if provider_host(&collector.service, mesh.catalog).is_none() {
             let field = format!("data.{MESH}.extensionProviders[{index}]");
-            let message =
-                format!("there is no Service or ServiceEntry {:?}: members look it up by DNS", collector.service);
+            let message = format!(
+                "there is no Service or ServiceEntry {:?}: the control plane resolves it by DNS",
+                collector.service
+            );
             let meant = did_you_mean(parts(&collector.service).1, mesh.catalog.names());
             references.warn(id, field, message, meant);
         }

@@ -29,7 +29,7 @@ pub(super) fn check_providers(mesh: &MeshIndex<'_>, references: &mut References)
     for (stored, policy, name) in &enforced {
         let field = "spec.provider.name";
         if !providers.iter().any(|provider| provider.name == **name && provider.authorizer().is_some()) {
-            let message = format!("the mesh has no provider {name:?}: what the rules match gets status 403");
+            let message = format!("the mesh has no provider {name:?}: matching requests are denied with status 403");
             let known = providers.iter().map(|provider| provider.name.as_str());
             references.unresolved(None, stored.id(), field, message, did_you_mean(name, known));
         }
@@ -38,7 +38,7 @@ pub(super) fn check_providers(mesh: &MeshIndex<'_>, references: &mut References)
             .find(|(other, theirs, _)| covers(other, theirs, stored, policy) || covers(stored, policy, other, theirs));
         if let Some((other, _, provider)) = same {
             let message = format!(
-                "{} names the provider {provider:?} for the same workloads: they refuse what the rules of both match",
+                "{} names the provider {provider:?} for the same workloads: requests that match either policy are denied",
                 other.id()
             );
             references.warn(stored.id(), field, message, "use one provider for a workload");
@@ -74,7 +74,7 @@ pub(super) fn check_deny_rules(
         let closed = ports.find(|(_, port)| !port.protocol.is_http() && refuses_all(rule, stored.id(), port.number));
         if let Some((host, port)) = closed {
             let message =
-                format!("this refuses every connection to port {} of {}: it is not HTTP", port.number, host.name);
+                format!("this denies every connection to port {} of {}: it is not HTTP", port.number, host.name);
             let suggestion = "name the HTTP ports in operation.ports";
             references.warn(stored.id(), format_args!("spec.rules[{index}]"), message, suggestion);
         }

@@ -41,13 +41,13 @@ pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
         for (index, entry) in telemetry.metrics.iter().enumerate() {
             let is_named = |other: &String| entry.providers.iter().any(|provider| provider.name == *other);
             if !entry.providers.is_empty() && !entry.overrides.is_empty() && !others.iter().all(is_named) {
-                let message = "these overrides also hold for the metrics of all other back ends";
+                let message = "these overrides also apply to the metrics of all other backends";
                 references.warn(id, format_args!("spec.metrics[{index}].providers"), message, "");
             }
         }
         let traces = telemetry.tracing.iter().any(|entry| entry.disable_span_reporting != Some(true));
         if traces && taking(mesh.snapshot, Signal::Traces).is_empty() {
-            let message = "no back end takes traces yet, so there are none";
+            let message = "no backend accepts traces yet, so none are recorded";
             references.warn(id, "spec.tracing", message, "add a TelemetryBackend");
         }
         check_targets(telemetry.scope(), id, mesh.snapshot, references);
@@ -56,8 +56,8 @@ pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
         };
         let mut older = all[..at].iter().filter(|(other, _)| other.id().namespace == id.namespace);
         if let Some((other, _)) = older.find(|(_, other)| has_scope(other)) {
-            let message = format!("{} already holds for the same workloads, so this has no effect", other.id());
-            references.warn(id, "spec.selector", message, "join the two");
+            let message = format!("{} already applies to the same workloads, so this has no effect", other.id());
+            references.warn(id, "spec.selector", message, "merge the two");
         }
     }
 }
@@ -83,9 +83,9 @@ pub(super) fn check_provider(
         return references.missing(id, field, message, suggestion);
     };
     if !signals.contains(&signal) {
-        let message = format!("{name:?} takes no {}", signal.name());
+        let message = format!("{name:?} does not accept {}", signal.name());
         let takes: Vec<_> = signals.iter().map(|signal| signal.name()).collect();
-        let suggestion = if takes.is_empty() { String::new() } else { format!("it takes {}", takes.join(", ")) };
+        let suggestion = if takes.is_empty() { String::new() } else { format!("it accepts {}", takes.join(", ")) };
         references.unresolved(Some(Code::Invalid), id, field, message, suggestion);
     } else if matches!(provider, Provider::Unusable) {
         let message = format!("the mesh cannot use the provider {name:?}, so this has no effect");

@@ -132,7 +132,7 @@ impl Checker<'_> {
         let Some(destination) = destination else { return };
         let Some(host) = destination::check(self.id, field, destination, self.mesh, self.references) else { return };
         if host.resolution == Resolution::Requested && field.contains(".mirror") {
-            let message = format!("{} gets no copies: it has no endpoints of its own", host.name);
+            let message = format!("{} cannot receive mirrored requests: it has no endpoints of its own", host.name);
             self.references.warn(self.id, format_args!("{field}.host"), message, "use a host with the resolution DNS");
         }
         let is_at_gateway = self.service.gateways.iter().any(|gateway| gateway != MESH);
@@ -193,7 +193,7 @@ pub(super) fn check_delegate(
         Ok(entries) => {
             for (index, _) in entries.iter().enumerate().filter(|(_, merged)| merged.is_none()) {
                 let message =
-                    format!("this entry is left out: it matches more than spec.http[{at}] of {root} delegates");
+                    format!("this route is skipped: it matches more than spec.http[{at}] of {root} delegates");
                 let suggestion = "use an exact match or a longer prefix within the root's match";
                 references.warn(&id, format_args!("spec.http[{index}].match"), message, suggestion);
             }

@@ -14,12 +14,12 @@ pub(super) fn validate(policy: &AuthorizationPolicy, check: &mut Check) {
         check.issue("spec.provider.name", "a CUSTOM policy needs a provider", suggestion);
     }
     if policy.rules.is_empty() {
-        let suggestion = "add \"rules: [{}]\" to ask about every request";
-        check.issue("spec.rules", "a CUSTOM policy without rules never asks its provider", suggestion);
+        let suggestion = "add \"rules: [{}]\" to check every request";
+        check.issue("spec.rules", "a CUSTOM policy without rules never calls its provider", suggestion);
     }
     for (rule, field) in policy.rules.iter().enumerate().map(|(index, rule)| (rule, format!("spec.rules[{index}]"))) {
         let mut refuse = |field: String| {
-            let suggestion = "the provider learns who the caller is: let it decide";
+            let suggestion = "the provider receives the client's identity: check it there";
             check.issue(field, "not supported with the action CUSTOM", suggestion);
         };
         for (index, From { source }) in rule.from.iter().flatten().enumerate() {

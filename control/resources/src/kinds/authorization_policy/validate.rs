@@ -28,8 +28,8 @@ pub(super) fn validate(policy: &AuthorizationPolicy, check: &mut Check) {
     if policy.action == Action::Deny && policy.rules.is_empty() {
         check.issue(
             "spec.rules",
-            "a DENY policy without rules refuses nothing",
-            "add \"rules: [{}]\" to refuse everything",
+            "a DENY policy without rules denies nothing",
+            "add \"rules: [{}]\" to deny everything",
         );
     }
     if policy.action == Action::Custom {
@@ -58,7 +58,7 @@ fn rule(rule: &Rule, field: &str, check: &mut Check) {
         let field = format!("{field}.from[{index}].source");
         match source {
             Some(given) if *given != Source::default() => self::source(given, &field, check),
-            _ => check.issue(field, "a source needs at least one field", "leave out \"from\" to match every caller"),
+            _ => check.issue(field, "a source needs at least one field", "leave out \"from\" to match every client"),
         }
     }
     for (index, To { operation }) in rule.to.iter().flatten().enumerate() {
@@ -85,7 +85,7 @@ fn source(source: &Source, field: &str, check: &mut Check) {
         each(accounts, &format!("{field}.{name}"), check, service_account);
         let others = [&source.principals, &source.not_principals, &source.namespaces, &source.not_namespaces];
         if !accounts.is_empty() && others.iter().any(|other| !other.is_empty()) {
-            let message = format!("{name} cannot stand beside principals or namespaces");
+            let message = format!("{name} cannot be combined with principals or namespaces");
             check.issue(format_args!("{field}.{name}"), message, "write two sources");
         }
     }
@@ -135,7 +135,7 @@ fn when(when: &When, field: &str, check: &mut Check) {
         }
     } else if let Some(header) = header_name(key) {
         if header.parse::<http::HeaderName>().is_err() {
-            check.issue(field, format!("{header:?} is not the name of a header"), "");
+            check.issue(field, format!("{header:?} is not a valid header name"), "");
         }
     } else if key.starts_with("experimental.") {
         check.issue(field, format!("{key:?} is not supported: proxies have none of Envoy's filters for databases"), "");
@@ -162,11 +162,11 @@ fn each(values: &[String], field: &str, check: &mut Check, test: fn(&str) -> Res
 }
 
 fn text(value: &str) -> Result<(), String> {
-    if value.is_empty() { Err("an empty text matches nothing: use \"*\" for any".to_owned()) } else { Ok(()) }
+    if value.is_empty() { Err("an empty string matches nothing: use \"*\" for any".to_owned()) } else { Ok(()) }
 }
 
 fn network(value: &str) -> Result<(), String> {
-    let expected = || format!("{value:?} is not an IP address or a network such as 10.0.0.0/8");
+    let expected = || format!("{value:?} is not an IP address or a CIDR range such as 10.0.0.0/8");
     cidr(value).map(drop).ok_or_else(expected)
 }
 

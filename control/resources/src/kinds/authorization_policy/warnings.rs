@@ -7,7 +7,7 @@ pub(super) fn check(policy: &AuthorizationPolicy, check: &mut Check) {
     for (index, pair) in policy.rules.windows(2).enumerate() {
         let [first, second] = pair else { continue };
         if first.from.is_some() && first.to.is_none() && second.from.is_none() && second.to.is_some() {
-            let message = "this rule holds for every caller: \"from\" belongs to the rule before";
+            let message = "this rule applies to every client: \"from\" belongs to the previous rule";
             let suggestion = "if both belong together, remove the \"-\" before \"to\"";
             check.warn(format_args!("spec.rules[{}].to", index + 1), message, suggestion);
         }

@@ -77,7 +77,7 @@ pub(super) fn validate(settings: &MeshConfig, check: &mut Check) {
     }
     check.span_or_zero(field("protocolDetectionTimeout"), settings.protocol_detection_timeout);
     if settings.inbound_traffic_policy.as_ref().is_some_and(|policy| policy.mode == InboundTrafficMode::Passthrough) {
-        let message = "PASSTHROUGH has no effect here: the address that callers use is that of the sidecar itself";
+        let message = "PASSTHROUGH has no effect here: clients connect to the sidecar's own address";
         check.warn(field("inboundTrafficPolicy.mode"), message, "let workloads listen on 127.0.0.1 or 0.0.0.0");
     }
     if settings.outbound_traffic_policy.as_ref().is_some_and(|policy| policy.egress_proxy.is_some()) {

@@ -187,7 +187,7 @@ impl MeshConfig {
         }
         if !matches!(self.root_namespace.as_str(), "" | ROOT_NAMESPACE) {
             let message = format!("the root namespace of this mesh is {ROOT_NAMESPACE}");
-            check.issue(format_args!("data.{MESH}.rootNamespace"), message, "put policies for the whole mesh there");
+            check.issue(format_args!("data.{MESH}.rootNamespace"), message, "put mesh-wide policies there");
         }
     }
 

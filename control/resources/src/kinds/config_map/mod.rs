@@ -75,7 +75,7 @@ impl ConfigKind for ConfigMap {
         for (field, name) in names.chain(binary) {
             check.warn(
                 format_args!("{field}.{name}"),
-                "the mesh does not use this text",
+                "the mesh does not use this key",
                 format!("it reads data.{MESH}"),
             );
         }

@@ -233,14 +233,14 @@ pub(super) fn validate(providers: &[ExtensionProvider], unused: &[String], check
             check.issue(format_args!("{field}.name"), message, "keep one");
         }
         if provider.envoy_ext_authz_http.is_some() && provider.envoy_ext_authz_grpc.is_some() {
-            let message = "a provider is asked by HTTP or by gRPC";
+            let message = "a provider uses either HTTP or gRPC";
             check.issue(format_args!("{field}.envoyExtAuthzGrpc"), message, "write two providers");
         }
         telemetry::validate(provider, &field, check);
         let Some(authorizer) = provider.authorizer() else {
             let other = format!("extensionProviders[{index}].");
             if !provider.is_for_telemetry() && !unused.iter().any(|field| field.starts_with(&other)) {
-                check.issue(field, "a provider needs the way to ask it", "add envoyExtAuthzHttp or envoyExtAuthzGrpc");
+                check.issue(field, "a provider needs a type", "add envoyExtAuthzHttp or envoyExtAuthzGrpc");
             }
             continue;
         };
@@ -255,7 +255,7 @@ pub(super) fn validate(providers: &[ExtensionProvider], unused: &[String], check
 fn validate_http(http: &HttpAuthorizer, field: &str, check: &mut Check) {
     let prefix = &http.path_prefix;
     if !prefix.is_empty() && (!prefix.starts_with('/') || prefix.parse::<http::uri::PathAndQuery>().is_err()) {
-        let message = format!("{prefix:?} is not the beginning of a path: it starts with \"/\"");
+        let message = format!("{prefix:?} is not a path prefix: it must start with \"/\"");
         check.issue(format_args!("{field}.pathPrefix"), message, "");
     }
     let lists = [
@@ -281,7 +281,7 @@ fn validate_http(http: &HttpAuthorizer, field: &str, check: &mut Check) {
 fn header_pattern(field: impl Display, pattern: &str, check: &mut Check) {
     let name = pattern.strip_prefix('*').or_else(|| pattern.strip_suffix('*')).unwrap_or(pattern);
     if name.contains('*') || pattern == "*" {
-        let message = format!("{pattern:?} is not the name of a header, nor the beginning or end of names");
+        let message = format!("{pattern:?} is not a header name, prefix or suffix");
         check.issue(field, message, "write \"x-user\", \"x-*\" or \"*-id\"");
     } else {
         check.header_name(field, name);

@@ -135,7 +135,7 @@ impl ProxyHeaders {
             check.header_text(format_args!("{field}.server.value"), &server.value);
         }
         if self.preserve_http1_header_case {
-            let message = "this has no effect here: proxies write the names of headers in lower case, as HTTP/2 does";
+            let message = "this has no effect here: proxies write header names in lower case, as HTTP/2 does";
             check.warn(format_args!("{field}.preserveHttp1HeaderCase"), message, "");
         }
     }

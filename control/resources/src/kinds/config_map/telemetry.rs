@@ -114,7 +114,11 @@ pub(super) fn validate(provider: &ExtensionProvider, field: &str, check: &mut Ch
         }
     }
     if provider.is_for_telemetry() && provider.name == DASHBOARD {
-        check.issue(format_args!("{field}.name"), format!("{DASHBOARD} is the name of the mesh's own log"), "");
+        check.issue(
+            format_args!("{field}.name"),
+            format!("{DASHBOARD} is reserved for the dashboard's access log"),
+            "",
+        );
     }
     if let Some(file) = &provider.envoy_file_access_log {
         let field = format!("{field}.envoyFileAccessLog");
@@ -138,7 +142,7 @@ pub(super) fn validate_settings(settings: &MeshConfig, check: &mut Check) {
         (LogEncoding::Json, Some(labels)) => labels.values().for_each(|value| check.log_format(&field, value)),
         (LogEncoding::Json, None) if format.is_empty() => {}
         (LogEncoding::Json, None) => {
-            let message = "with the encoding JSON, the format is an object whose values are texts";
+            let message = "with the encoding JSON, the format is an object whose values are strings";
             check.issue(field, message, r#"for example {"path": "%REQ(:PATH)%"}"#);
         }
     }

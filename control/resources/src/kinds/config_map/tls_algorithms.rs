@@ -20,12 +20,12 @@ pub const CIPHER_SUITES: Algorithms = Algorithms {
         "ECDHE-RSA-AES256-GCM-SHA384",
         "ECDHE-RSA-CHACHA20-POLY1305",
     ],
-    reason: "only suites of TLS 1.2 with forward secrecy and authenticated encryption can be chosen",
+    reason: "only TLS 1.2 cipher suites with forward secrecy and AEAD are supported",
 };
 
 /// The groups for the key exchange.
 pub const CURVES: Algorithms =
-    Algorithms { names: &["P-256", "P-384", "X25519", "X25519MLKEM768"], reason: "proxies do not have this curve" };
+    Algorithms { names: &["P-256", "P-384", "X25519", "X25519MLKEM768"], reason: "proxies do not support this curve" };
 
 impl Algorithms {
     /// Those of `chosen` that exist, each once and in the chosen order.
@@ -54,14 +54,15 @@ pub(super) fn validate(settings: &MeshConfig, check: &mut Check) {
         CIPHER_SUITES.validate(check, &format!("data.{MESH}.tlsDefaults.cipherSuites"), &tls.cipher_suites);
         CURVES.validate(check, &format!("data.{MESH}.tlsDefaults.ecdhCurves"), &tls.ecdh_curves);
         if !tls.cipher_suites.is_empty() || !tls.ecdh_curves.is_empty() {
-            let message = "these algorithms hold for gateways' servers: as clients, proxies offer all that they have";
+            let message =
+                "these algorithms apply only to gateway servers: as clients, proxies offer all that they support";
             check.warn(format_args!("data.{MESH}.tlsDefaults"), message, "");
         }
     }
     if let Some(tls) = &settings.mesh_mtls {
         CIPHER_SUITES.validate(check, &format!("data.{MESH}.meshMTLS.cipherSuites"), &tls.cipher_suites);
         if !tls.ecdh_curves.is_empty() {
-            let message = "as in Istio, the curves of the mesh's own TLS cannot be chosen";
+            let message = "as in Istio, the curves of mesh mTLS are not configurable";
             check.issue(format_args!("data.{MESH}.meshMTLS.ecdhCurves"), message, "tlsDefaults has those of gateways");
         }
     }

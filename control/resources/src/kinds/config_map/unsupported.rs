@@ -3,8 +3,8 @@
 use crate::document::Unsupported;
 
 const DEPRECATED: &str = "Istio has deprecated it";
-const OWN_CA: &str = "the servers are the certificate authority of the mesh";
-const FLAGS: &str = "a proxy takes its ports, servers, threads and time to stop from its command line";
+const OWN_CA: &str = "the control plane is the mesh's CA";
+const FLAGS: &str = "a proxy takes its ports, control plane address, concurrency and drain time from its command line";
 const STATISTICS: &str = "proxies have Istio's standard metrics, not Envoy's statistics";
 const OTLP: &str = "telemetry leaves the mesh by OTLP: use the providers opentelemetry and envoyOtelAls";
 
@@ -31,9 +31,9 @@ pub(super) const SETTINGS: &[Unsupported] = &[
         "the mesh does not read Ingress resources: use a Gateway",
     ),
     mesh(&["proxyHttpPort", "proxyInboundListenPort", "proxyListenPort"], FLAGS),
-    mesh(&["serviceEntryVisibility"], "exportTo and defaultServiceExportTo decide who sees a ServiceEntry"),
+    mesh(&["serviceEntryVisibility"], "exportTo and defaultServiceExportTo control the visibility of a ServiceEntry"),
     mesh(&["serviceSettings"], "a mesh is one cluster, so every service is cluster-local"),
-    mesh(&["zoneAwareLbSetting"], "a proxy does not know the zones of the other callers: use localityLbSetting"),
+    mesh(&["zoneAwareLbSetting"], "a proxy does not know the zones of the other clients: use localityLbSetting"),
     proxy(
         &["availabilityZone", "discoveryRefreshDelay", "envoyMetricsServiceAddress", "sds", "zipkinAddress"],
         DEPRECATED,
@@ -55,12 +55,12 @@ pub(super) const SETTINGS: &[Unsupported] = &[
         FLAGS,
     ),
     proxy(&["connectionSettings"], "the flag --limit of a proxy sets its limits for connections"),
-    proxy(&["controlPlaneAuthPolicy"], "proxies always reach the servers by mutual TLS"),
+    proxy(&["controlPlaneAuthPolicy"], "proxies always connect to the control plane by mTLS"),
     proxy(&["envoyAccessLogService", "envoyMetricsService", "statsdUdpAddress"], OTLP),
     proxy(&["extraStatTags", "proxyStatsMatcher", "statNameLength", "statsCompression"], STATISTICS),
     proxy(
         &["fileFlushInterval", "fileFlushMinSizeKb", "privateKeyProvider", "runtimeValues"],
-        "it is a part of Envoy's bootstrap, which the servers do not send",
+        "it is part of Envoy's bootstrap, which the control plane does not send",
     ),
     proxy(
         &["holdApplicationUntilProxyStarts", "interceptionMode"],
@@ -72,7 +72,7 @@ pub(super) const SETTINGS: &[Unsupported] = &[
     Unsupported::ignored(
         "OutboundTrafficPolicy",
         &["tls"],
-        "a sidecar starts TLS only for a host with a DestinationRule",
+        "a sidecar originates TLS only for a host with a DestinationRule",
     ),
     Unsupported::ignored(
         "ProxyTracing",
@@ -87,7 +87,7 @@ pub(super) const SETTINGS: &[Unsupported] = &[
     Unsupported::ignored(
         "Collector",
         &["grpc", "http"],
-        "the servers call the collector, and a TelemetryBackend says how",
+        "the control plane exports to the collector: configure that in a TelemetryBackend",
     ),
     Unsupported::ignored(
         "Collector",
@@ -99,9 +99,9 @@ pub(super) const SETTINGS: &[Unsupported] = &[
             "resourceDetectors",
             "serviceAttributeEnrichment",
         ],
-        "the servers export records of one fixed form: change them in the collector",
+        "the control plane exports a fixed format: transform it in the collector",
     ),
-    Unsupported::ignored("Collector", &["dynatraceSampler"], "a Telemetry resource sets the share of traced requests"),
+    Unsupported::ignored("Collector", &["dynatraceSampler"], "a Telemetry resource sets the sampling percentage"),
     Unsupported::ignored(
         "ExtensionProvider",
         &["datadog", "envoyHttpAls", "envoyTcpAls", "lightstep", "opencensus", "skywalking", "stackdriver", "zipkin"],

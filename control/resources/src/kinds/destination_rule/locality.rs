@@ -148,7 +148,7 @@ impl LocalityLbSetting {
             check.issue(field, "distribute excludes failover and failoverPriority", "keep one of them");
         }
         if self.failover_priority.len() > PRIORITY_LABELS_MAX {
-            let message = format!("at most {PRIORITY_LABELS_MAX} labels are possible");
+            let message = format!("at most {PRIORITY_LABELS_MAX} labels are allowed");
             check.issue(format_args!("{field}.failoverPriority"), message, "");
         }
         check_patterns(check, &format!("{field}.distribute"), self.distribute.iter().map(|entry| &entry.from));
@@ -157,12 +157,12 @@ impl LocalityLbSetting {
             check_patterns(check, &field, entry.to.keys());
             let sum: u64 = entry.to.values().copied().map(u64::from).sum();
             if sum != 100 {
-                check.issue(field, format!("the shares add up to {sum}, not to 100"), "");
+                check.issue(field, format!("the weights add up to {sum}, not to 100"), "");
             }
         }
         for (index, LocalityFailover { from, to }) in self.failover.iter().enumerate() {
             if from == to || [from, to].iter().any(|region| region.is_empty() || region.contains(['/', '*'])) {
-                let suggestion = "zones of one region take over for each other without a setting";
+                let suggestion = "failover between the zones of a region needs no setting";
                 check.issue(format_args!("{field}.failover[{index}]"), "from and to must be two regions", suggestion);
             }
         }

@@ -310,12 +310,12 @@ impl ConfigKind for DestinationRule {
         Unsupported::refused(
             "LoadBalancer",
             &["zoneAwareLbSetting"],
-            "a proxy does not know the zones of the other callers: use localityLbSetting",
+            "a proxy does not know the zones of the other clients: use localityLbSetting",
         ),
         Unsupported::refused(
             "TunnelProtocol",
             &["POST"],
-            "ordinary HTTP proxies and the gateways of the mesh cannot end such a tunnel: use CONNECT",
+            "ordinary HTTP proxies and the gateways of the mesh cannot terminate such a tunnel: use CONNECT",
         ),
     ];
 

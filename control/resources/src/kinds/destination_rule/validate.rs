@@ -123,7 +123,7 @@ impl TcpKeepalive {
     /// Checks the settings at `field`.
     pub(crate) fn validate(&self, check: &mut Check, field: &str) {
         if self.probes > KEEPALIVE_PROBES_MAX {
-            let message = format!("at most {KEEPALIVE_PROBES_MAX} probes are possible");
+            let message = format!("at most {KEEPALIVE_PROBES_MAX} probes are allowed");
             check.issue(format_args!("{field}.probes"), message, "");
         }
         check_whole_seconds(check, &format!("{field}.time"), self.time);
@@ -149,7 +149,7 @@ fn check_outliers(check: &mut Check, field: &str, outliers: Option<&OutlierDetec
     check_percent(check, &format!("{field}.maxEjectionPercent"), Some(outliers.max_ejection_percent.into()));
     check_percent(check, &format!("{field}.minHealthPercent"), Some(outliers.min_health_percent.into()));
     if outliers.consecutive_local_origin_failures.unwrap_or(0) > 0 && !outliers.split_external_local_origin_errors {
-        let message = "local failures are not counted apart from responses";
+        let message = "local-origin failures are not counted separately from responses";
         let suggestion = "set splitExternalLocalOriginErrors: true";
         check.issue(format_args!("{field}.consecutiveLocalOriginFailures"), message, suggestion);
     }

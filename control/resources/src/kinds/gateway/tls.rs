@@ -153,7 +153,7 @@ impl ServerTls {
         if self.has_certificate() {
             self.check_certificates(check, field);
         } else if !self.certificate_secrets().is_empty() || !self.certificate_files().is_empty() {
-            let message = "only the modes SIMPLE, MUTUAL and OPTIONAL_MUTUAL show a certificate of a Secret or a file";
+            let message = "only the modes SIMPLE, MUTUAL and OPTIONAL_MUTUAL use a certificate from a Secret or a file";
             check.issue(format_args!("{field}.credentialName"), message, "set mode: SIMPLE, or remove it");
         }
         if self.has_authorities() {
@@ -189,20 +189,24 @@ impl ServerTls {
         }
         match (self.authorities_secret(), self.authorities_file()) {
             (None, None) if !self.certificate_files().is_empty() => {
-                check.issue(field, "this mode needs the authorities of clients", "add caCertificates");
+                check.issue(field, "this mode needs CA certificates to verify clients", "add caCertificates");
             }
             (Some(secret), _) if !self.ca_crl.is_empty() => {
                 let suggestion = format!("put it into the Secret {secret:?} as ca.crl");
-                check.issue(format_args!("{field}.caCrl"), "the list must be where its authorities are", suggestion);
+                check.issue(
+                    format_args!("{field}.caCrl"),
+                    "the CRL must be in the same place as its CA certificates",
+                    suggestion,
+                );
             }
             (Some(secret), Some(_)) => {
-                let message = format!("the file is not used: the authorities are those of the Secret {secret:?}");
+                let message = format!("the file is not used: the CA certificates come from the Secret {secret:?}");
                 check.warn(format_args!("{field}.caCertificates"), message, "remove it");
             }
             _ => {}
         }
         if self.insecure_skip_verify {
-            let message = "the gateway accepts every certificate, and tells services what it says";
+            let message = "the gateway accepts any client certificate, and forwards its unverified details to services";
             check.warn(format_args!("{field}.insecureSkipVerify"), message, "let the services verify it");
         }
     }
@@ -229,14 +233,14 @@ impl ServerTls {
 
     fn check_versions(&self, check: &mut Check, field: &str) {
         use TlsProtocol::{V1_0, V1_1, V1_2, V1_3};
-        const OBSOLETE: &str = "gateways do not speak TLS 1.0 and 1.1, which RFC 8996 forbids";
+        const OBSOLETE: &str = "gateways do not support TLS 1.0 and 1.1, which RFC 8996 forbids";
         if matches!(self.min_protocol_version, V1_0 | V1_1) {
             check.warn(format_args!("{field}.minProtocolVersion"), OBSOLETE, "clients need TLS 1.2");
         }
         let message = match (self.min_protocol_version, self.max_protocol_version) {
             (_, V1_0 | V1_1) => OBSOLETE,
             (V1_3, V1_2) => "the maximum is below minProtocolVersion",
-            (_, V1_2) if self.mode == TlsMode::IstioMutual => "the proxies of the mesh speak TLS 1.3 to each other",
+            (_, V1_2) if self.mode == TlsMode::IstioMutual => "mesh mTLS uses TLS 1.3",
             _ => return,
         };
         check.issue(format_args!("{field}.maxProtocolVersion"), message, "remove it");
@@ -277,7 +281,7 @@ mod tests {
             ("mode: SIMPLE, credentialNames: [a, b, c]", "at most two"),
             ("mode: SIMPLE, serverCertificate: /a", "belong together"),
             ("mode: MUTUAL, serverCertificate: /a, privateKey: /b", "needs the authorities"),
-            ("mode: MUTUAL, credentialName: a, caCrl: /d", "where its authorities are"),
+            ("mode: MUTUAL, credentialName: a, caCrl: /d", "same place as its CA certificates"),
             ("mode: MUTUAL, credentialName: a, verifyCertificateHash: [abc]", "hexadecimal"),
             ("mode: MUTUAL, credentialName: a, verifyCertificateSpki: [YWJj]", "Base64"),
             ("mode: SIMPLE, credentialName: a, maxProtocolVersion: TLSV1_1", "RFC 8996"),

@@ -198,7 +198,7 @@ pub(super) fn validate(check: &mut Check, field: &str, filters: &[Filter], match
             continue;
         };
         if !seen.insert(kind) && !matches!(kind, FilterType::Mirror | FilterType::Extension) {
-            check.issue(&field, "a filter of this type cannot be repeated", "join the two");
+            check.issue(&field, "a filter of this type cannot be repeated", "merge the two");
         }
         if check.id().kind == Kind::GrpcRoute
             && matches!(kind, FilterType::Redirect | FilterType::Rewrite | FilterType::Cors)

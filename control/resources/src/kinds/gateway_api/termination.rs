@@ -122,7 +122,7 @@ impl ListenerTls {
         let needs_certificate = terminates && self.istio_mode() != Some(TlsMode::IstioMutual);
         let certificates = format!("{field}.certificateRefs");
         if !needs_certificate && !self.certificate_refs.is_empty() {
-            check.warn(&certificates, "in this mode, the listener shows no certificate of a Secret", "remove them");
+            check.warn(&certificates, "in this mode, the listener uses no certificate from a Secret", "remove them");
         }
         for (field, secret) in items(check, certificates, &self.certificate_refs, usize::from(needs_certificate)..=64) {
             check_required(check, format_args!("{field}.name"), &secret.name);

@@ -129,7 +129,7 @@ impl ConfigKind for Sidecar {
         Unsupported::refused(
             "IngressListener",
             &["tls"],
-            "a sidecar shows only its certificate of the mesh: end other TLS at a Gateway",
+            "a sidecar presents only its mesh certificate: terminate other TLS at a Gateway",
         ),
         Unsupported::ignored("SidecarPort", &["targetPort"], "Istio ignores it, too"),
     ];

@@ -40,7 +40,7 @@ pub(super) fn validate_gateways(check: &mut Check, service: &VirtualService) {
         for (at, matched) in route.r#match.iter().enumerate() {
             for (name, map) in [("headers", &matched.headers), ("withoutHeaders", &matched.without_headers)] {
                 for header in map.keys().filter(|header| is_claim(header)) {
-                    let message = "sidecars cannot route by the claims of tokens, only gateways can";
+                    let message = "only gateways can route by JWT claims, not sidecars";
                     let field = format!("spec.http[{index}].match[{at}].{name}.{header}");
                     check.issue(field, message, "add a gateway to spec.gateways");
                 }
@@ -84,7 +84,7 @@ mod tests {
         for (gateways, header, expected) in [
             ("edge", "@request.auth.claims.sub", ""),
             ("edge, mesh", "@request.auth.claims.sub", ""),
-            ("mesh", "@request.auth.claims.sub", "sidecars cannot route by the claims"),
+            ("mesh", "@request.auth.claims.sub", "only gateways can route by JWT claims"),
             ("edge", "@request.auth.claims", "names no claim"),
         ] {
             let found = problems(&route(gateways, header));

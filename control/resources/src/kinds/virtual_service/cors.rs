@@ -65,7 +65,11 @@ impl CorsPolicy {
             check.header_text(format_args!("{field}.{name}"), &list.join(","));
         }
         if self.max_age.is_some_and(|age| age.0.subsec_nanos() != 0) {
-            check.issue(format_args!("{field}.maxAge"), "browsers are told whole seconds only", "round the duration");
+            check.issue(
+                format_args!("{field}.maxAge"),
+                "Access-Control-Max-Age has whole seconds only",
+                "round the duration",
+            );
         }
     }
 }

@@ -237,7 +237,7 @@ fn http_match(check: &mut Check, field: &str, matched: &HttpMatch) {
     }
     check.labels(format_args!("{field}.sourceLabels"), &matched.source_labels);
     if !matched.stat_prefix.is_empty() {
-        let message = "only an Envoy keeps statistics of single routes";
+        let message = "only Envoy has per-route statistics";
         check.warn(format_args!("{field}.statPrefix"), message, "the built-in proxy logs a route's name");
     }
     if matched.port != 0 {

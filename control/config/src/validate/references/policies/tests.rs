@@ -24,15 +24,15 @@ fn mistakes_are_refused_with_their_field() {
     let when = |when: &str| format!("{{rules: [{{when: [{when}]}}]}}");
     let custom = |rule: &str| format!("{{action: CUSTOM, provider: {{name: opa}}, rules: [{rule}]}}");
     let cases = [
-        ("{action: CUSTOM, provider: {name: opa}}".to_owned(), "spec.rules", "never asks"),
+        ("{action: CUSTOM, provider: {name: opa}}".to_owned(), "spec.rules", "never calls"),
         ("{action: CUSTOM, rules: [{}]}".to_owned(), "spec.provider.name", "needs a provider"),
         ("{action: DENY, provider: {name: opa}, rules: [{}]}".to_owned(), "spec.provider", "only the action CUSTOM"),
         (custom("{from: [{source: {principals: [a]}}]}"), "spec.rules[0].from[0].source.principals", "not supported"),
         (custom("{when: [{key: request.auth.principal, values: [a]}]}"), "spec.rules[0].when[0].key", "not supported"),
-        ("{action: DENY}".to_owned(), "spec.rules", "refuses nothing"),
+        ("{action: DENY}".to_owned(), "spec.rules", "denies nothing"),
         ("{rules: [{from: []}]}".to_owned(), "spec.rules[0].from", "matches nothing"),
         (source("{}"), "spec.rules[0].from[0].source", "at least one field"),
-        (source("{principals: ['']}"), "spec.rules[0].from[0].source.principals[0]", "an empty text"),
+        (source("{principals: ['']}"), "spec.rules[0].from[0].source.principals[0]", "an empty string"),
         (source("{ipBlocks: [10.0.0.0/33]}"), "spec.rules[0].from[0].source.ipBlocks[0]", "is not an IP address"),
         (source("{serviceAccounts: [a*]}"), "spec.rules[0].from[0].source.serviceAccounts[0]", "write NAME"),
         (source("{serviceAccounts: [a], namespaces: [b]}"), "spec.rules[0].from[0].source.serviceAccounts", "beside"),
@@ -44,7 +44,7 @@ fn mistakes_are_refused_with_their_field() {
         (when("{key: source.ip}"), "spec.rules[0].when[0].values", "needs values"),
         (when("{key: source.prinzipal, values: [a]}"), "spec.rules[0].when[0].key", "there is no key"),
         (when("{key: 'request.auth.claims[]', values: [a]}"), "spec.rules[0].when[0].key", "names no claim"),
-        (when("{key: 'request.headers[a b]', values: [a]}"), "spec.rules[0].when[0].key", "not the name of a header"),
+        (when("{key: 'request.headers[a b]', values: [a]}"), "spec.rules[0].when[0].key", "not a valid header name"),
     ];
     for (spec, field, message) in cases {
         let found = problems(&mesh(""), &policy(&spec));
@@ -61,7 +61,7 @@ fn rules_that_decide_something_else_get_a_warning() {
         ("{rules: [{from: [{source: {namespaces: [a]}}], to: [{operation: {methods: [GET]}}]}]}", ""),
         (
             "{rules: [{from: [{source: {namespaces: [a]}}]}, {to: [{operation: {methods: [GET]}}]}]}",
-            "spec.rules[1].to: this rule holds for every caller",
+            "spec.rules[1].to: this rule applies to every client",
         ),
         (
             "{action: DENY, rules: [{to: [{operation: {hosts: [a.example], ports: ['80']}}]}]}",
@@ -71,7 +71,7 @@ fn rules_that_decide_something_else_get_a_warning() {
         ("{rules: [{to: [{operation: {hosts: [a.example]}}]}]}", ""),
         (
             "{action: DENY, rules: [{to: [{operation: {paths: [/admin]}}]}]}",
-            "spec.rules[0]: this refuses every connection to port 5432 of db.default.svc.cluster.local",
+            "spec.rules[0]: this denies every connection to port 5432 of db.default.svc.cluster.local",
         ),
         ("{action: DENY, rules: [{to: [{operation: {paths: [/admin], ports: ['80']}}]}]}", ""),
         ("{selector: {matchLabels: {app: web}}, action: DENY, rules: [{to: [{operation: {paths: [/a]}}]}]}", ""),
