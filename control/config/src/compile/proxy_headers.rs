@@ -63,12 +63,11 @@ fn mode(chosen: ForwardClientCert) -> Option<Mode> {
 
 fn client_cert_details(side: Side, settings: &MeshConfig) -> SetCurrentClientCertDetails {
     let chosen = settings.proxy_headers().set_current_client_cert_details.unwrap_or_default();
-    // A certificate of the mesh says nothing beside its URI.
+    // Source: Istio's gateways set subject, cert, DNS and URI. A mesh certificate has only a URI, so sidecars set only that.
     let at_gateway = matches!(side, Side::Gateway { .. });
     SetCurrentClientCertDetails {
         subject: chosen.subject.or(at_gateway.then_some(true)).and_then(boolean),
-        // Gateways of release 0.2.0 refuse this, so it needs a setting.
-        cert: chosen.cert.unwrap_or(at_gateway && settings.gateway_client_cert() != ForwardClientCert::Undefined),
+        cert: chosen.cert.unwrap_or(at_gateway),
         chain: chosen.chain.unwrap_or(false),
         dns: chosen.dns.unwrap_or(at_gateway),
         uri: chosen.uri.unwrap_or(true),
