@@ -110,7 +110,7 @@ impl Directory {
 pub(crate) fn follow(client: Client, own: Option<OwnServer>, tasks: &TaskGroup) -> Directory {
     let (publish, state) = watch::channel(State { servers: BTreeMap::new(), has_leader: true });
     tasks.spawn_restarting("mesh-directory", move || {
-        Follower { client: client.clone(), own: own.clone(), renewed: None, publish: publish.clone() }.run()
+        DirectoryTask { client: client.clone(), own: own.clone(), renewed: None, publish: publish.clone() }.run()
     });
     Directory { state }
 }
@@ -118,7 +118,7 @@ pub(crate) fn follow(client: Client, own: Option<OwnServer>, tasks: &TaskGroup) 
 /// By the ID of the member: what it says, and the lease of its entry.
 type Entries = BTreeMap<String, (ServerEntry, Option<LeaseId>)>;
 
-struct Follower {
+struct DirectoryTask {
     client: Client,
     own: Option<OwnServer>,
     /// When the lease of this member's entry was last renewed.
@@ -126,7 +126,7 @@ struct Follower {
     publish: watch::Sender<State>,
 }
 
-impl Follower {
+impl DirectoryTask {
     async fn run(mut self) {
         let mut last_read = Instant::now();
         loop {

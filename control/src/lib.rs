@@ -11,14 +11,14 @@
 
 mod ads;
 mod api;
-mod callers;
 mod cipher;
 mod directory;
 mod editor;
 pub mod federation;
+mod stream_limiter;
 #[cfg(any(test, feature = "fuzzing"))]
 pub use ads::discovery;
-mod issuer_keys;
+mod jwks;
 mod metrics;
 mod peer;
 mod registry;
@@ -46,8 +46,6 @@ use types::TrustDomain;
 
 pub use ads::Ads;
 pub use api::{ConnectedProxies, MeshApi};
-use callers::LogLimiter;
-pub use callers::{OpenStream, StreamLimiter};
 pub use cipher::Cipher;
 pub use directory::{Directory, OwnServer, ServerEntry};
 pub use editor::{Change, Editor, Mode, Outcome};
@@ -56,7 +54,9 @@ pub use metrics::Metrics;
 pub use peer::{caller, require_admin, require_operator};
 pub use resources::CipherError;
 use source::Source;
-pub use trust::Trust;
+use stream_limiter::LogLimiter;
+pub use stream_limiter::{OpenStream, StreamLimiter};
+pub use trust::TrustRoots;
 pub use workloads::{LabelPolicy, Registrations, Workloads};
 
 types::limits! {
@@ -117,7 +117,7 @@ pub struct Config {
     /// Encrypts secrets for the store. The default refuses them.
     pub cipher: Cipher,
     /// The roots of the mesh and the revocation lists, for all proxies. By default there are none.
-    pub trust: watch::Receiver<Trust>,
+    pub trust: watch::Receiver<TrustRoots>,
     /// Counts what the control plane does.
     pub metrics: Metrics,
 }
@@ -132,7 +132,7 @@ impl Config {
             own_server: None,
             label_policy: LabelPolicy::default(),
             cipher: Cipher::default(),
-            trust: watch::channel(Trust::default()).1,
+            trust: watch::channel(TrustRoots::default()).1,
             metrics: Metrics::default(),
         }
     }
@@ -171,7 +171,7 @@ impl Control {
             let client = client.clone();
             let compiled = compiled.clone();
             let limits = limits.clone();
-            move || issuer_keys::follow(client.clone(), compiled.clone(), limits.clone())
+            move || jwks::follow(client.clone(), compiled.clone(), limits.clone())
         });
         let (settings, telemetry) = watch::channel(Arc::default());
         let followed = compiled.clone();

@@ -22,7 +22,7 @@ use types::{KeyRange, TrustDomain};
 
 use crate::{
     cipher::Cipher,
-    issuer_keys,
+    jwks,
     metrics::{Change, Metrics},
     schemas,
 };
@@ -159,8 +159,8 @@ fn apply(snapshot: &mut Snapshot, batch: WatchBatch, cipher: &Cipher, metrics: &
                     snapshot.delete(&key);
                 } else if let Some(member) = schemas::member_of_key(&key) {
                     Arc::make_mut(&mut snapshot.schema_gaps).remove(member);
-                } else if let Some(url) = issuer_keys::url_of_key(&key) {
-                    Arc::make_mut(&mut snapshot.issuer_keys).remove(url);
+                } else if let Some(url) = jwks::url_of_key(&key) {
+                    Arc::make_mut(&mut snapshot.jwks).remove(url);
                 }
             }
         }
@@ -170,9 +170,9 @@ fn apply(snapshot: &mut Snapshot, batch: WatchBatch, cipher: &Cipher, metrics: &
 
 /// Adds a value of the store.
 fn put(snapshot: &mut Snapshot, kv: &KeyValue, cipher: &Cipher) {
-    if let Some(url) = issuer_keys::url_of_key(&kv.key) {
+    if let Some(url) = jwks::url_of_key(&kv.key) {
         let keys = String::from_utf8_lossy(&kv.value).into_owned();
-        Arc::make_mut(&mut snapshot.issuer_keys).insert(url.to_owned(), keys);
+        Arc::make_mut(&mut snapshot.jwks).insert(url.to_owned(), keys);
         return;
     }
     if let Some(member) = schemas::member_of_key(&kv.key) {

@@ -10,11 +10,11 @@ use types::Revision;
 
 /// The roots of the mesh and the revocation lists, ready to be sent. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct Trust {
+pub struct TrustRoots {
     pub(crate) secrets: Arc<Named>,
 }
 
-impl Trust {
+impl TrustRoots {
     /// `version`: greater for later states, by which each proxy's progress is known. `roots` and `revocations`: certificates
     /// and their authorities' revocation lists, PEM. Without lists, nothing is revoked.
     pub fn new(version: Revision, roots: &str, revocations: &str) -> Self {

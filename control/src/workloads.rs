@@ -43,11 +43,11 @@ use types::{LeaseId, RateLimiter, Revision, SpiffeId, is_dns_name};
 
 use crate::{
     Limits,
-    callers::{KEYS_MAX, LogLimiter, OpenStream, StreamLimiter, too_much},
     directory::{Directory, NO_LEADER, ServerEntry},
     editor::{Change, Editor, Mode, Outcome},
     registry::Registry,
     status::status,
+    stream_limiter::{KEYS_MAX, LogLimiter, OpenStream, StreamLimiter, rate_limited},
 };
 use address::{check_address, check_own_address};
 use owner::{INSTANCE, check_owner};
@@ -70,7 +70,7 @@ const PROXIES_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The service that registers workloads. Source: `proto/meshstore/mesh.proto`.
 #[derive(Clone, Debug)]
-pub struct Workloads(Arc<Shared>);
+pub struct Workloads(Arc<WorkloadsState>);
 
 /// What the service needs.
 #[derive(Debug)]
@@ -87,7 +87,7 @@ pub(crate) struct Config {
 }
 
 #[derive(Debug)]
-struct Shared {
+struct WorkloadsState {
     config: Config,
     registrations: StreamLimiter,
     followers: StreamLimiter,
@@ -102,7 +102,7 @@ impl Workloads {
     pub(crate) fn new(config: Config) -> Self {
         let streams = || StreamLimiter::new(&config.limits, &config.stop);
         let written = config.limits.account_registration_bytes_max;
-        Self(Arc::new(Shared {
+        Self(Arc::new(WorkloadsState {
             registrations: streams(),
             followers: streams(),
             identities: streams(),
@@ -220,7 +220,7 @@ struct Registered {
 }
 
 struct Registration {
-    shared: Arc<Shared>,
+    shared: Arc<WorkloadsState>,
     stream: OpenStream,
     info: Option<PeerInfo>,
     requests: Streaming<RegisterRequest>,
@@ -285,8 +285,8 @@ impl Registration {
             check_own_address(&workload.address, self.info.as_ref().map(|peer| peer.addr))?;
         }
         let resource = resource(workload)?;
-        let [mistakes, _] = resource.validate();
-        if let Some(problem) = mistakes.into_iter().next() {
+        let [errors, _] = resource.validate();
+        if let Some(problem) = errors.into_iter().next() {
             return Err(Status::invalid_argument(format!("{}: {}", problem.field, problem.message)));
         }
         self.replace(resource).await
@@ -385,7 +385,7 @@ impl Registration {
             self.shared.config.labels.check(info, &resource.labels).await?;
         }
         let written = self.shared.written.lock().take(self.peer(), bytes as u64, std::time::Instant::now());
-        written.map_err(|wait| too_much(self.peer(), "has changed too many registrations", wait))
+        written.map_err(|wait| rate_limited(self.peer(), "has changed too many registrations", wait))
     }
 
     /// Checks that the account may have one more workload. A member counts those that it has seen.

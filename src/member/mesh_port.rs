@@ -237,9 +237,9 @@ fn can_prove_themselves(request: Request<()>) -> Result<Request<()>, Status> {
 }
 
 /// The roots and revocations as proxies get them.
-fn encode_trust(trust: &ca::Trust) -> control::Trust {
+fn encode_trust(trust: &ca::Trust) -> control::TrustRoots {
     let version = Revision::new(trust.version.cast_signed()).unwrap_or(Revision::FIRST);
-    control::Trust::new(version, &trust.roots, &trust.revocations)
+    control::TrustRoots::new(version, &trust.roots, &trust.revocations)
 }
 
 /// Allows the labels that a workload's join token allows.

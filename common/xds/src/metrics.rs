@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn what_prometheus_could_not_read_is_refused() {
+    fn what_prometheus_could_not_read_is_rejected() {
         let tagged = |tag, value| vec![fields(&[("metric", text("REQUEST_COUNT")), ("tags", fields(&[(tag, value)]))])];
         for (metrics, expected) in [
             (vec![fields(&[("metric", text("LATENCY"))])], "LATENCY"),

@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_virtual_host_leaves_the_others_alone() {
+    fn a_rejected_virtual_host_leaves_the_others_alone() {
         let domains = ["a", "b", "c"];
         let named = |domains: &[&str]| {
             let mut wire = table(domains);

@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn other_clusters_and_unknown_settings_are_refused() {
+    fn other_clusters_and_unknown_settings_are_rejected() {
         let reason = |wire| Tracing::compile(wire).expect_err("refused").to_string();
         assert!(reason(wire("collector")).contains("\"mesh\""));
         let tag = CustomTag { tag: "team".to_owned(), r#type: None };

@@ -129,7 +129,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn damaged_meshes_are_read_or_refused(lines in prop::collection::vec((any::<prop::sample::Index>(), 0..4), 1..6)) {
+        fn damaged_meshes_are_read_or_rejected(lines in prop::collection::vec((any::<prop::sample::Index>(), 0..4), 1..6)) {
             let mut text: Vec<String> = BOOKINFO.lines().map(str::to_owned).collect();
             for (at, damage) in lines {
                 let at = at.index(text.len());

@@ -35,7 +35,7 @@ pub use describe::{
     ServiceDescription, SplitDescription,
 };
 pub use mesh::{
-    Learned, Mesh, Peer, Registered, Snapshot, complete_entry, granting, policies::key_urls, probe_of, registered,
+    Learned, Mesh, Peer, Registered, Snapshot, complete_entry, granting, policies::jwks_urls, probe_of, registered,
     telemetry::TelemetrySettings,
 };
 pub use proxy::{Proxy, Role};

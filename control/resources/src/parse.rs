@@ -79,8 +79,8 @@ impl Parsed {
     /// Validates the resource by itself. Returns the mistakes, and the warnings.
     pub fn validate(&self) -> [Vec<Problem>; 2] {
         let locate = |issues: Vec<Issue>| issues.into_iter().map(|issue| self.origin.locate(issue)).collect::<Vec<_>>();
-        let [mistakes, warnings] = self.resource.validate().map(locate);
-        [mistakes, [warnings, self.warnings.clone()].concat()]
+        let [errors, warnings] = self.resource.validate().map(locate);
+        [errors, [warnings, self.warnings.clone()].concat()]
     }
 }
 
@@ -114,11 +114,11 @@ impl Documents {
         // A resource with a problem lacks the fields that could not be read.
         let damaged: BTreeSet<_> = self.problems.iter().map(|problem| &problem.resource).collect();
         let whole = self.parsed.iter().filter(|parsed| !damaged.contains(&parsed.resource.id.to_string()));
-        let mistakes = whole.flat_map(|parsed| {
-            let [mistakes, _] = parsed.validate();
-            mistakes
+        let errors = whole.flat_map(|parsed| {
+            let [errors, _] = parsed.validate();
+            errors
         });
-        self.problems.iter().cloned().chain(mistakes).collect()
+        self.problems.iter().cloned().chain(errors).collect()
     }
 }
 
@@ -186,8 +186,8 @@ impl Reader<'_> {
         let mut findings = Vec::new();
         let resource = Resource::decode(kind, &document, self.default_namespace, &mut findings);
         let label = label(kind.name(), &document, self.default_namespace);
-        let (warnings, mistakes): (Vec<_>, Vec<_>) = findings.into_iter().partition(|finding| finding.is_warning);
-        for finding in mistakes {
+        let (warnings, errors): (Vec<_>, Vec<_>) = findings.into_iter().partition(|finding| finding.is_warning);
+        for finding in errors {
             self.refuse(source, &label, finding);
         }
         if let Some(resource) = resource {

@@ -190,10 +190,10 @@ impl Record {
             let resource = Resource::from_json(&id, json)?;
             config_map::check_settings(&resource)?;
             if key.group == fail_closed::SECURITY
-                && let [mistakes, _] = resource.validate()
-                && let Some(mistake) = mistakes.first()
+                && let [errors, _] = resource.validate()
+                && let Some(error) = errors.first()
             {
-                return Err(UnreadableResource::Invalid(format!("{}: {}", mistake.field, mistake.message)));
+                return Err(UnreadableResource::Invalid(format!("{}: {}", error.field, error.message)));
             }
             Ok(resource)
         });

@@ -26,10 +26,10 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
     Limits,
-    callers::{LogLimiter, StreamLimiter},
     directory::Directory,
     metrics::Metrics,
-    trust::Trust,
+    stream_limiter::{LogLimiter, StreamLimiter},
+    trust::TrustRoots,
 };
 
 #[cfg(any(test, feature = "fuzzing"))]
@@ -47,7 +47,7 @@ pub struct Ads {
 pub(crate) struct Config {
     pub(crate) limits: Limits,
     pub(crate) compiled: watch::Receiver<Option<Arc<Compiled>>>,
-    pub(crate) trust: watch::Receiver<Trust>,
+    pub(crate) trust: watch::Receiver<TrustRoots>,
     pub(crate) directory: Directory,
     pub(crate) metrics: Metrics,
     pub(crate) log: LogLimiter,
@@ -59,7 +59,10 @@ impl Ads {
         Self { streams: StreamLimiter::new(&config.limits, &config.stop), config: Arc::new(config) }
     }
 
-    fn open<F: wire::Flavor>(&self, request: Request<Streaming<F::Request>>) -> Result<Responses<F::Response>, Status> {
+    fn open<F: wire::XdsVariant>(
+        &self,
+        request: Request<Streaming<F::Request>>,
+    ) -> Result<Responses<F::Response>, Status> {
         let open = self.streams.open(&request)?;
         Ok(Box::pin(stream::responses::<F>(request.into_inner(), open, self.config.clone())))
     }

@@ -17,13 +17,13 @@ use types::{RateLimiter, SpiffeId, names::service_of_host};
 use super::{
     Config,
     session::{Names, Session},
-    wire::Flavor,
+    wire::XdsVariant,
 };
 use crate::{
-    callers::{OpenStream, stopping},
     directory::NO_LEADER,
     registry::Entry,
-    trust::Trust,
+    stream_limiter::{OpenStream, stopping},
+    trust::TrustRoots,
 };
 
 /// The most unsent responses to requests for unsupported types. After that, the stream ends.
@@ -43,7 +43,7 @@ const BYTES_PER_UNKNOWN_NAME: usize = 4096;
 const UNKNOWN_NAMES_FREE: usize = 32;
 
 /// The responses of one stream.
-pub(super) fn responses<F: Flavor>(
+pub(super) fn responses<F: XdsVariant>(
     requests: Streaming<F::Request>,
     open: OpenStream,
     config: Arc<Config>,
@@ -72,7 +72,7 @@ pub(super) fn responses<F: Flavor>(
     })
 }
 
-struct Connection<F: Flavor> {
+struct Connection<F: XdsVariant> {
     requests: Streaming<F::Request>,
     rate: RateLimiter<()>,
     /// When the next request is read.
@@ -81,7 +81,7 @@ struct Connection<F: Flavor> {
     entry: Entry,
     config: Arc<Config>,
     compiled: watch::Receiver<Option<Arc<Compiled>>>,
-    trust: watch::Receiver<Trust>,
+    trust: watch::Receiver<TrustRoots>,
     leader_lost: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// Set by the first request, which has the node.
     state: Option<(Proxy, Session)>,
@@ -90,7 +90,7 @@ struct Connection<F: Flavor> {
     unsupported_count: u64,
 }
 
-impl<F: Flavor> Connection<F> {
+impl<F: XdsVariant> Connection<F> {
     /// The next response; `None` ends the stream.
     async fn response(&mut self) -> Result<Option<F::Response>, Status> {
         loop {
@@ -131,9 +131,9 @@ impl<F: Flavor> Connection<F> {
         let response = session.next();
         self.entry.update(session.progress(), session.roots());
         let mut response = response?;
-        if let Some(folder) = &proxy.secrets_dir {
+        if let Some(directory) = &proxy.secrets_dir {
             for resource in &mut response.resources {
-                *resource = Arc::new(with_secrets_from(folder, resource));
+                *resource = Arc::new(with_secrets_from(directory, resource));
             }
         }
         let bytes = response.resources.iter().map(|resource| resource.body.value.len()).sum();

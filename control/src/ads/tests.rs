@@ -57,7 +57,7 @@ impl Bench {
         let directory =
             directory::follow(Store::new().client(), None, &tasks::Supervisor::default().group(stop.clone()));
         let log = LogLimiter::new(&limits);
-        let trust = watch::channel(Trust::default()).1;
+        let trust = watch::channel(TrustRoots::default()).1;
         let (registry, until) = (metrics.registry.clone(), stop.clone());
         let ads = Ads::new(Config { limits, compiled, trust, directory, metrics, log, stop: until });
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");
@@ -197,7 +197,7 @@ impl Proxy {
 }
 
 #[tokio::test]
-async fn a_proxy_that_asks_for_too_many_missing_resources_is_refused() {
+async fn a_proxy_that_asks_for_too_many_missing_resources_is_rejected() {
     let limits = Limits { account_names_bytes_max: 100_000, ..Limits::default() };
     let bench = Bench::with_limits(RATINGS, limits).await;
     let mut proxy =
@@ -235,7 +235,7 @@ async fn the_streams_of_one_certificate_are_bounded() {
 }
 
 #[tokio::test]
-async fn a_proxy_that_describes_itself_at_length_is_refused() {
+async fn a_proxy_that_describes_itself_at_length_is_rejected() {
     let bench = Bench::start(RATINGS).await;
     let mut long = node("bookinfo-ratings");
     long.metadata.as_mut().expect("set").fields.insert("LABELS".to_owned(), text(&"a".repeat(100_000)));

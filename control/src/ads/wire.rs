@@ -14,7 +14,7 @@ use crate::registry::Protocol;
 const CONTROL_PLANE: &str = concat!("meshstore/", env!("CARGO_PKG_VERSION"));
 
 /// The messages of one of the two protocols.
-pub(super) trait Flavor: 'static {
+pub(super) trait XdsVariant: 'static {
     const PROTOCOL: Protocol;
     type Request: Send + 'static;
     type Response: Send + 'static;
@@ -34,7 +34,7 @@ fn control_plane() -> ControlPlane {
     ControlPlane { identifier: CONTROL_PLANE.to_owned() }
 }
 
-impl Flavor for Delta {
+impl XdsVariant for Delta {
     const PROTOCOL: Protocol = Protocol::Delta;
     type Request = DeltaDiscoveryRequest;
     type Response = DeltaDiscoveryResponse;
@@ -88,7 +88,7 @@ impl Flavor for Delta {
     }
 }
 
-impl Flavor for StateOfTheWorld {
+impl XdsVariant for StateOfTheWorld {
     const PROTOCOL: Protocol = Protocol::StateOfTheWorld;
     type Request = DiscoveryRequest;
     type Response = DiscoveryResponse;

@@ -162,7 +162,7 @@ async fn a_call_stores_its_changes_at_one_revision() {
 }
 
 #[tokio::test]
-async fn private_keys_are_neither_stored_in_plain_text_nor_shown() {
+async fn private_keys_are_neither_stored_in_plaintext_nor_shown() {
     let (bench, text) = (Bench::new(), secret("shop", "shop.example"));
     let applied = bench.apply(&text, false).await;
     assert_eq!((applied.revision, &applied.problems[..]), (2, &[][..]));
@@ -184,7 +184,7 @@ async fn private_keys_are_neither_stored_in_plain_text_nor_shown() {
 }
 
 #[tokio::test]
-async fn a_call_with_a_mistake_stores_nothing() {
+async fn a_call_with_an_error_stores_nothing() {
     let bench = Bench::new();
     let broken = format!("{BOOKINFO}---\napiVersion: v1\nkind: Service\nmetadata: {{name: x}}\nspec: {{port: 1}}\n");
     let refused = bench.apply(&broken, false).await;
@@ -371,7 +371,7 @@ async fn what_policies_depend_on_denies_too_if_it_is_unreadable() {
 }
 
 #[tokio::test]
-async fn a_field_is_refused_until_every_member_knows_it() {
+async fn a_field_is_rejected_until_every_member_knows_it() {
     let bench = Bench::new();
     let older = resources::SCHEMA.replace("AuthorizationPolicy spec.rules.*.to.*.operation.paths\n", "");
     bench.damage("/mesh/config-schemas/a1", &older).await;

@@ -68,15 +68,15 @@ impl Planner {
     pub(super) fn per_object(&self, current: &[Option<Record>]) -> Plan {
         let mut plan = Plan::default();
         for (change, current) in self.changes.iter().zip(current) {
-            let [mut mistakes, warnings] = change.put.as_ref().map(Parsed::validate).unwrap_or_default();
-            mistakes.extend(self.older_members.problem(change.put.as_ref()));
+            let [mut errors, warnings] = change.put.as_ref().map(Parsed::validate).unwrap_or_default();
+            errors.extend(self.older_members.problem(change.put.as_ref()));
             let planned = match &change.put {
-                Some(parsed) if !mistakes.is_empty() => {
-                    self.mark(change, &parsed.resource, current.as_ref(), &mistakes, &mut plan)
+                Some(parsed) if !errors.is_empty() => {
+                    self.mark(change, &parsed.resource, current.as_ref(), &errors, &mut plan)
                 }
                 _ => self.add(change, current.as_ref(), &mut plan),
             };
-            plan.problems.extend(mistakes.into_iter().chain(planned.err().map(|problem| *problem)));
+            plan.problems.extend(errors.into_iter().chain(planned.err().map(|problem| *problem)));
             plan.warnings.extend(warnings);
         }
         plan
@@ -110,7 +110,7 @@ impl Planner {
         change: &Change,
         invalid: &Resource,
         current: Option<&Record>,
-        mistakes: &[Problem],
+        errors: &[Problem],
         plan: &mut Plan,
     ) -> Result<(), Box<Problem>> {
         let text = |problem: &Problem| {
@@ -119,12 +119,11 @@ impl Planner {
         let valid = current.and_then(|record| record.content.as_ref().ok());
         let status = Status {
             author: Some(self.author.clone()),
-            rejected: mistakes.iter().take(MARKED_PROBLEMS_MAX).map(text).collect(),
+            rejected: errors.iter().take(MARKED_PROBLEMS_MAX).map(text).collect(),
             never_valid: valid.is_none(),
         };
         // A resource with an invalid name has no key.
-        let has_key =
-            mistakes.iter().all(|problem| !["metadata.name", "metadata.namespace"].contains(&&*problem.field));
+        let has_key = errors.iter().all(|problem| !["metadata.name", "metadata.namespace"].contains(&&*problem.field));
         // What only this member cannot read is the last valid version for the others.
         let is_unreadable = current.is_some_and(|record| record.content.is_err() && !record.status.never_valid);
         if has_key && !is_unreadable && current.is_none_or(|record| record.status != status) {

@@ -98,7 +98,7 @@ async fn no_author_overwrites_what_another_owns() {
 }
 
 #[tokio::test]
-async fn a_change_of_an_outdated_revision_is_refused() {
+async fn a_change_of_an_outdated_revision_is_rejected() {
     let (_, editor) = start();
     let seen = put(&editor, &route("a", 200), administrator(), Mode::STRICT).await.revision;
     put(&editor, &route("a", 201), administrator(), Mode::STRICT).await;

@@ -72,8 +72,8 @@ pub fn put_import(peer: &Peer, service: ExportedService) -> Result<(Import, Chan
     if json.len() > BYTES_MAX {
         return Err(format!("it takes {} bytes, and the limit is {BYTES_MAX}", json.len()));
     }
-    let [mistakes, _] = import.validate();
-    if let Some(problem) = mistakes.into_iter().next() {
+    let [errors, _] = import.validate();
+    if let Some(problem) = errors.into_iter().next() {
         return Err(problem.message);
     }
     Ok((Import::of(&import, peer.name()).expect("its name ends with the peer's"), Change::put(import)))

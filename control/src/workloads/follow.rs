@@ -7,8 +7,8 @@ use types::SpiffeId;
 
 use super::{Config, Responses};
 use crate::{
-    callers::{OpenStream, stopping},
     directory::NO_LEADER,
+    stream_limiter::{OpenStream, stopping},
 };
 
 /// What `read` finds for the stream's proxy: at once, and again after each change.

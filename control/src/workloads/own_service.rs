@@ -25,8 +25,8 @@ pub(super) fn wanted(workload: &Resource) -> Option<Resource> {
         ..Service::default()
     };
     let service = Resource::new(Id::new(Kind::Service, &workload.id.namespace, name), Spec::Service(spec));
-    let [mistakes, _] = service.validate();
-    mistakes.is_empty().then_some(service)
+    let [errors, _] = service.validate();
+    errors.is_empty().then_some(service)
 }
 
 #[cfg(test)]

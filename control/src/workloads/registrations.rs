@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use types::SpiffeId;
 
 use super::{Config, Responses};
-use crate::callers::OpenStream;
+use crate::stream_limiter::OpenStream;
 
 /// Decides which identity a proxy may hand out, by the `RegistrationEntry` and `HostGrant` resources.
 #[derive(Clone, Debug)]

@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn unsupported_settings_are_refused_by_name() {
+    fn unsupported_settings_are_rejected_by_name() {
         let named = |wire, named| {
             let reason = refused(wire);
             assert!(reason.contains(named), "{reason:?} does not name {named:?}");

@@ -81,7 +81,7 @@ fn with_request<T>(test: impl FnOnce(&mut FilterRequest<'_>) -> T) -> (T, Parts)
 }
 
 #[test]
-fn a_grpc_service_learns_who_asks_for_what() {
+fn a_grpc_service_receives_the_peer_and_the_request() {
     let settings = BufferSettings { max_request_bytes: 4, allow_partial_message: true, pack_as_bytes: false };
     let authorizer = by_grpc(ExtAuthz { with_request_body: Some(settings), ..ExtAuthz::default() });
     let body = Some(BufferedBody { bytes: b"a\xff".as_slice().into(), received: 7, is_partial: true });

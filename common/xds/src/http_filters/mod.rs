@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unsupported_filter_is_refused_by_name_unless_it_is_optional() {
+    fn an_unsupported_filter_is_rejected_by_name_unless_it_is_optional() {
         let router = || filter("router", any(&Router::default()));
         let other = filter("other", any(&RouteConfiguration::default()));
         let refused = |filters| HttpFilters::compile(filters).expect_err("refused").to_string();

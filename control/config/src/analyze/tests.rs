@@ -7,7 +7,7 @@ const WEB: &str = "{apiVersion: v1, kind: Service, metadata: {name: web}, spec: 
 const TO_WEB: &str = "route: [{destination: {host: web, port: {number: 80}}}]";
 
 #[test]
-fn each_mistake_has_istios_code_and_level() {
+fn each_error_has_istios_code_and_level() {
     let routes =
         |name, rest: &str| istio("VirtualService", name, &format!("hosts: [web], {}", rest.replace("TO", TO_WEB)));
     let gateway = |name, protocol, host| {

@@ -29,10 +29,10 @@ use resources::{
 use types::TrustDomain;
 
 use super::{
-    external::{self, Asking, Providers},
+    ext_authz::{self, CustomRules, Providers},
     http_filters,
+    jwt::{self, claim_matcher},
     listener::network_filter,
-    tokens::{self, claim_matcher},
     wire::{any, starting_with},
 };
 use crate::{
@@ -42,9 +42,9 @@ use crate::{
     },
     proxy::Role,
 };
-use condition::OfRequest;
+use condition::PermissionTest;
 
-pub(crate) use condition::{Condition, OfCaller};
+pub(crate) use condition::{Condition, PrincipalTest};
 pub(crate) use rule::{Port, rule_conditions};
 
 const HTTP: &str = "envoy.filters.http.rbac";
@@ -57,7 +57,7 @@ pub(crate) struct Authorization {
     policies: Vec<AppliedPolicy>,
     providers: Providers,
     /// Verifies the tokens of users.
-    tokens: Option<HttpFilter>,
+    jwt: Option<HttpFilter>,
     /// The names of the mesh's trust domain.
     trust_domains: Vec<String>,
     /// The trust domains of peers, unless they are among these names.
@@ -87,7 +87,7 @@ impl Authorization {
         Self {
             providers: Providers::new(&policies, snapshot, catalog),
             policies,
-            tokens: tokens::filter(snapshot, namespace, labels, role == Role::Gateway),
+            jwt: jwt::filter(snapshot, namespace, labels, role == Role::Gateway),
             federated: peers.filter(|peer| !trust_domains.contains(peer)).collect(),
             trust_domains,
         }
@@ -111,23 +111,26 @@ impl Authorization {
             };
             http_filters::filter(HTTP, any(&config))
         };
-        let ask = |Asking { rules, provider }| {
-            let Some(provider) = provider else { return vec![filter(Rules::refusing(rules))] };
-            let marking = HttpRbac {
+        let custom_filters = |CustomRules { rules, provider }| {
+            let Some(provider) = provider else { return vec![filter(Rules::denying(rules))] };
+            let shadow = HttpRbac {
                 shadow_rules: Some(rules),
-                shadow_rules_stat_prefix: provider.marks.to_owned(),
+                shadow_rules_stat_prefix: provider.shadow_prefix.to_owned(),
                 ..HttpRbac::default()
             };
             vec![
-                http_filters::filter(HTTP, any(&marking)),
-                http_filters::filter(external::HTTP, any(&provider.http(HTTP))),
+                http_filters::filter(HTTP, any(&shadow)),
+                http_filters::filter(ext_authz::HTTP, any(&provider.http(HTTP))),
             ]
         };
         let port =
             Port { numbers: ports, is_http: true, trust_domains: &self.trust_domains, federated: &self.federated };
-        let asked =
-            self.providers.asking(&self.policies, |applying| rules_of(applying, port)).into_iter().flat_map(ask);
-        asked.chain(self.tokens.iter().cloned()).chain(self.rules(port).map(filter)).collect()
+        let custom = self
+            .providers
+            .custom_rules(&self.policies, |applying| rules_of(applying, port))
+            .into_iter()
+            .flat_map(custom_filters);
+        custom.chain(self.jwt.iter().cloned()).chain(self.rules(port).map(filter)).collect()
     }
 
     /// The filters for the connections of a TCP port.
@@ -142,29 +145,32 @@ impl Authorization {
             };
             network_filter(NETWORK, any(&config))
         };
-        let ask = |Asking { rules, provider }| {
-            let Some(provider) = provider else { return vec![filter(Rules::refusing(rules))] };
-            let Some(asking) = provider.tcp(NETWORK) else {
+        let custom_filters = |CustomRules { rules, provider }| {
+            let Some(provider) = provider else { return vec![filter(Rules::denying(rules))] };
+            let Some(check) = provider.tcp(NETWORK) else {
                 // On an undeclared port, a caller could evade a provider for HTTP by posing as another protocol.
-                return if declared == Protocol::Unknown && !provider.is_on_trial() {
-                    vec![filter(Rules::refusing(rules))]
+                return if declared == Protocol::Unknown && !provider.is_dry_run() {
+                    vec![filter(Rules::denying(rules))]
                 } else {
                     Vec::new()
                 };
             };
-            let marking = NetworkRbac {
+            let shadow = NetworkRbac {
                 shadow_rules: Some(rules),
-                shadow_rules_stat_prefix: provider.marks.to_owned(),
+                shadow_rules_stat_prefix: provider.shadow_prefix.to_owned(),
                 stat_prefix: "tcp.".to_owned(),
                 ..NetworkRbac::default()
             };
-            vec![network_filter(NETWORK, any(&marking)), network_filter(external::NETWORK, any(&asking))]
+            vec![network_filter(NETWORK, any(&shadow)), network_filter(ext_authz::NETWORK, any(&check))]
         };
         let port =
             Port { numbers: ports, is_http: false, trust_domains: &self.trust_domains, federated: &self.federated };
-        let asked =
-            self.providers.asking(&self.policies, |applying| rules_of(applying, port)).into_iter().flat_map(ask);
-        asked.chain(self.rules(port).map(filter)).collect()
+        let custom = self
+            .providers
+            .custom_rules(&self.policies, |applying| rules_of(applying, port))
+            .into_iter()
+            .flat_map(custom_filters);
+        custom.chain(self.rules(port).map(filter)).collect()
     }
 
     /// The filter that refuses a certificate of the peer with this trust domain if it names another known one, too. Our proxy
@@ -172,7 +178,7 @@ impl Authorization {
     pub(super) fn sole_identity(&self, peer: &TrustDomain) -> Filter {
         let others = self.trust_domains.iter().chain(&self.federated).filter(|other| *other != peer.as_str());
         let claims =
-            others.map(|other| Condition::Test(OfCaller::Identity(starting_with(format!("spiffe://{other}/")))));
+            others.map(|other| Condition::Test(PrincipalTest::Identity(starting_with(format!("spiffe://{other}/")))));
         let (permissions, principals) = (vec![permission(Condition::Always(true))], claims.map(principal).collect());
         let policies = [("second-identity".to_owned(), Policy { permissions, principals, ..Policy::default() })].into();
         let rules = Some(Rbac { action: rbac::Action::Deny.into(), policies, ..Rbac::default() });
@@ -203,7 +209,7 @@ impl Authorization {
 
 impl Rules {
     /// Rules that refuse what they match.
-    fn refusing(rules: Rbac) -> Self {
+    fn denying(rules: Rbac) -> Self {
         Self { name: "deny_", enforced: Some(rules), dry_run: None }
     }
 }
@@ -223,7 +229,7 @@ fn rules_of(applying: &AppliedPolicy, port: Port<'_>) -> Vec<(String, Policy)> {
     rules.collect()
 }
 
-fn permission(condition: Condition<OfRequest>) -> Permission {
+fn permission(condition: Condition<PermissionTest>) -> Permission {
     let set = |inner: Vec<_>| permission::Set { rules: inner.into_iter().map(permission).collect() };
     let rule = match condition {
         Condition::Always(true) => Rule::Any(true),
@@ -231,17 +237,17 @@ fn permission(condition: Condition<OfRequest>) -> Permission {
         Condition::All(inner) => Rule::AndRules(set(inner)),
         Condition::Any(inner) => Rule::OrRules(set(inner)),
         Condition::Not(inner) => Rule::NotRule(Box::new(permission(*inner))),
-        Condition::Test(OfRequest::Header(matcher)) => Rule::Header(matcher),
-        Condition::Test(OfRequest::Path(path)) => {
+        Condition::Test(PermissionTest::Header(matcher)) => Rule::Header(matcher),
+        Condition::Test(PermissionTest::Path(path)) => {
             Rule::UrlPath(PathMatcher { rule: Some(path_matcher::Rule::Path(path)) })
         }
-        Condition::Test(OfRequest::LocalIp(range)) => Rule::DestinationIp(range),
-        Condition::Test(OfRequest::ServerName(matcher)) => Rule::RequestedServerName(matcher),
+        Condition::Test(PermissionTest::LocalIp(range)) => Rule::DestinationIp(range),
+        Condition::Test(PermissionTest::ServerName(matcher)) => Rule::RequestedServerName(matcher),
     };
     Permission { rule: Some(rule) }
 }
 
-fn principal(condition: Condition<OfCaller>) -> Principal {
+fn principal(condition: Condition<PrincipalTest>) -> Principal {
     let set = |inner: Vec<_>| principal::Set { ids: inner.into_iter().map(principal).collect() };
     let identifier = match condition {
         Condition::Always(true) => Identifier::Any(true),
@@ -249,13 +255,13 @@ fn principal(condition: Condition<OfCaller>) -> Principal {
         Condition::All(inner) => Identifier::AndIds(set(inner)),
         Condition::Any(inner) => Identifier::OrIds(set(inner)),
         Condition::Not(inner) => Identifier::NotId(Box::new(principal(*inner))),
-        Condition::Test(OfCaller::Identity(name)) => {
+        Condition::Test(PrincipalTest::Identity(name)) => {
             Identifier::Authenticated(Authenticated { principal_name: Some(name) })
         }
-        Condition::Test(OfCaller::PeerIp(range)) => Identifier::DirectRemoteIp(range),
-        Condition::Test(OfCaller::ClientIp(range)) => Identifier::RemoteIp(range),
+        Condition::Test(PrincipalTest::PeerIp(range)) => Identifier::DirectRemoteIp(range),
+        Condition::Test(PrincipalTest::ClientIp(range)) => Identifier::RemoteIp(range),
         #[expect(deprecated, reason = "releases of Envoy before `sourced_metadata` do not know its successor")]
-        Condition::Test(OfCaller::Claim { path, value }) => Identifier::Metadata(claim_matcher(&path, &value)),
+        Condition::Test(PrincipalTest::Claim { path, value }) => Identifier::Metadata(claim_matcher(&path, &value)),
     };
     Principal { identifier: Some(identifier) }
 }

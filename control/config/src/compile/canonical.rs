@@ -42,7 +42,7 @@ static RBAC: Shape = Shape(&[(2, Map(&LEAF))]);
 static RBAC_FILTER: Shape = Shape(&[(1, Message(&RBAC)), (2, Message(&RBAC))]);
 
 /// `envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication`
-static TOKENS: Shape = Shape(&[(1, Map(&LEAF))]);
+static JWT_AUTHN: Shape = Shape(&[(1, Map(&LEAF))]);
 
 /// The canonical form of an encoded message with the full name `name`.
 pub(super) fn canonical(name: &str, message: &[u8]) -> Vec<u8> {
@@ -52,7 +52,7 @@ pub(super) fn canonical(name: &str, message: &[u8]) -> Vec<u8> {
         "envoy.config.route.v3.RouteConfiguration" => &ROUTES,
         "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager" => &CONNECTION_MANAGER,
         "envoy.extensions.filters.http.rbac.v3.RBAC" | "envoy.extensions.filters.network.rbac.v3.RBAC" => &RBAC_FILTER,
-        "envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication" => &TOKENS,
+        "envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication" => &JWT_AUTHN,
         _ => return message.to_vec(),
     };
     sorted(shape, message).unwrap_or_else(|| message.to_vec())

@@ -26,7 +26,7 @@ use super::{
     wire::{duration, socket},
 };
 use crate::{
-    mesh::{Host, Peer, Port, Snapshot, destination_rules::Merged, export_of},
+    mesh::{Host, Peer, Port, Snapshot, destination_rules::MergedRules, export_of},
     proxy::Proxy,
 };
 
@@ -86,10 +86,10 @@ fn targets<'a>(compiled: &Compiled, host: &'a Host, port: &'a Port) -> Vec<Targe
     let policies = compiled.peer_authentications.of(host.namespace());
     let serving = host.endpoints().into_iter().filter_map(|(_, workload)| Some((workload, port.at(workload)?)));
     let guarded: Vec<_> = serving
-        .filter(|(workload, number)| workload.has_ip() && endpoint::ends_mtls(&policies, port, workload, *number))
+        .filter(|(workload, number)| workload.has_ip() && endpoint::terminates_mtls(&policies, port, workload, *number))
         .collect();
     let rules = compiled.destination_rules.of(&host.name, host.namespace(), host.namespace());
-    let merged = Merged(&rules);
+    let merged = MergedRules(&rules);
     let subsets = merged.subsets().into_iter().map(|subset| {
         let workloads = guarded.iter().filter(|(workload, _)| selects(&subset.labels, &workload.labels));
         Target { host, port, subset: subset.name.clone(), workloads: workloads.copied().collect() }

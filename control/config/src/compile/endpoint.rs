@@ -74,7 +74,7 @@ fn by_address<'a>(destination: &Destination<'a>) -> BTreeMap<String, (&'a Worklo
         let serves = subset.is_none_or(|subset| selects(&subset.labels, &workload.labels))
             && (host.resolution != Resolution::Static || workload.has_ip());
         let Some(number) = port.at(workload).filter(|_| serves) else { continue };
-        let accepts_tls = ends_mtls(policies, port, workload, number);
+        let accepts_tls = terminates_mtls(policies, port, workload, number);
         let endpoint = endpoint(id, workload, socket(&*workload.address, number), accepts_tls);
         found.entry(format!("{}:{number}", workload.address)).or_insert((workload, endpoint));
     }
@@ -101,7 +101,7 @@ fn locality_weights<'a>(
 }
 
 /// Whether a proxy ends mutual TLS on the port `number` of a workload.
-pub(super) fn ends_mtls(policies: &Policies, port: &Port, workload: &WorkloadEntry, number: u16) -> bool {
+pub(super) fn terminates_mtls(policies: &Policies, port: &Port, workload: &WorkloadEntry, number: u16) -> bool {
     supports_mtls(workload)
         && mode(policies, &workload.labels, &policy_ports(port, workload, number)) != MutualTlsMode::Disable
 }

@@ -19,7 +19,7 @@ use proto::envoy::{
 };
 use resources::{
     Id, Kind, MESH, covers,
-    kinds::gateway_api::{Backend, Place, Route, Scheme},
+    kinds::gateway_api::{AttachmentPoint, Backend, Route, Scheme},
     more_specific,
 };
 
@@ -50,7 +50,7 @@ impl<'a> Resolver<'a> {
         port: &[Listener<'a>],
     ) -> BTreeMap<String, Vec<WireRoute>> {
         let scheme = if listener.protocol.has_tls() { Scheme::Https } else { Scheme::Http };
-        let arrival = Arrival { place: Place::Gateway, scheme, port: listener.port };
+        let arrival = Arrival { place: AttachmentPoint::Gateway, scheme, port: listener.port };
         let by_host = self.by_host(listener, port).into_iter();
         let mut hosts: BTreeMap<_, _> =
             by_host.map(|(host, routes)| (host.to_owned(), self.compile(&routes, arrival))).collect();
@@ -77,7 +77,7 @@ impl<'a> Resolver<'a> {
     ) -> BTreeMap<&'a str, WeightedClusters> {
         let by_host = self.by_host(listener, port).into_iter();
         let mut hosts: BTreeMap<_, _> = by_host
-            .filter_map(|(host, routes)| Some((host, self.clusters(*routes.first()?, Place::Gateway))))
+            .filter_map(|(host, routes)| Some((host, self.clusters(*routes.first()?, AttachmentPoint::Gateway))))
             .collect();
         hosts.entry(listener.spec.hostname()).or_insert_with(refusing);
         hosts
@@ -86,7 +86,7 @@ impl<'a> Resolver<'a> {
     /// The routes for the requests of callers in the namespace `caller` to a port. `None` if no route is attached.
     pub(crate) fn service_routes(self, host: &Host, port: &Port, caller: &str) -> Option<Vec<WireRoute>> {
         let routes = self.routes_of_port(host, port, caller, Route::is_for_requests);
-        let arrival = Arrival { place: Place::Sidecar, scheme: Scheme::Http, port: port.number };
+        let arrival = Arrival { place: AttachmentPoint::Sidecar, scheme: Scheme::Http, port: port.number };
         (!routes.is_empty()).then(|| self.compile(&routes, arrival))
     }
 
@@ -96,7 +96,9 @@ impl<'a> Resolver<'a> {
             let has_host = route.hostnames.is_empty() || route.hostnames.iter().any(|name| covers(name, &host.name));
             matches!(route.id.kind, Kind::TcpRoute | Kind::TlsRoute) && has_host
         };
-        self.routes_of_port(host, port, caller, fits).first().map(|route| self.clusters(*route, Place::Sidecar))
+        self.routes_of_port(host, port, caller, fits)
+            .first()
+            .map(|route| self.clusters(*route, AttachmentPoint::Sidecar))
     }
 
     fn by_host(self, listener: &Listener<'a>, port: &[Listener<'a>]) -> BTreeMap<&'a str, Vec<Route<'a>>> {
@@ -154,7 +156,7 @@ impl<'a> Resolver<'a> {
         routes
     }
 
-    fn clusters(self, route: Route<'_>, place: Place) -> WeightedClusters {
+    fn clusters(self, route: Route<'_>, place: AttachmentPoint) -> WeightedClusters {
         let cluster = |backend: &Backend<'_>| {
             let destination = self.destination(route.id, backend, place).ok()?;
             Some(outbound_cluster(destination.port?.number.try_into().ok()?, "", &destination.host))

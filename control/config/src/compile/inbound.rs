@@ -18,10 +18,10 @@ use types::TrustDomain;
 
 use super::{
     Authorization, cluster,
-    detection::{self, Accepts},
     east_west::admit_peers,
     listener::{self, Routes, Side},
     names::inbound_cluster,
+    protocol_detection::{self, AcceptedTransports},
     routes::{default_route, inbound_retry_policy},
     tls,
 };
@@ -91,7 +91,7 @@ pub(super) fn listeners(
             (tls::downstream(trust_domain, served, &snapshot.settings), filters)
         };
         let accepts = accepts(mode(&policies, &proxy.labels, &ports), protocol);
-        detection::inbound((inbound.bind, inbound.port), protocol, accepts, snapshot, serve)
+        protocol_detection::inbound((inbound.bind, inbound.port), protocol, accepts, snapshot, serve)
     };
     let hosts = |inbound| serving(catalog, proxy, inbound).map(|(host, _)| host);
     proxy.inbound.iter().map(|inbound| admit_peers(one(inbound), snapshot, authorization, hosts(inbound))).collect()
@@ -162,13 +162,13 @@ pub(super) fn services(catalog: &Catalog, proxy: &Proxy, inbound: &Inbound) -> V
     serving(catalog, proxy, inbound).map(|(host, _)| host.name.clone()).collect()
 }
 
-fn accepts(mode: MutualTlsMode, protocol: Protocol) -> Accepts {
+fn accepts(mode: MutualTlsMode, protocol: Protocol) -> AcceptedTransports {
     match mode {
-        MutualTlsMode::Strict => Accepts::Tls,
+        MutualTlsMode::Strict => AcceptedTransports::Tls,
         // Callers learn the mode a moment later or earlier than this proxy. Meanwhile their connections by TLS succeed, too.
         // On a TCP port, TLS may be the workload's own.
-        MutualTlsMode::Disable if protocol.is_http() && protocol != Protocol::Unknown => Accepts::Both,
-        MutualTlsMode::Disable => Accepts::Plain,
-        MutualTlsMode::Permissive | MutualTlsMode::Unset => Accepts::Both,
+        MutualTlsMode::Disable if protocol.is_http() && protocol != Protocol::Unknown => AcceptedTransports::Both,
+        MutualTlsMode::Disable => AcceptedTransports::Plain,
+        MutualTlsMode::Permissive | MutualTlsMode::Unset => AcceptedTransports::Both,
     }
 }

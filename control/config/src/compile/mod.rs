@@ -13,20 +13,21 @@
 pub(crate) mod authorization;
 mod canonical;
 mod cluster;
-mod detection;
 pub(crate) mod east_west;
 mod endpoint;
-mod external;
+mod ext_authz;
 mod gateway;
 mod gateway_api;
 pub(crate) mod http_filters;
 mod inbound;
 #[cfg(test)]
 mod incremental;
+pub(crate) mod jwt;
 mod listener;
 pub(crate) mod names;
 mod on_demand;
 mod outbound;
+mod protocol_detection;
 mod proxy_headers;
 mod proxy_protocol;
 pub(crate) mod remote;
@@ -37,7 +38,6 @@ mod selection;
 mod tables;
 mod telemetry;
 mod tls;
-pub(crate) mod tokens;
 mod view;
 mod weak_map;
 pub(crate) mod wire;
@@ -67,9 +67,9 @@ use crate::{
     proxy::{Proxy, Role},
 };
 use gateway::Gateways;
-use on_demand::{Bundle, Used};
-use tables::{Part, RouteKey, Tables};
-use view::{Pool, View};
+use on_demand::{Bundle, OnDemandResources};
+use tables::{RouteKey, RoutePart, Tables};
+use view::{HostCache, View};
 use weak_map::WeakMap;
 
 pub(crate) use authorization::Authorization;
@@ -90,17 +90,17 @@ pub struct ProxyConfig {
     pub revision: Revision,
     resources: BTreeMap<ResourceType, Resources>,
     /// What its own resources were compiled from.
-    own: Origin,
-    extent: Extent,
+    own: Provenance,
+    coverage: Coverage,
     /// The labels of the proxy, with those that its group adds.
     labels: Arc<BTreeMap<String, String>>,
 }
 
 /// How much of the mesh a proxy has. The value keeps what was compiled for other proxies, too.
 #[derive(Clone, Debug)]
-enum Extent {
+enum Coverage {
     Whole(Arc<Tables>, Arc<View>),
-    OnDemand(Arc<Used>),
+    OnDemand(Arc<OnDemandResources>),
 }
 
 impl ProxyConfig {
@@ -113,14 +113,14 @@ impl ProxyConfig {
             revision: self.revision,
             resources,
             own: self.own.clone(),
-            extent: self.extent.clone(),
+            coverage: self.coverage.clone(),
             labels: self.labels.clone(),
         }
     }
 
     /// The number of names that the proxy has asked for on demand and that lead to no host.
     pub fn unknown_names(&self) -> usize {
-        if let Extent::OnDemand(used) = &self.extent { used.unknown_names() } else { 0 }
+        if let Coverage::OnDemand(used) = &self.coverage { used.unknown_names() } else { 0 }
     }
 
     /// Its resources of one type.
@@ -131,14 +131,14 @@ impl ProxyConfig {
 
 /// What something was compiled from, and when.
 #[derive(Clone, Debug)]
-struct Origin {
+struct Provenance {
     reads: Reads,
     at: u64,
     /// The last state in which it was found current. So only the first of many proxies compares the reads.
     confirmed: Arc<AtomicU64>,
 }
 
-impl Origin {
+impl Provenance {
     fn new(reads: Reads, changes: &Changes) -> Self {
         Self { reads, at: changes.now(), confirmed: Arc::new(changes.now().into()) }
     }
@@ -163,11 +163,11 @@ pub struct Compiled {
     trust_domain: TrustDomain,
     peer_authentications: Arc<PeerAuthentications>,
     /// The compiled hosts of all revisions that are in use.
-    pool: Arc<Pool>,
+    pool: Arc<HostCache>,
     /// Clusters and endpoints, by caller.
     views: Mutex<BTreeMap<Caller, Arc<View>>>,
-    table_pool: Arc<WeakMap<(Part, RouteKey), Tables>>,
-    bundle_pool: Arc<WeakMap<(Part, RouteKey, Caller), Bundle>>,
+    table_pool: Arc<WeakMap<(RoutePart, RouteKey), Tables>>,
+    bundle_pool: Arc<WeakMap<(RoutePart, RouteKey, Caller), Bundle>>,
     /// The labels of clients that some rule asks for. Routes depend on them.
     source_labels: Vec<String>,
 }
@@ -261,10 +261,10 @@ impl Compiled {
             }
             None => self.compile(|| self.own(proxy, last)),
         };
-        let extent = self.extent(proxy, &origin, same_proxy.map(|last| &last.extent));
-        let [clusters, endpoints, routes] = match &extent {
-            Extent::Whole(tables, view) => [&view.clusters, &view.endpoints, &tables.named],
-            Extent::OnDemand(used) => used.resources.each_ref(),
+        let coverage = self.coverage(proxy, &origin, same_proxy.map(|last| &last.coverage));
+        let [clusters, endpoints, routes] = match &coverage {
+            Coverage::Whole(tables, view) => [&view.clusters, &view.endpoints, &tables.named],
+            Coverage::OnDemand(used) => used.resources.each_ref(),
         };
         let shared = |resource_type: ResourceType| match resource_type {
             ResourceType::Cluster => clusters.clone(),
@@ -274,27 +274,30 @@ impl Compiled {
             other => last.map_or_else(Arc::default, |last| last.resources(other).shared.clone()),
         };
         let resources = own.into_iter().map(|(kind, own)| (kind, Resources { shared: shared(kind), own })).collect();
-        ProxyConfig { revision: self.revision(), resources, own: origin, extent, labels }
+        ProxyConfig { revision: self.revision(), resources, own: origin, coverage, labels }
     }
 
     /// The clusters, endpoints and route tables that a proxy shares with others.
     /// `own`: what its listeners were compiled from.
-    fn extent(&self, proxy: &Proxy, own: &Origin, last: Option<&Extent>) -> Extent {
-        let whole = |last| Extent::Whole(self.tables(proxy, &Part::Whole, last), self.view(&self.caller(proxy), None));
+    fn coverage(&self, proxy: &Proxy, own: &Provenance, last: Option<&Coverage>) -> Coverage {
+        let whole =
+            |last| Coverage::Whole(self.tables(proxy, &RoutePart::Whole, last), self.view(&self.caller(proxy), None));
         match (proxy.demand.as_ref().filter(|demand| self.host_count > demand.preloaded_max), last) {
-            (None, Some(Extent::Whole(last, _))) => whole(Some(last)),
+            (None, Some(Coverage::Whole(last, _))) => whole(Some(last)),
             (None, _) => whole(None),
-            (Some(demand), Some(Extent::OnDemand(last))) => {
-                Extent::OnDemand(self.used(proxy, demand, own, last).into())
+            (Some(demand), Some(Coverage::OnDemand(last))) => {
+                Coverage::OnDemand(self.used(proxy, demand, own, last).into())
             }
-            (Some(demand), _) => Extent::OnDemand(self.used(proxy, demand, own, &Used::default()).into()),
+            (Some(demand), _) => {
+                Coverage::OnDemand(self.used(proxy, demand, own, &OnDemandResources::default()).into())
+            }
         }
     }
 
     /// Compiles something, and notes what it was compiled from.
-    fn compile<T>(&self, compile: impl FnOnce() -> T) -> (T, Origin) {
+    fn compile<T>(&self, compile: impl FnOnce() -> T) -> (T, Provenance) {
         let (compiled, reads) = recording(compile);
-        (compiled, Origin::new(reads, &self.changes))
+        (compiled, Provenance::new(reads, &self.changes))
     }
 
     /// The resources that only this proxy has.

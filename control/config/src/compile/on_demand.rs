@@ -15,10 +15,10 @@ use resources::MESH;
 use types::names::HTTP_PROXY_ROUTES;
 
 use super::{
-    Compiled, Named, Origin, named,
+    Compiled, Named, Provenance, named,
     outbound::http_proxy_routes,
     selection::Selection,
-    tables::{Part, Tables},
+    tables::{RoutePart, Tables},
     view::{self, CompiledHost},
     wire,
 };
@@ -57,7 +57,7 @@ pub(super) fn host_table(mesh: &Mesh, proxy: &Proxy, name: &str) -> RouteConfigu
 
 /// The part of the mesh that one proxy uses.
 #[derive(Debug, Default)]
-pub(super) struct Used {
+pub(super) struct OnDemandResources {
     /// Clusters, endpoints and route tables.
     pub(super) resources: [Arc<Named>; 3],
     /// Ordered by their parts.
@@ -67,29 +67,35 @@ pub(super) struct Used {
 /// A part of the routes with the hosts that it leads to. Equal proxies share it.
 #[derive(Debug)]
 pub(super) struct Bundle {
-    part: Part,
+    part: RoutePart,
     tables: Arc<Tables>,
     /// Clusters, endpoints and route tables.
     resources: [Arc<Named>; 3],
     /// Keeps them for other bundles.
     _hosts: Vec<Arc<CompiledHost>>,
-    origin: Origin,
+    origin: Provenance,
 }
 
-impl Used {
+impl OnDemandResources {
     /// The number of names that the proxy has asked for and that lead to no host.
     pub(super) fn unknown_names(&self) -> usize {
-        self.bundles.iter().filter(|bundle| matches!(bundle.part, Part::Host(_)) && bundle.tables.is_empty).count()
+        self.bundles.iter().filter(|bundle| matches!(bundle.part, RoutePart::Host(_)) && bundle.tables.is_empty).count()
     }
 }
 
 impl Compiled {
     /// What `proxy` uses. `own`: what its listeners were compiled from. What did not change is taken from `last`.
-    pub(super) fn used(&self, proxy: &Proxy, demand: &Demand, own: &Origin, last: &Used) -> Used {
-        let called = demand.hosts.iter().cloned().map(Part::Host);
-        let targets = own.reads.hosts().map(|name| Part::Target(name.into()));
+    pub(super) fn used(
+        &self,
+        proxy: &Proxy,
+        demand: &Demand,
+        own: &Provenance,
+        last: &OnDemandResources,
+    ) -> OnDemandResources {
+        let called = demand.hosts.iter().cloned().map(RoutePart::Host);
+        let targets = own.reads.hosts().map(|name| RoutePart::Target(name.into()));
         let mut earlier = last.bundles.iter().peekable();
-        let bundles = [Part::Base].into_iter().chain(called).chain(targets).map(|part| {
+        let bundles = [RoutePart::Base].into_iter().chain(called).chain(targets).map(|part| {
             while earlier.next_if(|bundle| bundle.part < part).is_some() {}
             self.bundle(proxy, &part, earlier.next_if(|bundle| bundle.part == part))
         });
@@ -101,10 +107,10 @@ impl Compiled {
             }
             named(bundles.iter().flat_map(|bundle| bundle.resources[at].values().cloned()), Some(&last.resources[at]))
         });
-        Used { resources, bundles }
+        OnDemandResources { resources, bundles }
     }
 
-    fn bundle(&self, proxy: &Proxy, part: &Part, last: Option<&Arc<Bundle>>) -> Arc<Bundle> {
+    fn bundle(&self, proxy: &Proxy, part: &RoutePart, last: Option<&Arc<Bundle>>) -> Arc<Bundle> {
         let is_current =
             |bundle: &Bundle| bundle.origin.is_current(&self.changes) && bundle.tables.origin.is_current(&self.changes);
         if let Some(last) = last.filter(|last| is_current(last)) {

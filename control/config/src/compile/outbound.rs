@@ -17,7 +17,7 @@ use resources::{MESH, Protocol, Resolution, Subnet, covers, kinds::sidecar::Outb
 use super::{
     listener,
     names::outbound_cluster,
-    routes::{Context, answer, connection_routes, default_route, http_routes},
+    routes::{Context, connection_routes, default_route, direct_response, http_routes},
     selection::Selection,
     wire,
 };
@@ -106,7 +106,7 @@ impl Table {
 
 /// Keeps requests that none of `routes` takes from the routes that follow.
 fn or_not_found(mut routes: Vec<Route>) -> Vec<Route> {
-    routes.push(answer("no_route", 404));
+    routes.push(direct_response("no_route", 404));
     routes
 }
 

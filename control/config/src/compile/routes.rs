@@ -44,8 +44,8 @@ use resources::{
 
 use super::{
     http_filters::{CORS, FAULT},
+    jwt::claim_matcher,
     names::outbound_cluster,
-    tokens::claim_matcher,
     wire::{any, boolean, duration, fields, metadata, number, regex, string_matcher, text, whole_text},
 };
 use crate::mesh::{
@@ -454,7 +454,7 @@ pub(super) fn claim_matchers(matched: &HttpMatch) -> Vec<MetadataMatcher> {
 }
 
 /// Answers every request with a status.
-pub(super) fn answer(name: &str, status: u32) -> Route {
+pub(super) fn direct_response(name: &str, status: u32) -> Route {
     let everything = RouteMatch { path_specifier: Some(PathSpecifier::Prefix("/".to_owned())), ..Default::default() };
     let response = DirectResponseAction { status, ..Default::default() };
     Route {

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use proto::envoy::config::route::v3::RouteConfiguration;
 
-use super::{Compiled, Named, Origin, on_demand, outbound, selection::Selection};
+use super::{Compiled, Named, Provenance, on_demand, outbound, selection::Selection};
 use crate::{
     mesh::{Read, note},
     proxy::{Proxy, Role},
@@ -12,7 +12,7 @@ use crate::{
 
 /// A part of the routes of a proxy.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Part {
+pub(super) enum RoutePart {
     /// All routes.
     Whole,
     /// The routes that a proxy which loads hosts on demand always has.
@@ -23,13 +23,13 @@ pub(super) enum Part {
     Target(Arc<str>),
 }
 
-/// The route tables of a [`Part`].
+/// The route tables of a [`RoutePart`].
 #[derive(Debug)]
 pub(super) struct Tables {
     pub(super) named: Arc<Named>,
     /// Whether they route nothing.
     pub(super) is_empty: bool,
-    pub(super) origin: Origin,
+    pub(super) origin: Provenance,
 }
 
 /// The properties of a proxy that its route tables depend on.
@@ -43,7 +43,7 @@ pub(super) struct RouteKey {
 
 impl Compiled {
     /// A part of the routes of `proxy`. `last`: the same part of its last configuration.
-    pub(super) fn tables(&self, proxy: &Proxy, part: &Part, last: Option<&Arc<Tables>>) -> Arc<Tables> {
+    pub(super) fn tables(&self, proxy: &Proxy, part: &RoutePart, last: Option<&Arc<Tables>>) -> Arc<Tables> {
         let is_current = |tables: &Tables| tables.origin.is_current(&self.changes);
         if let Some(last) = last.filter(|last| is_current(last)) {
             return last.clone();
@@ -55,16 +55,16 @@ impl Compiled {
         })
     }
 
-    fn route_tables(&self, proxy: &Proxy, part: &Part) -> Vec<RouteConfiguration> {
+    fn route_tables(&self, proxy: &Proxy, part: &RoutePart) -> Vec<RouteConfiguration> {
         match (proxy.role, part) {
-            (_, Part::Target(name)) => {
+            (_, RoutePart::Target(name)) => {
                 note(|| Read::Host(name.to_string()));
                 Vec::new()
             }
             (Role::Gateway, _) => self.gateways(proxy).route_tables(),
-            (Role::Sidecar, Part::Whole) => vec![outbound::http_proxy_routes(self, proxy, &Selection::All)],
-            (Role::Sidecar, Part::Base) => vec![on_demand::base_table(self, proxy)],
-            (Role::Sidecar, Part::Host(name)) => vec![on_demand::host_table(self, proxy, name)],
+            (Role::Sidecar, RoutePart::Whole) => vec![outbound::http_proxy_routes(self, proxy, &Selection::All)],
+            (Role::Sidecar, RoutePart::Base) => vec![on_demand::base_table(self, proxy)],
+            (Role::Sidecar, RoutePart::Host(name)) => vec![on_demand::host_table(self, proxy, name)],
         }
     }
 

@@ -200,7 +200,7 @@ spec:
 ";
 
 #[test]
-fn a_workload_with_an_identity_gets_no_plain_text_by_any_host() {
+fn a_workload_with_an_identity_gets_no_plaintext_by_any_host() {
     let config = compiled(mesh(SELECTED)).for_proxy(&sidecar("client"), None);
     for host in ["paid.default.svc.cluster.local", "inside.example.com", "outside.example.com", "listed.example.com"] {
         let name = format!("outbound|80||{host}");
@@ -309,7 +309,7 @@ spec: {outboundTrafficPolicy: {mode: REGISTRY_ONLY}}
 }
 
 #[test]
-fn clients_use_plain_text_where_mutual_tls_is_disabled() {
+fn clients_use_plaintext_where_mutual_tls_is_disabled() {
     let policy = |spec: &str| {
         format!(
             "apiVersion: security.istio.io/v1\nkind: PeerAuthentication\nmetadata: {{name: reviews}}\nspec: {{selector: {{matchLabels: {{app: reviews}}}}, {spec}}}\n"
@@ -476,14 +476,14 @@ fn a_gateway_gets_the_certificates_that_it_names() {
 
     // A connection without a client certificate does not lead to the host that needs one.
     let table: RouteConfiguration = get(&config, ResourceType::Route, "https.8443.*");
-    let answer = |domain: &str| {
+    let direct_response = |domain: &str| {
         let host = table.virtual_hosts.iter().find(|host| host.domains == [domain]).expect("the host");
         match &host.routes[0].action {
-            Some(Action::DirectResponse(answer)) => answer.status,
+            Some(Action::DirectResponse(direct_response)) => direct_response.status,
             _ => 0,
         }
     };
-    assert_eq!([answer("*"), answer("a.example"), answer("shop.example")], [0, 0, 421]);
+    assert_eq!([direct_response("*"), direct_response("a.example"), direct_response("shop.example")], [0, 0, 421]);
     let plain: RouteConfiguration = get(&config, ResourceType::Route, "http.8080");
     assert_eq!(plain.virtual_hosts[0].require_tls, 2);
 

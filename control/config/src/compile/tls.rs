@@ -69,7 +69,7 @@ pub(super) fn upstream(accept: &Accept, server_name: String, protocol: Protocol)
 #[derive(Default)]
 pub(super) struct Credential {
     /// PEM.
-    pub(super) authorities: Option<Vec<u8>>,
+    pub(super) ca_certificates: Option<Vec<u8>>,
     pub(super) revocations: Option<Vec<u8>>,
     /// The name of the secret whose certificate the client shows.
     pub(super) certificate: Option<String>,
@@ -97,7 +97,7 @@ pub(super) fn web(settings: &ClientTls, credential: Credential, host: &str, prot
     };
     let from_secret = |name: &String| SdsSecretConfig { name: certificate_name(name), sds_config: Some(from_ads()) };
     let validation = CertificateValidationContext {
-        trusted_ca: credential.authorities.map_or_else(|| file_source(roots), inline),
+        trusted_ca: credential.ca_certificates.map_or_else(|| file_source(roots), inline),
         only_verify_leaf_cert_crl: crl.is_some(),
         crl,
         match_typed_subject_alt_names: names.into_iter().map(typed).collect(),
@@ -141,7 +141,7 @@ fn certificate_name(secret: &str) -> String {
     format!("kubernetes://{secret}")
 }
 
-fn authorities_name(secret: &str) -> String {
+fn ca_secret_name(secret: &str) -> String {
     format!("kubernetes://{secret}-cacert")
 }
 
@@ -194,13 +194,13 @@ pub(super) fn downstream_for(peer: &Peer, mut socket: TransportSocket) -> Transp
 }
 
 /// The authorities of clients and their revocation lists, PEM.
-pub(super) fn authorities_secret(secret: &str, authorities: Vec<u8>, revocations: Option<Vec<u8>>) -> Secret {
+pub(super) fn ca_secret(secret: &str, ca_certificates: Vec<u8>, revocations: Option<Vec<u8>>) -> Secret {
     let context = CertificateValidationContext {
-        trusted_ca: inline(authorities),
+        trusted_ca: inline(ca_certificates),
         crl: revocations.and_then(inline),
         ..Default::default()
     };
-    Secret { name: authorities_name(secret), r#type: Some(secret::Type::ValidationContext(context)) }
+    Secret { name: ca_secret_name(secret), r#type: Some(secret::Type::ValidationContext(context)) }
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "every field that takes it is optional")]
@@ -239,20 +239,20 @@ fn versions() -> TlsParameters {
 }
 
 /// The same resource for an Envoy that reads its secrets from files in `folder`. It notices when they are replaced.
-pub fn with_secrets_from(folder: &str, resource: &Encoded) -> Encoded {
+pub fn with_secrets_from(directory: &str, resource: &Encoded) -> Encoded {
     let mut body = resource.body.clone();
     edit(&mut body, |cluster: &mut Cluster| {
         let by_match = cluster.transport_socket_matches.iter_mut().map(|one| &mut one.transport_socket);
-        by_match.chain([&mut cluster.transport_socket]).flatten().for_each(|socket| set_source(socket, folder));
+        by_match.chain([&mut cluster.transport_socket]).flatten().for_each(|socket| set_source(socket, directory));
     });
     edit(&mut body, |listener: &mut Listener| {
         let chains = listener.filter_chains.iter_mut().chain(&mut listener.default_filter_chain);
-        chains.filter_map(|chain| chain.transport_socket.as_mut()).for_each(|socket| set_source(socket, folder));
+        chains.filter_map(|chain| chain.transport_socket.as_mut()).for_each(|socket| set_source(socket, directory));
     });
     Encoded { name: resource.name.clone(), version: resource.version, body }
 }
 
-fn set_source(socket: &mut TransportSocket, folder: &str) {
+fn set_source(socket: &mut TransportSocket, directory: &str) {
     edit_common(socket, |common| {
         let roots = match &mut common.validation_context_type {
             Some(ValidationContextType::CombinedValidationContext(combined)) => {
@@ -263,7 +263,7 @@ fn set_source(socket: &mut TransportSocket, folder: &str) {
         let all = common.tls_certificate_sds_secret_configs.iter_mut().chain(roots);
         // Those with a source come from the control plane.
         for secret in all.filter(|secret| secret.sds_config.is_none()) {
-            secret.sds_config = Some(file(folder, &secret.name));
+            secret.sds_config = Some(file(directory, &secret.name));
         }
     });
 }
@@ -275,10 +275,10 @@ fn edit_common(socket: &mut TransportSocket, set: impl Fn(&mut CommonTlsContext)
 }
 
 /// The file `FOLDER/NAME.json`.
-fn file(folder: &str, name: &str) -> ConfigSource {
+fn file(directory: &str, name: &str) -> ConfigSource {
     let source = PathConfigSource {
-        path: format!("{folder}/{name}.json"),
-        watched_directory: Some(WatchedDirectory { path: folder.to_owned(), ..Default::default() }),
+        path: format!("{directory}/{name}.json"),
+        watched_directory: Some(WatchedDirectory { path: directory.to_owned(), ..Default::default() }),
         ..Default::default()
     };
     ConfigSource {

@@ -17,14 +17,14 @@ use resources::{
 use types::TrustDomain;
 
 use super::{
-    Encoded, Named, Origin,
+    Encoded, Named, Provenance,
     cluster::{self, Destination},
     endpoint, named,
     resource::replaced,
 };
 use crate::mesh::{
     Changes, Host, Mesh, OrderedMap, Port, Read, Reads,
-    destination_rules::{Caller, Merged},
+    destination_rules::{Caller, MergedRules},
     mutual_tls::PeerAuthentications,
     recording,
 };
@@ -63,7 +63,7 @@ pub(super) struct CompiledHost {
     /// What the rules ask of a caller.
     caller: Caller,
     /// Everything else.
-    origin: Origin,
+    origin: Provenance,
     pub(super) clusters: Vec<Arc<Encoded>>,
     pub(super) endpoints: Vec<Arc<Encoded>>,
 }
@@ -83,7 +83,7 @@ impl CompiledHost {
 
 /// The compiled hosts that are in use, by name. A host has several entries if namespaces follow different rules for it.
 #[derive(Debug, Default)]
-pub(super) struct Pool(Mutex<Compilations>);
+pub(super) struct HostCache(Mutex<Compilations>);
 
 #[derive(Debug, Default)]
 struct Compilations {
@@ -92,7 +92,7 @@ struct Compilations {
     names_max: usize,
 }
 
-impl Pool {
+impl HostCache {
     fn get(&self, host: &Host, rules: [Vec<Arc<Stored>>; 3], caller: Caller, inputs: Inputs<'_>) -> Arc<CompiledHost> {
         let fits = |compiled: &Arc<CompiledHost>| {
             compiled.is_of(host, &rules)
@@ -124,12 +124,17 @@ impl Compilations {
 }
 
 /// The host `name` as `caller` sees it, with what it was compiled from.
-pub(super) fn host(caller: &Caller, name: &str, inputs: Inputs<'_>, pool: &Pool) -> (Option<Arc<CompiledHost>>, Reads) {
+pub(super) fn host(
+    caller: &Caller,
+    name: &str,
+    inputs: Inputs<'_>,
+    pool: &HostCache,
+) -> (Option<Arc<CompiledHost>>, Reads) {
     recording(|| {
         let Mesh { snapshot, catalog, destination_rules, .. } = inputs.mesh;
         let host = catalog.find(name, &caller.namespace)?;
         let rules = destination_rules.followed(&host.name, host.namespace(), caller);
-        let mut relevant = Merged(&rules).relevant(caller, &snapshot.settings);
+        let mut relevant = MergedRules(&rules).relevant(caller, &snapshot.settings);
         relevant.is_gateway = caller.is_gateway && host.ports.iter().any(|port| port.protocol == Protocol::Unknown);
         // A Gateway may show a certificate of its own to a backend with TLS.
         let has_policy =
@@ -145,7 +150,7 @@ pub(super) fn host(caller: &Caller, name: &str, inputs: Inputs<'_>, pool: &Pool)
 
 impl View {
     /// Compiles the view of `caller`. What did not change is taken from `earlier`.
-    pub(super) fn new(caller: &Caller, inputs: Inputs<'_>, pool: &Pool, earlier: Option<&Arc<Self>>) -> Self {
+    pub(super) fn new(caller: &Caller, inputs: Inputs<'_>, pool: &HostCache, earlier: Option<&Arc<Self>>) -> Self {
         let changed = earlier.and_then(|earlier| Some((earlier, earlier.changed_hosts(&inputs.mesh.changes)?)));
         if let Some((earlier, changed)) = changed {
             return earlier.next(caller, &changed, inputs, pool);
@@ -182,7 +187,7 @@ impl View {
     }
 
     /// The view after some hosts have changed.
-    fn next(&self, caller: &Caller, changed: &BTreeSet<String>, inputs: Inputs<'_>, pool: &Pool) -> Self {
+    fn next(&self, caller: &Caller, changed: &BTreeSet<String>, inputs: Inputs<'_>, pool: &HostCache) -> Self {
         let (mut hosts, mut common) = (self.hosts.clone(), self.common.clone());
         let (mut clusters, mut endpoints) = (Vec::new(), Vec::new());
         for name in changed {
@@ -229,7 +234,7 @@ fn add_common(common: &mut BTreeSet<Read>, host: &str, reads: &Reads) {
 fn compile_host(host: &Host, rules: [Vec<Arc<Stored>>; 3], caller: Caller, inputs: Inputs<'_>) -> CompiledHost {
     let ((clusters, endpoints), reads) = recording(|| compile(host, &rules, &caller, inputs));
     let (declared, workloads) = (host.stored.clone(), host.workloads.clone());
-    let origin = Origin::new(reads, &inputs.mesh.changes);
+    let origin = Provenance::new(reads, &inputs.mesh.changes);
     CompiledHost { declared, ports: host.ports.clone(), rules, workloads, caller, origin, clusters, endpoints }
 }
 
@@ -243,7 +248,7 @@ fn compile(
     let Inputs { mesh: Mesh { snapshot, .. }, trust_domain, .. } = inputs;
     let [destination_rules, now, before] = rules;
     let peer_authentications = &[now.clone(), before.clone()];
-    let merged = Merged(destination_rules);
+    let merged = MergedRules(destination_rules);
     let subsets: Vec<Option<&Subset>> = std::iter::once(None).chain(merged.subsets().into_iter().map(Some)).collect();
     let (mut clusters, mut endpoints) = (Vec::new(), Vec::new());
     for port in &host.ports {

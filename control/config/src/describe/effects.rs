@@ -31,14 +31,14 @@ use crate::{
 };
 
 /// A service whose requests resources change.
-pub(super) struct Subject<'a> {
+pub(super) struct DescribedService<'a> {
     compiled: &'a Compiled,
     host: &'a Host,
     /// The labels of its workloads. Without workloads, those that it selects them by.
     labels: Vec<&'a BTreeMap<String, String>>,
 }
 
-impl<'a> Subject<'a> {
+impl<'a> DescribedService<'a> {
     pub(super) fn new(compiled: &'a Compiled, host: &'a Host) -> Self {
         let mut labels: Vec<_> = host.endpoints().into_iter().map(|(_, workload)| &workload.labels).collect();
         if let (true, Source::Selector(selector)) = (labels.is_empty(), &host.source) {

@@ -21,7 +21,7 @@ use crate::{
     compile::{Compiled, own_name, remote::imports},
     mesh::{Host, Port},
 };
-use effects::{Subject, services_at};
+use effects::{DescribedService, services_at};
 
 /// Describes the services of the mesh. Clones share the configuration.
 #[derive(Clone)]
@@ -174,7 +174,7 @@ impl MeshDescription {
     pub fn resources(&self, host: &str) -> Vec<ResourceDescription> {
         let Some(compiled) = self.compiled() else { return Vec::new() };
         let Some(host) = compiled.catalog.first(host) else { return Vec::new() };
-        let subject = Subject::new(&compiled, host);
+        let subject = DescribedService::new(&compiled, host);
         let effects = compiled.snapshot.iter().filter_map(|stored| Some((stored, subject.effect_of(stored)?)));
         effects.map(|(stored, effect)| resource(stored, effect)).collect()
     }
@@ -188,7 +188,7 @@ impl MeshDescription {
             let mut bound = services_at(&compiled, stored.id());
             let stored = bound.next().map_or(stored, |(service, _)| service);
             let affected =
-                compiled.catalog.all().find(|host| Subject::new(&compiled, host).effect_of(stored).is_some());
+                compiled.catalog.all().find(|host| DescribedService::new(&compiled, host).effect_of(stored).is_some());
             affected.map(|host| (host.namespace().to_owned(), name(host)))
         };
         let describe = |stored: &Arc<Stored>| FoundResource {

@@ -10,7 +10,7 @@ use resources::{
 };
 
 use super::{DestinationDescription, SplitDescription, gateway_api};
-use crate::{compile::Compiled, mesh::destination_rules::Merged};
+use crate::{compile::Compiled, mesh::destination_rules::MergedRules};
 
 /// The routes that lead to `host`, in the order of their resources and rules.
 pub(super) fn to(compiled: &Compiled, host: &str) -> Vec<SplitDescription> {
@@ -86,7 +86,7 @@ impl Routes<'_> {
     fn version(&self, host: &str, subset: &str) -> String {
         let owner = self.compiled.catalog.first(host).map(|host| host.namespace()).unwrap_or_default();
         let rules = self.compiled.destination_rules.of(host, owner, &self.stored.id().namespace);
-        let subsets = Merged(&rules).subsets();
+        let subsets = MergedRules(&rules).subsets();
         let found = subsets.iter().find(|known| known.name == subset);
         found.and_then(|found| found.labels.get("version").cloned()).unwrap_or_default()
     }

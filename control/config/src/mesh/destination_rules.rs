@@ -27,7 +27,7 @@ use super::{ChangedResource, Changes, OrderedMap, Read, note};
 use crate::proxy::{Proxy, Role};
 
 pub(crate) use caller::Caller;
-pub(crate) use policy::{Merged, Policy, is_checked};
+pub(crate) use policy::{MergedRules, Policy, is_checked};
 
 /// The destination rules and health checks of a snapshot.
 #[derive(Clone, Debug, Default)]

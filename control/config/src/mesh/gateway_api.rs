@@ -1,8 +1,8 @@
 //! Resolves the references of Gateway API resources: where routes attach, which listeners work, and the status of each.
 
 mod attachment;
-mod authorities;
 mod backend_tls;
+mod ca_certificates;
 mod listeners;
 mod outline;
 mod status;
@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use resources::{
     Id, Kind, Stored,
     kinds::gateway_api::{
-        BackendTlsPolicy, Fault, FromNamespaces, GATEWAY_LABEL, KubernetesGateway, ListenerSet, Namespaces,
+        BackendTlsPolicy, ConditionError, FromNamespaces, GATEWAY_LABEL, KubernetesGateway, ListenerSet, Namespaces,
         ReferenceGrant, Route,
     },
 };
@@ -63,18 +63,18 @@ pub(crate) fn gateway_of<'a>(
 }
 
 /// Checks that `user` may refer to `target`.
-fn permit(snapshot: &Snapshot, user: &Id, target: &Id) -> Result<(), Fault> {
+fn permit(snapshot: &Snapshot, user: &Id, target: &Id) -> Result<(), ConditionError> {
     let grants = || snapshot.all::<ReferenceGrant>().filter(|(stored, _)| stored.id().namespace == target.namespace);
     if user.namespace == target.namespace || grants().any(|(_, grant)| grant.allows(user, target)) {
         return Ok(());
     }
     let message = format!("no ReferenceGrant in namespace {} lets {user} refer to {target}", target.namespace);
-    Err(Fault::new("RefNotPermitted", message))
+    Err(ConditionError::new("RefNotPermitted", message))
 }
 
 /// The resource `id`. If it is missing, the fault has `reason`.
-fn existing<'a>(snapshot: &'a Snapshot, id: &Id, reason: &'static str) -> Result<&'a Arc<Stored>, Fault> {
-    snapshot.get(id).ok_or_else(|| Fault::new(reason, format!("there is no {id}")))
+fn existing<'a>(snapshot: &'a Snapshot, id: &Id, reason: &'static str) -> Result<&'a Arc<Stored>, ConditionError> {
+    snapshot.get(id).ok_or_else(|| ConditionError::new(reason, format!("there is no {id}")))
 }
 
 /// Whether a resource of the namespace `own` admits the namespace `other`. `default` stands for an unset `from`.

@@ -99,9 +99,9 @@ pub(crate) fn authorization_policies(
 }
 
 /// The URLs of all keys that have to be fetched.
-pub fn key_urls(snapshot: &Snapshot) -> BTreeSet<String> {
+pub fn jwks_urls(snapshot: &Snapshot) -> BTreeSet<String> {
     let rules = snapshot.all::<RequestAuthentication>().flat_map(|(_, policy)| &policy.jwt_rules);
-    rules.filter_map(JwtRule::key_url).collect()
+    rules.filter_map(JwtRule::jwks_url).collect()
 }
 
 /// The rules for a workload of `namespace` with these labels.
@@ -140,7 +140,7 @@ spec: {gatewayClassName: istio, listeners: [{name: http, port: 80, protocol: HTT
     }
 
     #[test]
-    fn a_policy_with_targets_holds_only_for_their_workloads() {
+    fn a_policy_with_targets_applies_only_to_their_workloads() {
         let workloads = [
             ("default", GATEWAY_LABEL, "edge"),
             ("other", GATEWAY_LABEL, "edge"),

@@ -38,7 +38,7 @@ pub struct Snapshot {
     kinds: BTreeMap<Kind, Arc<OfKind>>,
     attachments: Attachments,
     /// The keys of issuers of tokens, by the URLs that policies name.
-    pub issuer_keys: Arc<BTreeMap<String, String>>,
+    pub jwks: Arc<BTreeMap<String, String>>,
     /// The DNS domain of Services, from the settings.
     pub domain: ClusterDomain,
     /// The stored resources that cannot be read. `kinds` has their substitutes.
@@ -57,7 +57,7 @@ impl Snapshot {
             revision,
             kinds,
             attachments: Attachments::default(),
-            issuer_keys: Arc::default(),
+            jwks: Arc::default(),
             domain: ClusterDomain::default(),
             unreadable: Arc::default(),
             schema_gaps: Arc::default(),
@@ -257,7 +257,7 @@ impl Snapshot {
 
     /// Whether the settings of the mesh or the keys of issuers differ. Everything may depend on them.
     pub(super) fn has_other_settings(&self, before: &Self) -> bool {
-        !Arc::ptr_eq(&self.settings, &before.settings) || !Arc::ptr_eq(&self.issuer_keys, &before.issuer_keys)
+        !Arc::ptr_eq(&self.settings, &before.settings) || !Arc::ptr_eq(&self.jwks, &before.jwks)
     }
 
     /// Whether no resource of these kinds can differ from `other`. This is cheap: it compares pointers only.

@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, HashMap};
 use resources::{Id, Issue, Record, kinds::gateway_api::GROUP};
 use serde_json::{Value, json};
 
-use super::references::{References, Subject};
+use super::references::{CheckTarget, References};
 use crate::{compile::Compiled, mesh::gateway_api::Resolver};
 
 /// Says the status of some resources of one configuration.
@@ -22,8 +22,8 @@ impl<'a> Conditions<'a> {
     /// Checks the references of `records`. The cost depends on their number, not on the size of the mesh.
     pub fn new(compiled: &'a Compiled, records: &[Record]) -> Self {
         let ids = records.iter().filter_map(|record| record.key.id()).filter(|id| id.kind.group() != GROUP);
-        let subjects: BTreeSet<_> = ids.flat_map(|id| [Subject::Kind(id.kind), Subject::Resource(id)]).collect();
-        let found = References::default().check(compiled, compiled.trust_domain(), &subjects);
+        let targets: BTreeSet<_> = ids.flat_map(|id| [CheckTarget::Kind(id.kind), CheckTarget::Resource(id)]).collect();
+        let found = References::default().check(compiled, compiled.trust_domain(), &targets);
         let conflicts = by_resource([found.conflicts, found.shadowed].concat());
         Self { compiled, conflicts, unresolved: by_resource(found.unresolved) }
     }

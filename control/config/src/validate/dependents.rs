@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, HashMap};
 use resources::covers;
 use types::TrustDomain;
 
-use super::references::{References, Subject};
+use super::references::{CheckTarget, References};
 use crate::mesh::{Mesh, Read, Reads, recording};
 
 /// A configuration, and which checks depend on each of its parts.
@@ -16,14 +16,14 @@ pub struct Dependents {
     /// The configuration.
     pub mesh: Mesh,
     pub(super) trust_domain: TrustDomain,
-    reads: HashMap<Subject, Reads>,
-    readers: HashMap<Read, BTreeSet<Subject>>,
+    reads: HashMap<CheckTarget, Reads>,
+    readers: HashMap<Read, BTreeSet<CheckTarget>>,
 }
 
 impl Dependents {
     /// Runs all checks.
     pub fn new(mesh: Mesh, trust_domain: &TrustDomain) -> Self {
-        let all = Subject::all(&mesh).collect();
+        let all = CheckTarget::all(&mesh).collect();
         let mut this =
             Self { mesh, trust_domain: trust_domain.clone(), reads: HashMap::new(), readers: HashMap::new() };
         this.record(all);
@@ -38,9 +38,9 @@ impl Dependents {
     }
 
     /// The checks that may have another result in `later`.
-    pub(super) fn affected(&self, later: &Mesh) -> BTreeSet<Subject> {
+    pub(super) fn affected(&self, later: &Mesh) -> BTreeSet<CheckTarget> {
         let Some(changed) = later.changes.since(&self.mesh.changes) else {
-            return Subject::all(&self.mesh).chain(Subject::all(later)).collect();
+            return CheckTarget::all(&self.mesh).chain(CheckTarget::all(later)).collect();
         };
         let mut affected = BTreeSet::new();
         for pattern in &changed.patterns {
@@ -51,34 +51,34 @@ impl Dependents {
         for part in changed.parts {
             affected.extend(self.readers.get(&part).into_iter().flatten().cloned());
             if let Read::Resource(id) = part {
-                affected.insert(Subject::Resource(id));
+                affected.insert(CheckTarget::Resource(id));
             }
         }
         affected
     }
 
-    fn record(&mut self, subjects: BTreeSet<Subject>) {
-        for subject in subjects {
-            self.forget(&subject);
-            let (_, reads) = recording(|| References::default().check(&self.mesh, &self.trust_domain, [&subject]));
+    fn record(&mut self, targets: BTreeSet<CheckTarget>) {
+        for target in targets {
+            self.forget(&target);
+            let (_, reads) = recording(|| References::default().check(&self.mesh, &self.trust_domain, [&target]));
             // A changed resource is always checked. So most resources need no entry.
             let is_own =
-                |read: &Read| matches!((read, &subject), (Read::Resource(id), Subject::Resource(own)) if id == own);
+                |read: &Read| matches!((read, &target), (Read::Resource(id), CheckTarget::Resource(own)) if id == own);
             if reads.iter().all(is_own) {
                 continue;
             }
             for read in reads.iter().filter(|read| !is_own(read)) {
-                self.readers.entry(read.clone()).or_default().insert(subject.clone());
+                self.readers.entry(read.clone()).or_default().insert(target.clone());
             }
-            self.reads.insert(subject, reads);
+            self.reads.insert(target, reads);
         }
     }
 
-    fn forget(&mut self, subject: &Subject) {
-        let Some(reads) = self.reads.remove(subject) else { return };
+    fn forget(&mut self, target: &CheckTarget) {
+        let Some(reads) = self.reads.remove(target) else { return };
         for read in reads.iter() {
             let Some(readers) = self.readers.get_mut(read) else { continue };
-            readers.remove(subject);
+            readers.remove(target);
             if readers.is_empty() {
                 self.readers.remove(read);
             }

@@ -17,7 +17,7 @@ use resources::{Id, Issue, Origin, Parsed, Problem};
 use types::TrustDomain;
 
 use crate::mesh::{Mesh, Snapshot};
-use references::{References, Subject};
+use references::{CheckTarget, References};
 
 pub use conditions::Conditions;
 pub use dependents::Dependents;
@@ -38,7 +38,7 @@ pub struct Verdict {
 pub(crate) fn validate(changed: &[Parsed], before: &Snapshot, after: &Snapshot, trust_domain: &TrustDomain) -> Verdict {
     let before = Mesh::new(before.clone(), None);
     let after = Mesh::new(after.clone(), Some(&before));
-    let all = Subject::all(&before).chain(Subject::all(&after)).collect();
+    let all = CheckTarget::all(&before).chain(CheckTarget::all(&after)).collect();
     verdict(changed, [&before, &after], &all, trust_domain)
 }
 
@@ -51,12 +51,12 @@ pub fn validate_affected(changed: &[Parsed], before: &Dependents, after: Snapsho
 fn verdict(
     changed: &[Parsed],
     [before, after]: [&Mesh; 2],
-    subjects: &BTreeSet<Subject>,
+    targets: &BTreeSet<CheckTarget>,
     trust_domain: &TrustDomain,
 ) -> Verdict {
     let origins: BTreeMap<&Id, &Origin> = changed.iter().map(|parsed| (&parsed.resource.id, &parsed.origin)).collect();
-    let earlier = References::default().check(before, trust_domain, subjects);
-    let now = References::with_suggestions().check(after, trust_domain, subjects);
+    let earlier = References::default().check(before, trust_domain, targets);
+    let now = References::with_suggestions().check(after, trust_domain, targets);
     // A field that was broken before stays the old problem, even if its message now names another resource.
     let caused = |now: Vec<Issue>, earlier: &[Issue]| {
         let known: BTreeSet<_> = earlier.iter().map(|issue| (&issue.id, &issue.field)).collect();
@@ -72,8 +72,8 @@ fn verdict(
         warnings: own_warnings.map(|warning| located(warning, &origins)).collect(),
     };
     for parsed in changed {
-        let [mistakes, warnings] = parsed.validate();
-        verdict.problems.extend(mistakes);
+        let [errors, warnings] = parsed.validate();
+        verdict.problems.extend(errors);
         verdict.warnings.extend(warnings);
     }
     verdict

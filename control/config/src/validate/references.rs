@@ -25,13 +25,13 @@ const SUGGESTIONS_MAX: usize = 100;
 
 /// What one check of references is about.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum Subject {
+pub(super) enum CheckTarget {
     Resource(Id),
     /// All resources of a kind together.
     Kind(Kind),
 }
 
-impl Subject {
+impl CheckTarget {
     pub(super) fn all(mesh: &Mesh) -> impl Iterator<Item = Self> {
         let resources = mesh.snapshot.iter().map(|stored| Self::Resource(stored.id().clone()));
         resources.chain(Kind::ALL.iter().copied().map(Self::Kind))
@@ -123,14 +123,14 @@ impl References {
         mut self,
         mesh: &Mesh,
         trust_domain: &TrustDomain,
-        subjects: impl IntoIterator<Item = &'a Subject>,
+        targets: impl IntoIterator<Item = &'a CheckTarget>,
     ) -> Self {
         let Mesh { snapshot, catalog, destination_rules, virtual_services, .. } = mesh;
         let mesh = MeshIndex { snapshot, catalog, destination_rules, virtual_services, trust_domain };
-        for subject in subjects {
-            match subject {
-                Subject::Kind(kind) => check_kind(*kind, &mesh, &mut self),
-                Subject::Resource(id) => {
+        for target in targets {
+            match target {
+                CheckTarget::Kind(kind) => check_kind(*kind, &mesh, &mut self),
+                CheckTarget::Resource(id) => {
                     if let Some(stored) = snapshot.get(id) {
                         check_resource(stored, &mesh, &mut self);
                     }

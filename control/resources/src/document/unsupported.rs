@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! const UNSUPPORTED: &'static [Unsupported] = &[
-//!     Unsupported::refused("Protocol", &["SCTP"], "proxies forward TCP only"),
+//!     Unsupported::rejected("Protocol", &["SCTP"], "proxies forward TCP only"),
 //!     Unsupported::ignored("ServicePort", &["nodePort"], "the mesh has no nodes"),
 //! ];
 //! ```
@@ -24,7 +24,7 @@ pub(crate) struct Unsupported {
 
 impl Unsupported {
     /// A resource with one of `names` is refused.
-    pub(crate) const fn refused(of: &'static str, names: &'static [&'static str], reason: &'static str) -> Self {
+    pub(crate) const fn rejected(of: &'static str, names: &'static [&'static str], reason: &'static str) -> Self {
         Self { of, names, reason, is_ignored: false }
     }
 

@@ -118,7 +118,7 @@ impl ConfigKind for EndpointSlice {
         short: &[],
     };
 
-    const UNSUPPORTED: &'static [Unsupported] = &[Unsupported::refused(
+    const UNSUPPORTED: &'static [Unsupported] = &[Unsupported::rejected(
         "AddressType",
         &["FQDN"],
         "Kubernetes has deprecated it: a ServiceEntry may list names",

@@ -36,17 +36,17 @@ pub(super) const OTHER_KINDS: &[Unsupported] = &[
         &["ProxyConfig"],
         "it sets the image, environment and threads that a proxy starts with, and the mesh does not start proxies",
     ),
-    Unsupported::refused(
+    Unsupported::rejected(
         "networking.istio.io",
         &["EnvoyFilter"],
         "it patches Envoy's internals, which the built-in proxy lacks",
     ),
-    Unsupported::refused(
+    Unsupported::rejected(
         "extensions.istio.io",
         &["TrafficExtension", "WasmPlugin"],
         "the built-in proxy runs neither WebAssembly nor Lua",
     ),
-    Unsupported::refused("gateway.networking.k8s.io", &["UDPRoute"], "proxies forward TCP only"),
+    Unsupported::rejected("gateway.networking.k8s.io", &["UDPRoute"], "proxies forward TCP only"),
 ];
 
 const NO_PROGRAMS: &str = "the mesh does not deploy workloads: start them with `meshstore run`";
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_kinds_of_other_systems_are_passed_over() {
+    fn only_kinds_of_other_systems_are_skipped() {
         for (api_version, kind, is_ignored) in [
             ("apps/v1", "Deployment", Some(true)),
             ("v1", "ServiceAccount", Some(true)),

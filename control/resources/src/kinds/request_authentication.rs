@@ -1,7 +1,7 @@
 //! Istio's `RequestAuthentication`: which tokens of users workloads accept.
 //!
 //! - The rules of all policies that hold for a workload are united. A request without a token passes.
-//! - `compile/tokens.rs` turns them into Envoy's filter.
+//! - `compile/jwt.rs` turns them into Envoy's filter.
 
 use jsonwebtoken::{DecodingKey, jwk::JwkSet};
 
@@ -119,7 +119,7 @@ impl ConfigKind for RequestAuthentication {
 
 impl JwtRule {
     /// The URL at which the keys are, or a description of the issuer that says where they are. `None` if the rule has them.
-    pub fn key_url(&self) -> Option<String> {
+    pub fn jwks_url(&self) -> Option<String> {
         if !self.jwks.is_empty() {
             return None;
         }
@@ -131,7 +131,7 @@ impl JwtRule {
         if self.issuer.is_empty() {
             check.issue(format_args!("{field}.issuer"), "a rule needs an issuer", "use the \"iss\" claim of its JWTs");
         }
-        match self.key_url() {
+        match self.jwks_url() {
             None if !self.jwks_uri.is_empty() => {
                 check.issue(format_args!("{field}.jwksUri"), "a rule has either jwks or jwksUri", "remove one of them");
             }
@@ -197,7 +197,7 @@ mod tests {
     use crate::testing::problems;
 
     #[test]
-    fn mistakes_are_refused_with_their_field() {
+    fn errors_are_rejected_with_their_field() {
         let keys = r#"{"keys":[{"kty":"oct","k":"c2VjcmV0"}]}"#;
         let cases = [
             (format!("{{jwks: '{keys}'}}"), "issuer", "needs an issuer"),

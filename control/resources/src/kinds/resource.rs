@@ -138,7 +138,7 @@ pub(crate) type Content = (Metadata, Spec);
 
 /// Fields that no kind supports.
 pub(crate) const UNSUPPORTED: &[Unsupported] = &[
-    Unsupported::refused("Metadata", &["generateName"], "apply must be idempotent, so a resource needs a fixed name"),
+    Unsupported::rejected("Metadata", &["generateName"], "apply must be idempotent, so a resource needs a fixed name"),
     Unsupported::ignored(
         "Metadata",
         &["finalizers", "ownerReferences", "deletionTimestamp", "deletionGracePeriodSeconds"],

@@ -73,7 +73,7 @@ impl Confidential {
 /// The names of a certificate chain and of its key, in the order in which Istio looks for them.
 const CERTIFICATES: [(&str, &str); 2] = [("cert", "key"), ("tls.crt", "tls.key")];
 /// The names of the authorities that issue the certificates of clients.
-const AUTHORITIES: [&str; 2] = ["cacert", "ca.crt"];
+const CA_CERTIFICATES: [&str; 2] = ["cacert", "ca.crt"];
 /// The names of the lists of certificates that those authorities have revoked.
 const REVOCATIONS: [&str; 2] = ["crl", "ca.crl"];
 /// The names of an OCSP response.
@@ -92,7 +92,8 @@ impl ConfigKind for Secret {
     const IS_CONFIDENTIAL: bool = true;
 
     fn hide_secrets(&mut self) {
-        let is_public = |name: &str| AUTHORITIES.contains(&name) || CERTIFICATES.iter().any(|(cert, _)| *cert == name);
+        let is_public =
+            |name: &str| CA_CERTIFICATES.contains(&name) || CERTIFICATES.iter().any(|(cert, _)| *cert == name);
         for (name, value) in self.data.iter_mut().chain(&mut self.string_data) {
             if !is_public(name) {
                 value.hide();
@@ -116,8 +117,8 @@ impl ConfigKind for Secret {
             let message = "this must be a version 2 CRL in PEM, with its CA certificates in ca.crt";
             check.issue(self.field(name), message, "OpenSSL writes version 2 if its configuration has a crlnumber");
         }
-        let (certificate, authorities) = (self.certificate(), self.authorities());
-        if certificate.is_none() && authorities.is_none() {
+        let (certificate, ca_certificates) = (self.certificate(), self.ca_certificates());
+        if certificate.is_none() && ca_certificates.is_none() {
             let suggestion = "proxies read tls.crt with tls.key, and ca.crt";
             check.warn("data", "the mesh does not use this Secret", suggestion);
         }
@@ -132,7 +133,7 @@ impl ConfigKind for Secret {
         {
             check.issue(self.field(name), error.to_string(), "");
         }
-        if let Some(Err(error)) = authorities.map(|text| tls::web::authorities(&text)) {
+        if let Some(Err(error)) = ca_certificates.map(|text| tls::web::authorities(&text)) {
             check.issue("data", error.to_string(), "use certificates in PEM");
         }
     }
@@ -164,8 +165,8 @@ impl Secret {
     }
 
     /// The authorities that issue the certificates of clients, PEM.
-    pub fn authorities(&self) -> Option<Vec<u8>> {
-        AUTHORITIES.iter().find_map(|name| self.get(name))
+    pub fn ca_certificates(&self) -> Option<Vec<u8>> {
+        CA_CERTIFICATES.iter().find_map(|name| self.get(name))
     }
 
     /// The revocation lists of those authorities, PEM.
@@ -175,7 +176,7 @@ impl Secret {
 
     /// Whether a proxy can check certificates by these revocation lists.
     fn can_revoke_by(&self, lists: &[u8]) -> bool {
-        let roots = self.authorities().and_then(|text| tls::web::authorities(&text).ok());
+        let roots = self.ca_certificates().and_then(|text| tls::web::authorities(&text).ok());
         let lists = CertificateRevocationListDer::pem_slice_iter(lists).collect::<Result<Vec<_>, _>>();
         let (Some(roots), Ok(lists)) = (roots, lists) else { return false };
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), tls::provider());
@@ -227,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn an_expired_certificate_is_refused_with_its_date() {
+    fn an_expired_certificate_is_rejected_with_its_date() {
         let key = rcgen::KeyPair::generate().expect("a key");
         let mut wanted = rcgen::CertificateParams::new(["shop.example".to_owned()]).expect("valid");
         (wanted.not_before, wanted.not_after) = (rcgen::date_time_ymd(2020, 1, 1), rcgen::date_time_ymd(2021, 2, 3));

@@ -72,7 +72,7 @@ fn a_resource_is_read_and_written_as_canonical_json() {
 }
 
 #[test]
-fn a_value_under_another_resources_key_is_refused() {
+fn a_value_under_another_resources_key_is_rejected() {
     let resource = one(REVIEWS);
     let other = Id { name: "other".to_owned(), ..resource.id.clone() };
     assert!(matches!(
@@ -135,7 +135,7 @@ fn problems_have_line_field_and_suggestion() {
 }
 
 #[test]
-fn documents_that_are_not_resources_are_refused() {
+fn documents_that_are_not_resources_are_rejected() {
     let cases: &[Case] = &[
         ("kind: Service\n", 1, "apiVersion", "needs the field", ""),
         ("apiVersion: v1\nkind: Servise\n", 2, "kind", "unknown kind", "\"Service\""),
@@ -186,7 +186,7 @@ fn lists_and_streams_hold_many_resources() {
 }
 
 #[test]
-fn a_file_that_is_too_large_is_refused_with_its_limit() {
+fn a_file_that_is_too_large_is_rejected_with_its_limit() {
     for (text, limit) in [
         ("#".repeat(33 << 20), "32 MiB"),
         ("---\n".repeat(100_001), "100000 documents"),
@@ -209,12 +209,12 @@ fn aliases_and_depth_are_bounded() {
 
 proptest! {
     #[test]
-    fn any_text_is_read_or_refused(text in "\\PC{0,200}") {
+    fn any_text_is_read_or_rejected(text in "\\PC{0,200}") {
         let _ = parse(&[source(&text)], "default");
     }
 
     #[test]
-    fn any_yaml_like_text_is_read_or_refused(text in "[a-z:{}\\[\\]&*!|>'\", \\-\n]{0,200}") {
+    fn any_yaml_like_text_is_read_or_rejected(text in "[a-z:{}\\[\\]&*!|>'\", \\-\n]{0,200}") {
         let _ = parse(&[source(&format!("{VS}{text}"))], "default");
     }
 

@@ -94,8 +94,8 @@ impl Record {
         }
         // A target of an unknown kind is readable, but would select nothing.
         let selects = |resource: &Resource| {
-            let [mistakes, _] = resource.validate();
-            !mistakes.iter().any(|issue| SCOPE.iter().any(|field| issue.field.starts_with(&format!("spec.{field}"))))
+            let [errors, _] = resource.validate();
+            !errors.iter().any(|issue| SCOPE.iter().any(|field| issue.field.starts_with(&format!("spec.{field}"))))
         };
         let found = self.with_spec(kind, &scoped).filter(selects);
         found.or_else(|| {

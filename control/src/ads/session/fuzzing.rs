@@ -75,7 +75,7 @@ pub fn discovery(bytes: &[u8]) {
 
 /// A client's subscription to one type, and the resources it has.
 #[derive(Default)]
-struct Have {
+struct ClientSubscription {
     is_open: bool,
     wildcard: bool,
     /// The client subscribed to all resources with an empty list of names.
@@ -88,14 +88,14 @@ struct Client {
     protocol: Protocol,
     session: Session,
     config: usize,
-    have: BTreeMap<ResourceType, Have>,
+    have: BTreeMap<ResourceType, ClientSubscription>,
     /// Responses that the client has not read yet.
     inbox: VecDeque<Response>,
 }
 
 impl Client {
     fn new(protocol: Protocol) -> Self {
-        let have = ResourceType::all().map(|resource_type| (resource_type, Have::default())).collect();
+        let have = ResourceType::all().map(|resource_type| (resource_type, ClientSubscription::default())).collect();
         Self { protocol, session: Session::new(protocol, CONFIGS[0].clone()), config: 0, have, inbox: VecDeque::new() }
     }
 
@@ -184,7 +184,7 @@ impl Client {
         for (resource_type, have) in &mut self.have {
             if !have.wildcard && have.names.is_empty() {
                 // An empty list of names could mean all resources.
-                *have = Have::default();
+                *have = ClientSubscription::default();
                 continue;
             }
             let names = match self.protocol {
@@ -235,7 +235,7 @@ impl Client {
     }
 }
 
-impl Have {
+impl ClientSubscription {
     /// The names of the subscription in a request.
     fn all(&self) -> Vec<String> {
         let wildcard = (self.wildcard && !self.implicit_wildcard).then(|| WILDCARD.to_owned());

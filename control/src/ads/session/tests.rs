@@ -6,7 +6,7 @@ use config::{
 };
 
 use super::*;
-use crate::trust::Trust;
+use crate::trust::TrustRoots;
 
 const MESH: &str = "apiVersion: v1\nkind: Service\nmetadata: {name: a}\nspec: {selector: {app: a}, ports: [{name: http, port: 80}]}\n---\napiVersion: v1\nkind: Service\nmetadata: {name: b}\nspec: {selector: {app: b}, ports: [{name: http, port: 80}]}\n";
 const A: &str = "outbound|80||a.default.svc.cluster.local";
@@ -406,7 +406,7 @@ fn the_roots_of_the_mesh_have_a_version_of_their_own() {
     for protocol in BOTH {
         let mut bench = Bench::new(protocol);
         let publish = |bench: &mut Bench, version, roots: &str| {
-            let trust = Trust::new(Revision::new(version).expect("positive"), roots, "");
+            let trust = TrustRoots::new(Revision::new(version).expect("positive"), roots, "");
             let config = bench.session.config().with_shared_secrets(trust.secrets);
             bench.session.set_config(Arc::new(config));
         };

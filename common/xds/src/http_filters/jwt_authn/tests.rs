@@ -110,7 +110,7 @@ fn only_valid_tokens_pass() {
 }
 
 #[test]
-fn the_workload_gets_claims_and_not_the_token() {
+fn the_workload_gets_claims_and_not_the_jwt() {
     let claim = |header: &str, claim: &str| JwtClaimToHeader {
         header_name: header.to_owned(),
         claim_name: claim.to_owned(),

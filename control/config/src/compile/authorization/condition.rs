@@ -18,7 +18,7 @@ pub(crate) enum Condition<T> {
 
 /// A property of the caller.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum OfCaller {
+pub(crate) enum PrincipalTest {
     /// The SPIFFE ID.
     Identity(StringMatcher),
     /// The address of the connection's other end.
@@ -31,7 +31,7 @@ pub(crate) enum OfCaller {
 
 /// A property of the request, or of its connection.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum OfRequest {
+pub(crate) enum PermissionTest {
     Header(HeaderMatcher),
     /// The path without its query.
     Path(StringMatcher),
@@ -44,8 +44,8 @@ pub(crate) enum OfRequest {
 /// The conditions of a rule. Both have to hold.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct RuleConditions {
-    pub(crate) caller: Condition<OfCaller>,
-    pub(crate) request: Condition<OfRequest>,
+    pub(crate) caller: Condition<PrincipalTest>,
+    pub(crate) request: Condition<PermissionTest>,
 }
 
 impl<T> Condition<T> {
@@ -90,13 +90,13 @@ pub(super) trait IsHttp {
     fn is_http(&self) -> bool;
 }
 
-impl IsHttp for OfCaller {
+impl IsHttp for PrincipalTest {
     fn is_http(&self) -> bool {
         matches!(self, Self::Claim { .. })
     }
 }
 
-impl IsHttp for OfRequest {
+impl IsHttp for PermissionTest {
     fn is_http(&self) -> bool {
         matches!(self, Self::Header(_) | Self::Path(_))
     }

@@ -13,7 +13,7 @@ use resources::kinds::{
     config_map::DEFAULT_TRUST_DOMAIN,
 };
 
-use super::condition::{Condition, IsHttp, OfCaller, OfRequest, RuleConditions};
+use super::condition::{Condition, IsHttp, PermissionTest, PrincipalTest, RuleConditions};
 use crate::compile::wire::whole_text;
 
 /// The port for which a rule is compiled.
@@ -89,35 +89,35 @@ fn one_of_each<T>(lists: Vec<Vec<Vec<Condition<T>>>>) -> Condition<T> {
     Condition::all(given.map(|all| Condition::any(all.into_iter().map(Condition::all).collect())).collect())
 }
 
-fn of_source(source: &Source, names: Names<'_>) -> Vec<Condition<OfCaller>> {
+fn of_source(source: &Source, names: Names<'_>) -> Vec<Condition<PrincipalTest>> {
     let fields = [
         Condition::values(&source.principals, &source.not_principals, |id| names.principal(id)),
         Condition::values(&source.namespaces, &source.not_namespaces, in_namespace),
         Condition::values(&source.trust_domains, &source.not_trust_domains, |name| names.trust_domain(name)),
         Condition::values(&source.service_accounts, &source.not_service_accounts, |name| names.service_account(name)),
-        Condition::values(&source.ip_blocks, &source.not_ip_blocks, |block| network(block, OfCaller::PeerIp)),
+        Condition::values(&source.ip_blocks, &source.not_ip_blocks, |block| network(block, PrincipalTest::PeerIp)),
         Condition::values(&source.remote_ip_blocks, &source.not_remote_ip_blocks, |block| {
-            network(block, OfCaller::ClientIp)
+            network(block, PrincipalTest::ClientIp)
         }),
-        Condition::values(&source.request_principals, &source.not_request_principals, token_principal),
+        Condition::values(&source.request_principals, &source.not_request_principals, request_principal),
     ];
     fields.into_iter().flatten().collect()
 }
 
-fn of_operation(operation: &Operation, names: Names<'_>) -> Vec<Condition<OfRequest>> {
+fn of_operation(operation: &Operation, names: Names<'_>) -> Vec<Condition<PermissionTest>> {
     let fields = [
         Condition::values(&operation.hosts, &operation.not_hosts, |host| header(":authority", host)),
         Condition::values(&operation.ports, &operation.not_ports, |port| names.port(port)),
         Condition::values(&operation.methods, &operation.not_methods, |method| header(":method", method)),
         Condition::values(&operation.paths, &operation.not_paths, |path| {
-            Condition::Test(OfRequest::Path(path_matcher(path)))
+            Condition::Test(PermissionTest::Path(path_matcher(path)))
         }),
     ];
     fields.into_iter().flatten().collect()
 }
 
 /// The condition of a `when`: on the caller, or on the request.
-type OfWhen = Either<Vec<Condition<OfCaller>>, Vec<Condition<OfRequest>>>;
+type OfWhen = Either<Vec<Condition<PrincipalTest>>, Vec<Condition<PermissionTest>>>;
 
 impl Names<'_> {
     /// `None` for an unknown key.
@@ -126,16 +126,16 @@ impl Names<'_> {
         let caller = |condition: &dyn Fn(&str) -> _| Either::Left(Condition::values(values, not_values, condition));
         let request = |condition: &dyn Fn(&str) -> _| Either::Right(Condition::values(values, not_values, condition));
         Some(match key.as_str() {
-            "source.ip" => caller(&|block| network(block, OfCaller::PeerIp)),
-            "remote.ip" => caller(&|block| network(block, OfCaller::ClientIp)),
+            "source.ip" => caller(&|block| network(block, PrincipalTest::PeerIp)),
+            "remote.ip" => caller(&|block| network(block, PrincipalTest::ClientIp)),
             "source.namespace" => caller(&in_namespace),
             "source.principal" => caller(&|id| self.principal(id)),
             "source.serviceAccount" => caller(&|name| self.service_account(name)),
             "source.trustDomain" => caller(&|name| self.trust_domain(name)),
-            "destination.ip" => request(&|block| network(block, OfRequest::LocalIp)),
+            "destination.ip" => request(&|block| network(block, PermissionTest::LocalIp)),
             "destination.port" => request(&|port| self.port(port)),
-            "connection.sni" => request(&|name| Condition::Test(OfRequest::ServerName(text(name)))),
-            "request.auth.principal" => caller(&token_principal),
+            "connection.sni" => request(&|name| Condition::Test(PermissionTest::ServerName(text(name)))),
+            "request.auth.principal" => caller(&request_principal),
             "request.auth.audiences" => caller(&|value| claim(&["aud"], text(value))),
             "request.auth.presenter" => caller(&|value| claim(&["azp"], text(value))),
             key => {
@@ -152,17 +152,17 @@ impl Names<'_> {
     /// them, and not excepted from a refusal.
     fn confine(
         self,
-        mut fields: Vec<Condition<OfCaller>>,
+        mut fields: Vec<Condition<PrincipalTest>>,
         sources: &[&Source],
         rule: &Rule,
         allows: bool,
-    ) -> Vec<Condition<OfCaller>> {
+    ) -> Vec<Condition<PrincipalTest>> {
         let Some(intended) = self.intended(sources, rule) else { return fields };
         if allows {
             fields.push(intended);
             return fields;
         }
-        let narrow = |field: Condition<OfCaller>| match field {
+        let narrow = |field: Condition<PrincipalTest>| match field {
             // A user's token means the same from every cluster.
             Condition::Not(excepted) if !excepted.is_http() => {
                 Condition::Not(Box::new(Condition::All(vec![*excepted, intended.clone()])))
@@ -174,7 +174,7 @@ impl Names<'_> {
 
     /// The callers that the author had in mind: all but those of other clusters whose trust domain is not spelled out. `None`
     /// without other clusters.
-    fn intended(self, sources: &[&Source], rule: &Rule) -> Option<Condition<OfCaller>> {
+    fn intended(self, sources: &[&Source], rule: &Rule) -> Option<Condition<PrincipalTest>> {
         let of_key = |key| {
             rule.when.iter().filter(move |when| when.key == key).flat_map(|when| [&when.values, &when.not_values])
         };
@@ -190,11 +190,11 @@ impl Names<'_> {
         (!others.is_empty()).then(|| Condition::any(others.into_iter().chain(named).collect()))
     }
 
-    fn port(self, port: &str) -> Condition<OfRequest> {
+    fn port(self, port: &str) -> Condition<PermissionTest> {
         Condition::Always(port.parse().is_ok_and(|port| self.port.numbers.contains(&port)))
     }
 
-    fn principal(self, id: &str) -> Condition<OfCaller> {
+    fn principal(self, id: &str) -> Condition<PrincipalTest> {
         // The ID in a certificate begins with the scheme, which a suffix does not need.
         let one = |id: &str| identity(if id.starts_with('*') { text(id) } else { text(&format!("spiffe://{id}")) });
         let own = self.port.trust_domains;
@@ -207,7 +207,7 @@ impl Names<'_> {
     }
 
     /// `*` may stand at one end. Here, `cluster.local` means only itself, as in Istio.
-    fn trust_domain(self, name: &str) -> Condition<OfCaller> {
+    fn trust_domain(self, name: &str) -> Condition<PrincipalTest> {
         let own = self.port.trust_domains;
         if own.iter().any(|own| own == name) {
             let one = |own: &String| identity(text(&format!("spiffe://{own}/*")));
@@ -218,7 +218,7 @@ impl Names<'_> {
     }
 
     /// `NAMESPACE/NAME`, or `NAME`. The ID in a certificate may go on after the account's name.
-    fn service_account(self, name: &str) -> Condition<OfCaller> {
+    fn service_account(self, name: &str) -> Condition<PrincipalTest> {
         let (namespace, name) = name.split_once('/').unwrap_or((self.namespace, name));
         let (namespace, name) = (regex::escape(namespace), regex::escape(name));
         identity(whole_text(&format!("spiffe://[^/]+/ns/{namespace}/sa/{name}(/.+)?")))
@@ -226,17 +226,17 @@ impl Names<'_> {
 }
 
 /// `*` may stand anywhere in the name.
-fn in_namespace(name: &str) -> Condition<OfCaller> {
+fn in_namespace(name: &str) -> Condition<PrincipalTest> {
     let name = name.split('*').map(regex::escape).collect::<Vec<_>>().join("[^/]*");
     identity(whole_text(&format!("spiffe://[^/]+/ns/{name}/.+")))
 }
 
-fn identity(matcher: StringMatcher) -> Condition<OfCaller> {
-    Condition::Test(OfCaller::Identity(matcher))
+fn identity(matcher: StringMatcher) -> Condition<PrincipalTest> {
+    Condition::Test(PrincipalTest::Identity(matcher))
 }
 
 /// The issuer and the subject of a token, as `ISSUER/SUBJECT`. `*` may stand at one end, and for either of them.
-fn token_principal(value: &str) -> Condition<OfCaller> {
+fn request_principal(value: &str) -> Condition<PrincipalTest> {
     let (issuer, subject) = match value.rsplit_once('/') {
         // At the other end, `*` is a plain letter.
         Some((issuer, subject)) if issuer.starts_with('*') => (text(issuer), exact(subject)),
@@ -250,8 +250,8 @@ fn token_principal(value: &str) -> Condition<OfCaller> {
     Condition::All(vec![claim(&["iss"], issuer), claim(&["sub"], subject)])
 }
 
-fn claim(path: &[&str], value: StringMatcher) -> Condition<OfCaller> {
-    Condition::Test(OfCaller::Claim { path: path.iter().map(|name| (*name).to_owned()).collect(), value })
+fn claim(path: &[&str], value: StringMatcher) -> Condition<PrincipalTest> {
+    Condition::Test(PrincipalTest::Claim { path: path.iter().map(|name| (*name).to_owned()).collect(), value })
 }
 
 /// A text, `PREFIX*`, `*SUFFIX`, or `*` for any that is not empty.
@@ -269,7 +269,7 @@ fn exact(value: &str) -> StringMatcher {
     StringMatcher { match_pattern: Some(MatchPattern::Exact(value.to_owned())), ignore_case: false }
 }
 
-fn header(name: &str, value: &str) -> Condition<OfRequest> {
+fn header(name: &str, value: &str) -> Condition<PermissionTest> {
     let specifier = if value == "*" {
         HeaderMatchSpecifier::PresentMatch(true)
     } else {
@@ -277,7 +277,7 @@ fn header(name: &str, value: &str) -> Condition<OfRequest> {
     };
     let matcher =
         HeaderMatcher { name: name.to_owned(), header_match_specifier: Some(specifier), ..HeaderMatcher::default() };
-    Condition::Test(OfRequest::Header(matcher))
+    Condition::Test(PermissionTest::Header(matcher))
 }
 
 fn network<T>(block: &str, test: fn(CidrRange) -> T) -> Condition<T> {
@@ -302,13 +302,13 @@ mod tests {
     use super::*;
 
     /// Whether a caller with this identity fits. Its address and its token fit every test.
-    fn fits(condition: &Condition<OfCaller>, id: &str) -> bool {
+    fn fits(condition: &Condition<PrincipalTest>, id: &str) -> bool {
         match condition {
             Condition::Always(always) => *always,
             Condition::All(inner) => inner.iter().all(|one| fits(one, id)),
             Condition::Any(inner) => inner.iter().any(|one| fits(one, id)),
             Condition::Not(inner) => !fits(inner, id),
-            Condition::Test(OfCaller::Identity(matcher)) => match matcher.match_pattern.as_ref().unwrap() {
+            Condition::Test(PrincipalTest::Identity(matcher)) => match matcher.match_pattern.as_ref().unwrap() {
                 MatchPattern::Exact(text) => id == text,
                 MatchPattern::Prefix(text) => id.starts_with(text),
                 MatchPattern::Suffix(text) => id.ends_with(text),

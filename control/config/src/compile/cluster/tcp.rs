@@ -25,7 +25,7 @@ use crate::{
     compile::wire::{any, edit},
     mesh::{
         Mesh,
-        destination_rules::{Merged, Policy},
+        destination_rules::{MergedRules, Policy},
     },
     proxy::Proxy,
 };
@@ -63,7 +63,7 @@ fn policy_of(tcp: &TcpProxy, mesh: &Mesh, proxy: &Proxy) -> Option<Policy> {
     let host = mesh.catalog.find(host, &proxy.namespace)?;
     let port = host.ports.iter().find(|port| number.parse() == Ok(port.number))?;
     let rules = mesh.destination_rules.followed(&host.name, host.namespace(), &mesh.caller(proxy));
-    let merged = Merged(&rules);
+    let merged = MergedRules(&rules);
     Some(merged.policy(port, merged.subsets().into_iter().find(|known| known.name == subset)))
 }
 

@@ -145,7 +145,7 @@ fn only_gateways_and_selected_sidecars_get_a_private_key() {
 }
 
 #[test]
-fn policies_that_cannot_work_are_refused() {
+fn policies_that_cannot_work_are_rejected() {
     let balancers = [
         ("simple: RANDOM, consistentHash: {useSourceIp: true}", "exclude each other"),
         ("consistentHash: {useSourceIp: true, httpHeaderName: a}", "more than one key"),

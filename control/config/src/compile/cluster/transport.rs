@@ -64,15 +64,15 @@ pub(super) fn set(cluster: &mut Cluster, destination: &Destination<'_>, version:
 }
 
 fn set_by_policy(cluster: &mut Cluster, destination: &Destination<'_>, policy: BackendTls<'_>, protocol: Protocol) {
-    let (Destination { snapshot, caller, host, .. }, BackendTls { sni, names, authorities, .. }) =
+    let (Destination { snapshot, caller, host, .. }, BackendTls { sni, names, ca_certificates, .. }) =
         (destination, policy);
-    if authorities.as_ref().is_some_and(Vec::is_empty) {
+    if ca_certificates.as_ref().is_some_and(Vec::is_empty) {
         *cluster = without_endpoints(cluster);
         return;
     }
     let certificate = client_certificate(snapshot, &caller.namespace, &caller.labels).map(|(id, _)| names::secret(&id));
     let settings = ClientTls { sni, subject_alt_names: names, ..ClientTls::default() };
-    let credential = Credential { authorities, certificate, ..Credential::default() };
+    let credential = Credential { ca_certificates, certificate, ..Credential::default() };
     cluster.transport_socket = Some(tls::web(&settings, credential, &host.name, protocol));
 }
 
@@ -121,7 +121,7 @@ fn credential(destination: &Destination<'_>, settings: &ClientTls) -> Option<Cre
         return Some(Credential::default());
     }
     let [separate, named] = [&format!("{name}-cacert"), name].map(|name| secret(snapshot, &caller.namespace, name));
-    let trusted = [separate, named].into_iter().flatten().find(|secret| secret.authorities().is_some());
+    let trusted = [separate, named].into_iter().flatten().find(|secret| secret.ca_certificates().is_some());
     let is_mutual = settings.mode == ClientTlsMode::Mutual;
     let is_complete = if is_mutual {
         caller.gets_keys && named.and_then(Secret::certificate).is_some()
@@ -129,7 +129,7 @@ fn credential(destination: &Destination<'_>, settings: &ClientTls) -> Option<Cre
         trusted.is_some() || settings.insecure_skip_verify
     };
     is_complete.then(|| Credential {
-        authorities: trusted.and_then(Secret::authorities),
+        ca_certificates: trusted.and_then(Secret::ca_certificates),
         revocations: trusted.and_then(Secret::revocations),
         certificate: is_mutual.then(|| name.clone()),
     })

@@ -11,7 +11,7 @@ use crate::{
     compile::cluster::{self, Destination},
     mesh::{
         Host,
-        destination_rules::{Caller, Merged, Policy},
+        destination_rules::{Caller, MergedRules, Policy},
     },
 };
 
@@ -39,7 +39,7 @@ pub(super) fn clusters(gateways: Gateways<'_>, servers: &PortServers<'_>) -> Vec
 fn clusters_of(gateways: Gateways<'_>, host: &Host) -> Vec<Cluster> {
     let Gateways { snapshot, trust_domain, proxy, .. } = gateways;
     let rules = gateways.destination_rules.of(&host.name, host.namespace(), &proxy.namespace);
-    let subsets: Vec<_> = Merged(&rules).subsets().into_iter().map(Some).chain([None]).collect();
+    let subsets: Vec<_> = MergedRules(&rules).subsets().into_iter().map(Some).chain([None]).collect();
     let (caller, peer_authentications) = (&Caller::default(), &gateways.peer_authentications.of(host.namespace()));
     let cluster = |(port, subset)| {
         // The caller's own sidecar follows the traffic policy.

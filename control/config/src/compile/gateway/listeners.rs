@@ -131,11 +131,11 @@ pub(super) fn secrets(listener: &Listener<'_>) -> Vec<Secret> {
         let certificate = secret.certificate()?;
         Some(tls::certificate_secret(&names::secret(id), certificate.chain, certificate.key))
     });
-    let authorities = termination
-        .authorities
+    let ca_certificates = termination
+        .ca_certificates
         .clone()
-        .map(|pem| tls::authorities_secret(&listener_name(listener), pem, termination.revocations.clone()));
-    certificates.chain(authorities).collect()
+        .map(|pem| tls::ca_secret(&listener_name(listener), pem, termination.revocations.clone()));
+    certificates.chain(ca_certificates).collect()
 }
 
 /// `Gateway/default/edge/https`

@@ -30,7 +30,7 @@ use super::{
 use crate::{
     compile::{
         Authorization, listener,
-        routes::{WeightedClusters, answer, tls_clusters},
+        routes::{WeightedClusters, direct_response, tls_clusters},
     },
     mesh::virtual_services::bound_to,
 };
@@ -38,7 +38,7 @@ use crate::{
 /// The status for a request over a connection that was made for another server.
 const MISDIRECTED_REQUEST: u32 = 421;
 /// A secret with this suffix may hold the authorities of clients.
-const AUTHORITIES_SUFFIX: &str = "-cacert";
+const CA_SUFFIX: &str = "-cacert";
 
 /// The servers of a port with the same settings.
 struct Group<'a> {
@@ -69,7 +69,7 @@ fn groups<'a>(servers: &PortServers<'a>) -> Vec<Group<'a>> {
 }
 
 impl Group<'_> {
-    fn ends_tls(&self) -> bool {
+    fn terminates_tls(&self) -> bool {
         !matches!(self.settings.mode, TlsMode::Passthrough | TlsMode::AutoPassthrough)
     }
 
@@ -86,9 +86,9 @@ pub(super) fn chains(
     declared: &PortListeners<'_>,
     authorization: &Authorization,
 ) -> Vec<FilterChain> {
-    let (ending, passing): (Vec<_>, Vec<_>) = groups(servers).into_iter().partition(Group::ends_tls);
+    let (terminating, passing): (Vec<_>, Vec<_>) = groups(servers).into_iter().partition(Group::terminates_tls);
     let mut chains = Chains::default();
-    for group in ending {
+    for group in terminating {
         let filters = if group.protocol == GatewayProtocol::Https {
             Some(port.http(group.table(port), &group.servers, authorization))
         } else {
@@ -167,7 +167,7 @@ pub(super) fn route_tables(port: GatewayPort<'_>, servers: &PortServers<'_>) -> 
         refuse_guarded(&mut hosts, &group, servers);
         port.table(group.table(port), hosts, |_| false)
     };
-    groups.filter(|group| group.ends_tls() && group.protocol == GatewayProtocol::Https).map(table).collect()
+    groups.filter(|group| group.terminates_tls() && group.protocol == GatewayProtocol::Https).map(table).collect()
 }
 
 /// Refuses requests to hosts for which another server asks for client certificates: this connection proved none.
@@ -184,7 +184,7 @@ fn refuse_guarded(hosts: &mut Hosts, group: &Group<'_>, servers: &PortServers<'_
 }
 
 pub(super) fn misdirected() -> Route {
-    answer("", MISDIRECTED_REQUEST)
+    direct_response("", MISDIRECTED_REQUEST)
 }
 
 /// The secrets that a server names. `None` if one of them is missing in the proxy's namespace.
@@ -197,12 +197,12 @@ pub(super) fn secrets_of(gateways: Gateways<'_>, settings: &ServerTls) -> Option
         let Certificate { chain, key, .. } = find(name)?.certificate()?;
         Some(crate::compile::tls::certificate_secret(name, chain, key))
     };
-    let authorities = |name: &str| {
-        let mut found = [&format!("{name}{AUTHORITIES_SUFFIX}"), name].map(find).into_iter().flatten();
+    let ca_certificates = |name: &str| {
+        let mut found = [&format!("{name}{CA_SUFFIX}"), name].map(find).into_iter().flatten();
         found.find_map(|secret| {
-            Some(crate::compile::tls::authorities_secret(name, secret.authorities()?, secret.revocations()))
+            Some(crate::compile::tls::ca_secret(name, secret.ca_certificates()?, secret.revocations()))
         })
     };
     let certificates = settings.certificate_secrets().into_iter().map(certificate);
-    certificates.chain(settings.authorities_secret().map(authorities)).collect()
+    certificates.chain(settings.ca_secret().map(ca_certificates)).collect()
 }

@@ -10,8 +10,8 @@ use resources::{
     GoDuration, Id, Kind, Percent, StringMatch,
     kinds::{
         gateway_api::{
-            Backend, Cors, Filter, Header, HeaderModifier, MatchType, Mirror, PathModifier, Place, Rank, Redirect,
-            Rewrite, Rule, Scheme,
+            AttachmentPoint, Backend, Cors, Filter, Header, HeaderModifier, MatchType, Mirror, PathModifier, Rank,
+            Redirect, Rewrite, Rule, Scheme,
         },
         virtual_service::{
             CorsPolicy, HeaderOperations, HttpDestination, HttpDirectResponse, HttpMatch, HttpMirror, HttpRedirect,
@@ -35,7 +35,7 @@ pub(super) struct Entry {
 /// Where requests arrive.
 #[derive(Clone, Copy)]
 pub(super) struct Arrival {
-    pub(super) place: Place,
+    pub(super) place: AttachmentPoint,
     pub(super) scheme: Scheme,
     pub(super) port: u16,
 }

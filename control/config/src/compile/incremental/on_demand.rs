@@ -9,7 +9,7 @@ use types::names::HTTP_PROXY_ROUTES;
 
 use super::*;
 use crate::{
-    compile::{Stage, on_demand::Used, wire},
+    compile::{Stage, on_demand::OnDemandResources, wire},
     mesh::{Read, recording},
     proxy::{Demand, Role},
 };
@@ -112,7 +112,7 @@ fn a_proxy_is_not_compiled_from_the_whole_mesh() {
             let proxy = calling(proxy, u32::MAX);
             let (_, reads) = recording(|| {
                 let (_, own) = compiled.compile(|| compiled.own(&proxy, None));
-                compiled.used(&proxy, proxy.demand.as_ref().expect("set"), &own, &Used::default())
+                compiled.used(&proxy, proxy.demand.as_ref().expect("set"), &own, &OnDemandResources::default())
             });
             let is_wide = |read: &&Read| match read {
                 Read::Kind(kind) | Read::KindIn(kind, _) => NUMEROUS.contains(&kind.name()),

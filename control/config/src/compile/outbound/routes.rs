@@ -14,7 +14,7 @@ use proto::envoy::{
 use types::names::BLOCK_ALL_ROUTE;
 
 use crate::compile::{
-    routes::{Called, ConnectionRoute, WeightedClusters, answer},
+    routes::{Called, ConnectionRoute, WeightedClusters, direct_response},
     wire,
 };
 
@@ -59,7 +59,7 @@ pub(super) fn only_for(regex: RegexMatcher, mut routes: Vec<Route>) -> Vec<Route
 
 /// The routes of hosts that may not be reached.
 pub(super) fn block() -> Vec<Route> {
-    let requests = answer(BLOCK_ALL_ROUTE, 502);
+    let requests = direct_response(BLOCK_ALL_ROUTE, 502);
     let connect = Some(Route { r#match: Some(connect()), ..requests.clone() });
     std::iter::once(requests).chain(connect).collect()
 }

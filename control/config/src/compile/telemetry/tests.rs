@@ -101,7 +101,7 @@ fn our_proxy_reports_by_itself_until_a_resource_asks_for_more() {
 }
 
 #[test]
-fn spans_go_to_the_members_with_the_name_of_their_back_end() {
+fn spans_go_to_the_members_with_the_name_of_their_backend() {
     let text = format!("{BOOKINFO}{TELEMETRY}");
     let listeners = listeners(&text, &gateway());
     let (tracing, _) = reported(&listeners[0]);

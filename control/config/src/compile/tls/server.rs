@@ -22,7 +22,7 @@ use resources::{
 };
 use types::TrustDomain;
 
-use super::{authorities_name, certificate_name, common, file_source, san};
+use super::{ca_secret_name, certificate_name, common, file_source, san};
 use crate::compile::wire::{boolean, exactly, from_ads, starting_with, transport_socket};
 
 /// The TLS settings of a sidecar's inbound port. Clients need a certificate of the trust domain.
@@ -59,7 +59,7 @@ pub(crate) fn edge(settings: &ServerTls, protocol: Protocol, mesh: &MeshConfig) 
         tls_certificates: files.map(certificate).collect(),
         tls_certificate_sds_secret_configs: secrets.into_iter().map(certificate_name).map(by_ads).collect(),
         alpn_protocols: alpn(protocol),
-        validation_context_type: settings.has_authorities().then(|| validation(settings)),
+        validation_context_type: settings.verifies_clients().then(|| validation(settings)),
         ..Default::default()
     };
     socket(common, settings.mode == TlsMode::Mutual)
@@ -112,14 +112,14 @@ fn validation(settings: &ServerTls) -> ValidationContextType {
     if settings.insecure_skip_verify {
         checks.set_trust_chain_verification(TrustChainVerification::AcceptUntrusted);
     }
-    match settings.authorities_secret().map(authorities_name).map(by_ads) {
+    match settings.ca_secret().map(ca_secret_name).map(by_ads) {
         Some(secret) => ValidationContextType::CombinedValidationContext(CombinedCertificateValidationContext {
             default_validation_context: Some(checks),
             validation_context_sds_secret_config: Some(secret),
             ..Default::default()
         }),
         None => ValidationContextType::ValidationContext(CertificateValidationContext {
-            trusted_ca: settings.authorities_file().and_then(file_source),
+            trusted_ca: settings.ca_file().and_then(file_source),
             crl: file_source(&settings.ca_crl).filter(|_| !settings.ca_crl.is_empty()),
             ..checks
         }),

@@ -35,9 +35,9 @@ pub(crate) struct Policy {
 
 /// All destination rules and health checks that one client follows for one host, as one rule.
 #[derive(Clone, Copy)]
-pub(crate) struct Merged<'a>(pub(crate) &'a [Arc<Stored>]);
+pub(crate) struct MergedRules<'a>(pub(crate) &'a [Arc<Stored>]);
 
-impl<'a> Merged<'a> {
+impl<'a> MergedRules<'a> {
     fn rules(self) -> impl Iterator<Item = &'a DestinationRule> {
         self.0.iter().filter_map(|stored| stored.spec::<DestinationRule>())
     }

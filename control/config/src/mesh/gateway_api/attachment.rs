@@ -3,7 +3,9 @@
 use resources::{
     Id, Kind,
     kinds::{
-        gateway_api::{Backend, Fault, Filter, FromNamespaces, ListenerSpec, ParentRef, Place, Route},
+        gateway_api::{
+            AttachmentPoint, Backend, ConditionError, Filter, FromNamespaces, ListenerSpec, ParentRef, Route,
+        },
         virtual_service::{Destination, PortSelector},
     },
 };
@@ -48,28 +50,31 @@ impl<'a> Resolver<'a> {
     }
 
     /// Checks that some listener or port of a parent has the route.
-    pub(super) fn attach(self, route: Route<'_>, parent: &ParentRef) -> Result<(), Fault> {
+    pub(super) fn attach(self, route: Route<'_>, parent: &ParentRef) -> Result<(), ConditionError> {
         let kinds = [Kind::KubernetesGateway, Kind::ListenerSet, Kind::Service, Kind::ServiceEntry];
         let id = parent.target(&route.id.namespace).of_kinds(&kinds, NO_PARENT)?;
         match parent.place() {
-            Place::Gateway => self.attach_to_listeners(route, parent, &id),
-            Place::Sidecar => self.attach_to_ports(route, parent, &id),
+            AttachmentPoint::Gateway => self.attach_to_listeners(route, parent, &id),
+            AttachmentPoint::Sidecar => self.attach_to_ports(route, parent, &id),
         }
     }
 
-    fn attach_to_listeners(self, route: Route<'_>, parent: &ParentRef, id: &Id) -> Result<(), Fault> {
+    fn attach_to_listeners(self, route: Route<'_>, parent: &ParentRef, id: &Id) -> Result<(), ConditionError> {
         let owner = self
             .parent(existing(self.snapshot, id, NO_PARENT)?)
-            .map_err(|fault| Fault { reason: NO_PARENT, ..fault })?;
+            .map_err(|fault| ConditionError { reason: NO_PARENT, ..fault })?;
         let mut listeners: Vec<_> = owner.listeners.iter().filter(|one| parent.selects(&one.name, one.port)).collect();
         if listeners.is_empty() {
             let known: Vec<_> =
                 owner.listeners.iter().map(|one| format!("{} on port {}", one.name, one.port)).collect();
-            return Err(Fault::new(NO_PARENT, format!("{id} has no such listener, only {}", known.join(", "))));
+            return Err(ConditionError::new(
+                NO_PARENT,
+                format!("{id} has no such listener, only {}", known.join(", ")),
+            ));
         }
         listeners.retain(|listener| self.allows(id, listener, route));
         if listeners.is_empty() {
-            return Err(Fault::new(
+            return Err(ConditionError::new(
                 NOT_ALLOWED,
                 format!("the protocol or allowedRoutes of the listeners of {id} exclude {}", route.id),
             ));
@@ -77,25 +82,25 @@ impl<'a> Resolver<'a> {
         if listeners.iter().all(|listener| route.hosts_at(listener).is_empty()) {
             let known: Vec<_> = listeners.iter().map(|listener| listener.hostname()).collect();
             let message = format!("{id} serves none of the route's hostnames, only {}", known.join(", "));
-            return Err(Fault::new("NoMatchingListenerHostname", message));
+            return Err(ConditionError::new("NoMatchingListenerHostname", message));
         }
         Ok(())
     }
 
-    fn attach_to_ports(self, route: Route<'_>, parent: &ParentRef, id: &Id) -> Result<(), Fault> {
+    fn attach_to_ports(self, route: Route<'_>, parent: &ParentRef, id: &Id) -> Result<(), ConditionError> {
         let mut ports = self.ports(id, NO_PARENT)?;
         ports.retain(|port| parent.selects(&port.name, port.number.into()));
         if ports.is_empty() {
-            return Err(Fault::new(NO_PARENT, format!("{id} has no such port")));
+            return Err(ConditionError::new(NO_PARENT, format!("{id} has no such port")));
         }
         if route.is_for_requests() && !ports.iter().any(|port| port.protocol.is_http()) {
-            return Err(Fault::new(NOT_ALLOWED, format!("the protocol of this port of {id} is not HTTP")));
+            return Err(ConditionError::new(NOT_ALLOWED, format!("the protocol of this port of {id} is not HTTP")));
         }
         Ok(())
     }
 
     /// The ports of a Service or `ServiceEntry`. If it is missing, the fault has `reason`.
-    pub(super) fn ports(self, id: &Id, reason: &'static str) -> Result<Vec<Port>, Fault> {
+    pub(super) fn ports(self, id: &Id, reason: &'static str) -> Result<Vec<Port>, ConditionError> {
         existing(self.snapshot, id, reason)?;
         Ok(self.hosts(id).into_iter().next().map(|host| host.ports).unwrap_or_default())
     }
@@ -106,7 +111,12 @@ impl<'a> Resolver<'a> {
     }
 
     /// The host and port of a backend of `route`.
-    pub(crate) fn destination(self, route: &Id, backend: &Backend<'_>, place: Place) -> Result<Destination, Fault> {
+    pub(crate) fn destination(
+        self,
+        route: &Id,
+        backend: &Backend<'_>,
+        place: AttachmentPoint,
+    ) -> Result<Destination, ConditionError> {
         let Backend { target, port, .. } = *backend;
         // Istio's way to name the host of a `ServiceEntry`.
         let is_hostname = (target.group, target.kind) == (Kind::ServiceEntry.group(), "Hostname");
@@ -117,22 +127,22 @@ impl<'a> Resolver<'a> {
             format!("{}.{}.svc.{}", target.name, target.namespace, self.snapshot.domain)
         };
         let host = self.catalog.resolve(&name, &route.namespace);
-        if place == Place::Gateway {
+        if place == AttachmentPoint::Gateway {
             // A Service also needs its grant if a hostname or an `ExternalName` leads to it.
             let reached = host.filter(|host| host.is_service()).map(|host| host.stored.id());
             target.id().iter().chain(reached).try_for_each(|service| permit(self.snapshot, route, service))?;
         }
-        let host = host.ok_or_else(|| Fault::new(NO_BACKEND, format!("there is no {target}")))?;
+        let host = host.ok_or_else(|| ConditionError::new(NO_BACKEND, format!("there is no {target}")))?;
         let ports = || host.ports.iter().map(|port| u32::from(port.number));
         let number = port.filter(|port| ports().any(|known| known == *port)).ok_or_else(|| {
             let known: Vec<_> = ports().map(|port| port.to_string()).collect();
-            Fault::new(NO_BACKEND, format!("{target} has no such port, only {}", known.join(", ")))
+            ConditionError::new(NO_BACKEND, format!("{target} has no such port, only {}", known.join(", ")))
         })?;
         Ok(Destination { host: host.name.clone(), port: Some(PortSelector { number }), ..Destination::default() })
     }
 
     /// The broken references of a route, with their fields.
-    pub(super) fn unresolved(self, route: Route<'_>, place: Place) -> Vec<(String, Fault)> {
+    pub(super) fn unresolved(self, route: Route<'_>, place: AttachmentPoint) -> Vec<(String, ConditionError)> {
         let mut faults = Vec::new();
         for (index, rule) in route.rules().iter().enumerate() {
             let field = format!("spec.rules[{index}]");
@@ -146,11 +156,20 @@ impl<'a> Resolver<'a> {
         faults
     }
 
-    fn unresolved_filters(self, route: &Id, field: &str, filters: &[Filter], place: Place) -> Vec<(String, Fault)> {
+    fn unresolved_filters(
+        self,
+        route: &Id,
+        field: &str,
+        filters: &[Filter],
+        place: AttachmentPoint,
+    ) -> Vec<(String, ConditionError)> {
         let fault = |filter: &Filter| match &filter.extension_ref {
             Some(extension) => {
                 let kind = extension.target(&route.namespace).kind;
-                Some(Fault::new("InvalidKind", format!("there are no filters of kind {kind}, so these requests fail")))
+                Some(ConditionError::new(
+                    "InvalidKind",
+                    format!("there are no filters of kind {kind}, so these requests fail"),
+                ))
             }
             None => self.destination(route, &filter.request_mirror.as_ref()?.backend(&route.namespace), place).err(),
         };

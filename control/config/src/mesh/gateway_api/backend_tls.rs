@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use resources::{
     Id, Stored,
     kinds::{
-        gateway_api::{BackendTlsPolicy, BackendValidation, Fault, KubernetesGateway, PolicyTarget, SERVICES},
+        gateway_api::{BackendTlsPolicy, BackendValidation, ConditionError, KubernetesGateway, PolicyTarget, SERVICES},
         secret::Secret,
     },
 };
 
-use super::{Resolver, authorities::Authorities, gateway_of, termination::certificate};
+use super::{Resolver, ca_certificates::CaCertificates, gateway_of, termination::certificate};
 use crate::mesh::{Host, Port, Snapshot};
 
 /// How proxies connect to a port.
@@ -21,7 +21,7 @@ pub(crate) struct BackendTls<'a> {
     /// The certificate needs one of these DNS names and URIs.
     pub(crate) names: Vec<String>,
     /// PEM, which is empty if none is valid. `None`: those that the proxy's host trusts.
-    pub(crate) authorities: Option<Vec<u8>>,
+    pub(crate) ca_certificates: Option<Vec<u8>>,
 }
 
 /// The TLS that a policy asks for at a port.
@@ -29,14 +29,14 @@ pub(crate) fn backend_tls<'a>(snapshot: &'a Snapshot, host: &Host, port: &Port) 
     let (attached, service) = (snapshot.attached_to_host(host), host.stored.id());
     let (id, policy) = oldest(&attached, service, Some(&port.name)).or_else(|| oldest(&attached, service, None))?;
     let BackendValidation { hostname, subject_alt_names, .. } = &policy.validation;
-    let authorities =
+    let ca_certificates =
         policy.validation.well_known_ca_certificates.is_none().then(|| policy_authorities(policy, id, snapshot).pem);
     let names = if subject_alt_names.is_empty() {
         vec![hostname.clone()]
     } else {
         subject_alt_names.iter().flat_map(|name| name.hostname.iter().chain(&name.uri)).cloned().collect()
     };
-    Some(BackendTls { policy: id, sni: hostname.clone(), names, authorities })
+    Some(BackendTls { policy: id, sni: hostname.clone(), names, ca_certificates })
 }
 
 /// The secret whose certificate a proxy of `namespace` with these labels shows to backends.
@@ -51,16 +51,16 @@ pub(crate) fn client_certificate<'a>(
 
 impl Resolver<'_> {
     /// Checks that the policy `id` is the one that counts for a target.
-    pub(super) fn attach_policy(self, id: &Id, target: &PolicyTarget) -> Result<(), Fault> {
+    pub(super) fn attach_policy(self, id: &Id, target: &PolicyTarget) -> Result<(), ConditionError> {
         let (service, section) =
             (target.target(&id.namespace).of_kinds(&SERVICES, "Invalid")?, target.section_name.as_deref());
         let ports = self.ports(&service, "TargetNotFound")?;
         if let Some(name) = section.filter(|name| ports.iter().all(|port| port.name != *name)) {
-            return Err(Fault::new("TargetNotFound", format!("{service} has no port with the name {name:?}")));
+            return Err(ConditionError::new("TargetNotFound", format!("{service} has no port with the name {name:?}")));
         }
         match oldest(&self.snapshot.attached(&service), &service, section) {
             Some((other, _)) if other != id => {
-                Err(Fault::new("Conflicted", format!("{other} has the same target, and precedence")))
+                Err(ConditionError::new("Conflicted", format!("{other} has the same target, and precedence")))
             }
             _ => Ok(()),
         }
@@ -81,11 +81,11 @@ pub(super) fn gateway_certificate<'a>(
     gateway: &KubernetesGateway,
     id: &Id,
     snapshot: &'a Snapshot,
-) -> Option<Result<(Id, &'a Secret), Fault>> {
+) -> Option<Result<(Id, &'a Secret), ConditionError>> {
     let reference = gateway.tls.backend.client_certificate_ref.as_ref()?;
     Some(certificate(snapshot, id, reference, "InvalidClientCertificateRef"))
 }
 
-pub(super) fn policy_authorities(policy: &BackendTlsPolicy, id: &Id, snapshot: &Snapshot) -> Authorities {
-    Authorities::of(snapshot, id, &policy.validation.ca_certificate_refs, "InvalidKind")
+pub(super) fn policy_authorities(policy: &BackendTlsPolicy, id: &Id, snapshot: &Snapshot) -> CaCertificates {
+    CaCertificates::of(snapshot, id, &policy.validation.ca_certificate_refs, "InvalidKind")
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use resources::{
     Id, Kind, Stored,
     kinds::gateway_api::{
-        Fault, FromNamespaces, GatewayAddress, GatewayClass, KubernetesGateway, ListenerProtocol, ListenerSet,
+        ConditionError, FromNamespaces, GatewayAddress, GatewayClass, KubernetesGateway, ListenerProtocol, ListenerSet,
         ListenerSpec,
     },
 };
@@ -27,7 +27,7 @@ pub(super) struct Parent<'a> {
 pub(super) struct Declared<'a> {
     pub(super) parent: Parent<'a>,
     pub(super) spec: &'a ListenerSpec,
-    pub(super) conflict: Option<Fault>,
+    pub(super) conflict: Option<ConditionError>,
 }
 
 /// A listener that proxies serve.
@@ -48,30 +48,34 @@ impl<'a> Resolver<'a> {
     }
 
     /// Checks that this mesh serves a Gateway or `ListenerSet`.
-    pub(super) fn parent(self, stored: &'a Stored) -> Result<Parent<'a>, Fault> {
+    pub(super) fn parent(self, stored: &'a Stored) -> Result<Parent<'a>, ConditionError> {
         let id = stored.id();
         if let Some(set) = stored.spec::<ListenerSet>() {
             return self.listener_set(id, set);
         }
         let gateway = stored.spec::<KubernetesGateway>();
-        let gateway = gateway.ok_or_else(|| Fault::new("Invalid", format!("{id} has no listeners")))?;
+        let gateway = gateway.ok_or_else(|| ConditionError::new("Invalid", format!("{id} has no listeners")))?;
         self.own_class(&gateway.gateway_class_name)?;
         let mut kinds = gateway.addresses.iter().map(GatewayAddress::kind);
         if let Some(kind) = kinds.find(|kind| ![GatewayAddress::IP, GatewayAddress::HOSTNAME].contains(kind)) {
-            return Err(Fault::new("UnsupportedAddress", format!("{id} cannot listen on an address of type {kind}")));
+            return Err(ConditionError::new(
+                "UnsupportedAddress",
+                format!("{id} cannot listen on an address of type {kind}"),
+            ));
         }
         Ok(Parent { id, listeners: &gateway.listeners, gateway_id: id, gateway })
     }
 
-    fn listener_set(self, id: &'a Id, set: &'a ListenerSet) -> Result<Parent<'a>, Fault> {
+    fn listener_set(self, id: &'a Id, set: &'a ListenerSet) -> Result<Parent<'a>, ConditionError> {
         let reason = "ParentNotAccepted";
         let gateway = set.parent_ref.target(&id.namespace).of_kinds(&[Kind::KubernetesGateway], "Invalid")?;
-        let parent =
-            self.parent(existing(self.snapshot, &gateway, reason)?).map_err(|fault| Fault { reason, ..fault })?;
+        let parent = self
+            .parent(existing(self.snapshot, &gateway, reason)?)
+            .map_err(|fault| ConditionError { reason, ..fault })?;
         let allowed = &parent.gateway.allowed_listeners.namespaces;
         if !admits(allowed, FromNamespaces::None, &gateway.namespace, &id.namespace, self.snapshot) {
             let message = format!("allowedListeners of {gateway} does not admit the namespace {}", id.namespace);
-            return Err(Fault::new("NotAllowed", message));
+            return Err(ConditionError::new("NotAllowed", message));
         }
         Ok(Parent { id, listeners: &set.listeners, ..parent })
     }
@@ -100,23 +104,23 @@ impl<'a> Resolver<'a> {
     }
 
     /// Checks that a listener is valid, apart from its certificates.
-    pub(super) fn accepted(self, listener: &Declared<'a>) -> Result<ListenerProtocol, Fault> {
+    pub(super) fn accepted(self, listener: &Declared<'a>) -> Result<ListenerProtocol, ConditionError> {
         let Declared { parent, spec, conflict } = listener;
-        if let Some(fault) = conflict.clone().or_else(|| self.client_authorities(*parent, spec).none_valid()) {
+        if let Some(fault) = conflict.clone().or_else(|| self.client_ca_certificates(*parent, spec).none_valid()) {
             return Err(fault);
         }
         let message = || format!("proxies serve HTTP, HTTPS, TLS and TCP, but not {}", spec.protocol);
-        spec.protocol().ok_or_else(|| Fault::new("UnsupportedProtocol", message()))
+        spec.protocol().ok_or_else(|| ConditionError::new("UnsupportedProtocol", message()))
     }
 
     /// The listener as proxies serve it.
-    pub(super) fn programmed(self, listener: &Declared<'a>) -> Result<Listener<'a>, Fault> {
+    pub(super) fn programmed(self, listener: &Declared<'a>) -> Result<Listener<'a>, ConditionError> {
         let Declared { parent, spec, .. } = *listener;
-        let invalid = |fault| listener.conflict.clone().unwrap_or(Fault { reason: "Invalid", ..fault });
+        let invalid = |fault| listener.conflict.clone().unwrap_or(ConditionError { reason: "Invalid", ..fault });
         Ok(Listener {
             owner: parent.id,
             spec,
-            port: u16::try_from(spec.port).map_err(|error| Fault::new("Invalid", error.to_string()))?,
+            port: u16::try_from(spec.port).map_err(|error| ConditionError::new("Invalid", error.to_string()))?,
             protocol: self.accepted(listener).map_err(invalid)?,
             termination: self.termination(parent, spec).map_err(invalid)?,
         })
@@ -124,7 +128,7 @@ impl<'a> Resolver<'a> {
 }
 
 /// Why a proxy could not tell the traffic of two listeners apart.
-fn conflict(listener: &ListenerSpec, owner: &Id, rival: &ListenerSpec) -> Option<Fault> {
+fn conflict(listener: &ListenerSpec, owner: &Id, rival: &ListenerSpec) -> Option<ConditionError> {
     let (own, other) = (listener.protocol()?, rival.protocol().filter(|_| rival.port == listener.port)?);
     let (reason, purpose) = if own != other && !(own.has_tls() && other.has_tls()) || own == ListenerProtocol::Tcp {
         ("ProtocolConflict", rival.protocol.as_str())
@@ -133,12 +137,15 @@ fn conflict(listener: &ListenerSpec, owner: &Id, rival: &ListenerSpec) -> Option
     } else {
         return None;
     };
-    Some(Fault::new(reason, format!("listener {} of {owner} has port {} for {purpose}", rival.name, rival.port)))
+    Some(ConditionError::new(
+        reason,
+        format!("listener {} of {owner} has port {} for {purpose}", rival.name, rival.port),
+    ))
 }
 
 impl Resolver<'_> {
     /// Checks that this mesh serves the Gateways of the class `name`.
-    pub(super) fn own_class(self, name: &str) -> Result<(), Fault> {
+    pub(super) fn own_class(self, name: &str) -> Result<(), ConditionError> {
         let id = Id::new(Kind::GatewayClass, "", name);
         let class = self.snapshot.get(&id).and_then(|stored| stored.spec::<GatewayClass>());
         let message = match class.map(|class| class.controller_name.as_str()) {
@@ -149,7 +156,7 @@ impl Resolver<'_> {
                 format!("there is no {id}: use {}, or add it with controllerName {CONTROLLER}", BUILT_IN.join(" or "))
             }
         };
-        Err(Fault::new(PENDING, message))
+        Err(ConditionError::new(PENDING, message))
     }
 }
 

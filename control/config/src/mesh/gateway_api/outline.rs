@@ -3,7 +3,7 @@
 use resources::{
     StringMatch,
     kinds::{
-        gateway_api::{Path, Place, Route, Rule},
+        gateway_api::{AttachmentPoint, Path, Route, Rule},
         virtual_service::{HttpDestination, HttpMatch, HttpRoute, TcpDestination, TcpRoute, VirtualService},
     },
 };
@@ -16,11 +16,11 @@ impl Resolver<'_> {
     pub(crate) fn outline(self, route: Route<'_>) -> Option<VirtualService> {
         let parent = route.parent_refs.iter().find(|parent| self.attach(route, parent).is_ok())?;
         let hosts = match parent.place() {
-            Place::Sidecar => {
+            AttachmentPoint::Sidecar => {
                 self.hosts(&parent.target(&route.id.namespace).id()?).into_iter().map(|host| host.name).collect()
             }
-            Place::Gateway if route.hostnames.is_empty() => vec!["*".to_owned()],
-            Place::Gateway => route.hostnames.to_vec(),
+            AttachmentPoint::Gateway if route.hostnames.is_empty() => vec!["*".to_owned()],
+            AttachmentPoint::Gateway => route.hostnames.to_vec(),
         };
         let mut outline = VirtualService { hosts, ..VirtualService::default() };
         let mut rules = route.rules();

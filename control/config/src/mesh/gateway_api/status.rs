@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use resources::{
     Spec, Stored,
     kinds::gateway_api::{
-        BackendTlsPolicy, Fault, GROUP, GatewayAddress, KubernetesGateway, ListenerProtocol, ListenerSpec, Route,
+        BackendTlsPolicy, ConditionError, GROUP, GatewayAddress, KubernetesGateway, ListenerProtocol, ListenerSpec,
+        Route,
     },
     narrower,
 };
@@ -34,7 +35,7 @@ pub(crate) struct Report<'a> {
     pub(crate) resolver: Resolver<'a>,
     pub(crate) stored: &'a Stored,
     pub(crate) generation: i64,
-    pub(crate) faults: Vec<(String, Fault)>,
+    pub(crate) faults: Vec<(String, ConditionError)>,
 }
 
 impl<'a> Report<'a> {
@@ -67,11 +68,11 @@ impl<'a> Report<'a> {
 
     /// A policy holds for all callers of a Service, so the Service is its ancestor.
     fn policy(&mut self, policy: &BackendTlsPolicy) -> Value {
-        let authorities = policy_authorities(policy, self.stored.id(), self.resolver.snapshot);
-        let resolved = self.check(RESOLVED_REFS, "spec.validation.caCertificateRefs", authorities.fault.clone());
+        let ca_certificates = policy_authorities(policy, self.stored.id(), self.resolver.snapshot);
+        let resolved = self.check(RESOLVED_REFS, "spec.validation.caCertificateRefs", ca_certificates.fault.clone());
         let ancestors = policy.target_refs.iter().enumerate().map(|(index, target)| {
             let accepted = match self.resolver.attach_policy(self.stored.id(), target) {
-                Ok(()) => self.unless(ACCEPTED, authorities.none_valid().as_ref()),
+                Ok(()) => self.unless(ACCEPTED, ca_certificates.none_valid().as_ref()),
                 Err(fault) => self.check(ACCEPTED, &format!("spec.targetRefs[{index}]"), Some(fault)),
             };
             json!({ "ancestorRef": target, "controllerName": CONTROLLER, "conditions": [accepted, resolved] })
@@ -121,7 +122,7 @@ impl<'a> Report<'a> {
 
     fn gateway_conditions(&mut self, gateway: &KubernetesGateway, listeners: &[&Declared<'a>]) -> Vec<Value> {
         let unresolved = listeners.iter().find_map(|listener| self.unresolved(listener));
-        let unresolved = unresolved.map(|fault| Fault { reason: "ListenersNotResolved", ..fault });
+        let unresolved = unresolved.map(|fault| ConditionError { reason: "ListenersNotResolved", ..fault });
         let mut conditions = vec![match gateway_certificate(gateway, self.stored.id(), self.resolver.snapshot) {
             Some(Err(fault)) => self.check(RESOLVED_REFS, "spec.tls.backend.clientCertificateRef", Some(fault)),
             _ => self.unless(RESOLVED_REFS, unresolved.as_ref()),
@@ -130,7 +131,7 @@ impl<'a> Report<'a> {
             let (kind, message) =
                 ("InsecureFrontendValidationMode", "AllowInsecureFallback admits clients without a valid certificate");
             conditions.push(self.condition(kind, "True", "ConfigurationChanged", message));
-            self.note("spec.tls.frontend", Fault::new(kind, message));
+            self.note("spec.tls.frontend", ConditionError::new(kind, message));
         }
         conditions
     }
@@ -142,7 +143,7 @@ impl<'a> Report<'a> {
             self.check(RESOLVED_REFS, &field, self.unresolved(listener)),
             self.check(PROGRAMMED, &field, self.resolver.programmed(listener).err()),
             match &listener.conflict {
-                Some(Fault { reason, message }) => self.condition("Conflicted", "True", reason, message),
+                Some(ConditionError { reason, message }) => self.condition("Conflicted", "True", reason, message),
                 None => self.condition("Conflicted", "False", "NoConflicts", ""),
             },
         ];
@@ -157,19 +158,26 @@ impl<'a> Report<'a> {
     }
 
     /// The first broken reference of a listener.
-    fn unresolved(&self, listener: &Declared<'a>) -> Option<Fault> {
+    fn unresolved(&self, listener: &Declared<'a>) -> Option<ConditionError> {
         let Declared { parent, spec, .. } = *listener;
         let supported = spec.route_kinds();
         let invalid =
             spec.allowed_routes.kinds.iter().find(|one| !one.kind().is_some_and(|kind| supported.contains(&kind)));
         let kinds = invalid.map(|one| {
-            Fault::new("InvalidRouteKinds", format!("a listener for {} does not accept {}", spec.protocol, one.kind))
+            ConditionError::new(
+                "InvalidRouteKinds",
+                format!("a listener for {} does not accept {}", spec.protocol, one.kind),
+            )
         });
-        self.resolver.termination(parent, spec).err().or(self.resolver.client_authorities(parent, spec).fault).or(kinds)
+        self.resolver
+            .termination(parent, spec)
+            .err()
+            .or(self.resolver.client_ca_certificates(parent, spec).fault)
+            .or(kinds)
     }
 
     /// As [`Self::unless`], and notes the fault for a warning about `field`.
-    fn check(&mut self, kind: &str, field: &str, fault: Option<Fault>) -> Value {
+    fn check(&mut self, kind: &str, field: &str, fault: Option<ConditionError>) -> Value {
         let condition = self.unless(kind, fault.as_ref());
         if let Some(fault) = fault {
             self.note(field, fault);
@@ -178,18 +186,18 @@ impl<'a> Report<'a> {
     }
 
     /// One cause often fails several conditions. It gets one warning.
-    fn note(&mut self, field: &str, fault: Fault) {
+    fn note(&mut self, field: &str, fault: ConditionError) {
         if !self.faults.iter().any(|(at, known)| at == field && known.message == fault.message) {
             self.faults.push((field.to_owned(), fault));
         }
     }
 
     /// A condition that holds unless there is a fault.
-    fn unless(&self, kind: &str, fault: Option<&Fault>) -> Value {
+    fn unless(&self, kind: &str, fault: Option<&ConditionError>) -> Value {
         match fault {
             None => self.condition(kind, "True", kind, ""),
-            Some(Fault { reason: PENDING, message }) => self.condition(kind, "Unknown", PENDING, message),
-            Some(Fault { reason, message }) => self.condition(kind, "False", reason, message),
+            Some(ConditionError { reason: PENDING, message }) => self.condition(kind, "Unknown", PENDING, message),
+            Some(ConditionError { reason, message }) => self.condition(kind, "False", reason, message),
         }
     }
 

@@ -3,14 +3,14 @@
 use resources::{
     Id, Kind,
     kinds::{
-        config_map::AUTHORITIES,
+        config_map::CA_CERTIFICATES,
         gateway::TlsMode,
-        gateway_api::{Fault, FrontendMode, ListenerSpec, ListenerTlsMode, MODE_OPTION, ObjectRef},
+        gateway_api::{ConditionError, FrontendMode, ListenerSpec, ListenerTlsMode, MODE_OPTION, ObjectRef},
         secret::Secret,
     },
 };
 
-use super::{Resolver, authorities::Authorities, existing, listeners::Parent, permit};
+use super::{Resolver, ca_certificates::CaCertificates, existing, listeners::Parent, permit};
 use crate::mesh::Snapshot;
 
 const INVALID_CERTIFICATE: &str = "InvalidCertificateRef";
@@ -22,7 +22,7 @@ pub(crate) struct Termination<'a> {
     /// Each has a certificate.
     pub(crate) secrets: Vec<(Id, &'a Secret)>,
     /// The authorities of clients, PEM.
-    pub(crate) authorities: Option<Vec<u8>>,
+    pub(crate) ca_certificates: Option<Vec<u8>>,
     /// Their revocation lists, PEM.
     pub(crate) revocations: Option<Vec<u8>>,
     /// Whether a client gets in with a certificate of another authority.
@@ -35,7 +35,7 @@ impl<'a> Resolver<'a> {
         self,
         parent: Parent<'a>,
         listener: &ListenerSpec,
-    ) -> Result<Option<Termination<'a>>, Fault> {
+    ) -> Result<Option<Termination<'a>>, ConditionError> {
         let Some(tls) = listener.tls.as_ref().filter(|tls| tls.mode == ListenerTlsMode::Terminate) else {
             return Ok(None);
         };
@@ -52,22 +52,22 @@ impl<'a> Resolver<'a> {
         if let Some(validation) = parent.gateway.tls.validation(listener) {
             termination.accepts_invalid = validation.mode == FrontendMode::AllowInsecureFallback;
             termination.mode = if termination.accepts_invalid { TlsMode::OptionalMutual } else { TlsMode::Mutual };
-            termination.authorities = Some(self.client_authorities(parent, listener).pem);
+            termination.ca_certificates = Some(self.client_ca_certificates(parent, listener).pem);
         } else if mode != TlsMode::Simple {
             let trusted =
-                termination.secrets.iter().map(|(_, secret)| *secret).find(|secret| secret.authorities().is_some());
+                termination.secrets.iter().map(|(_, secret)| *secret).find(|secret| secret.ca_certificates().is_some());
             let trusted = trusted.ok_or_else(|| {
-                Fault::new(INVALID_CERTIFICATE, format!("{MODE_OPTION} needs a Secret with {AUTHORITIES}"))
+                ConditionError::new(INVALID_CERTIFICATE, format!("{MODE_OPTION} needs a Secret with {CA_CERTIFICATES}"))
             })?;
-            (termination.authorities, termination.revocations) = (trusted.authorities(), trusted.revocations());
+            (termination.ca_certificates, termination.revocations) = (trusted.ca_certificates(), trusted.revocations());
         }
         Ok(Some(termination))
     }
 
     /// The authorities that the Gateway names for the clients of a listener.
-    pub(super) fn client_authorities(self, parent: Parent<'_>, listener: &ListenerSpec) -> Authorities {
+    pub(super) fn client_ca_certificates(self, parent: Parent<'_>, listener: &ListenerSpec) -> CaCertificates {
         let references = parent.gateway.tls.validation(listener).map(|validation| &validation.ca_certificate_refs[..]);
-        Authorities::of(self.snapshot, parent.gateway_id, references.unwrap_or_default(), "InvalidCACertificateKind")
+        CaCertificates::of(self.snapshot, parent.gateway_id, references.unwrap_or_default(), "InvalidCACertificateKind")
     }
 }
 
@@ -77,11 +77,11 @@ pub(super) fn certificate<'a>(
     user: &Id,
     reference: &ObjectRef,
     reason: &'static str,
-) -> Result<(Id, &'a Secret), Fault> {
+) -> Result<(Id, &'a Secret), ConditionError> {
     let id = reference.target(&user.namespace).of_kinds(&[Kind::Secret], reason)?;
     permit(snapshot, user, &id)?;
     match existing(snapshot, &id, reason)?.spec::<Secret>() {
         Some(secret) if secret.certificate().is_some() => Ok((id, secret)),
-        _ => Err(Fault::new(reason, format!("{id} lacks tls.crt or tls.key"))),
+        _ => Err(ConditionError::new(reason, format!("{id} lacks tls.crt or tls.key"))),
     }
 }

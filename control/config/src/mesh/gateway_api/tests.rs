@@ -192,7 +192,7 @@ fn one_policy_counts_for_a_port() {
 }
 
 #[test]
-fn rules_are_refused_where_kubernetes_refuses_them() {
+fn rules_are_rejected_where_kubernetes_rejects_them() {
     let rewrite = "{type: URLRewrite, urlRewrite: {path: {type: ReplacePrefixMatch, replacePrefixMatch: /b}}}";
     let redirect = "{type: RequestRedirect, requestRedirect: {}}";
     let mirror =

@@ -14,7 +14,7 @@ fn telemetry(name: &str, namespace: &str, spec: &str) -> String {
 }
 
 #[test]
-fn mistakes_are_found_when_applied() {
+fn errors_are_found_when_applied() {
     for (spec, fields) in [
         (
             "tracing: [{providers: [{name: otel}], randomSamplingPercentage: 10, useRequestIdForTraceSampling: true}]",

@@ -43,7 +43,7 @@ pub(super) fn check_secrets(gateway: &Gateway, id: &Id, snapshot: &Snapshot, ref
     let exists = |name: &str| snapshot.all::<Secret>().any(|(secret, _)| secret.id().name == name);
     for (index, server) in gateway.servers.iter().enumerate() {
         let Some(tls) = server.tls() else { continue };
-        let ca = tls.authorities_secret().filter(|name| !exists(&format!("{name}-cacert")));
+        let ca = tls.ca_secret().filter(|name| !exists(&format!("{name}-cacert")));
         let names: BTreeSet<_> = tls.certificate_secrets().into_iter().chain(ca).collect();
         for name in names.into_iter().filter(|name| !exists(name)) {
             let message = format!("there is no Secret {name:?}, so this server accepts no connections");

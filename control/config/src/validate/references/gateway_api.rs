@@ -1,6 +1,6 @@
 //! Reports the conditions of Gateway API resources that are not met.
 
-use resources::{Code, Stored, kinds::gateway_api::Fault};
+use resources::{Code, Stored, kinds::gateway_api::ConditionError};
 
 use super::{MeshIndex, References};
 use crate::mesh::gateway_api::{NO_BACKEND, Report, Resolver};
@@ -10,7 +10,7 @@ pub(super) fn check(stored: &Stored, mesh: &MeshIndex<'_>, references: &mut Refe
     let resolver = Resolver { snapshot: mesh.snapshot, catalog: mesh.catalog };
     let mut report = Report { resolver, stored, generation: 0, faults: Vec::new() };
     report.status();
-    for (field, Fault { reason, message }) in report.faults {
+    for (field, ConditionError { reason, message }) in report.faults {
         let code = (reason == NO_BACKEND).then_some(Code::NotFound);
         references.unresolved(code, stored.id(), field, format!("{reason}: {message}"), "");
     }

@@ -139,7 +139,7 @@ mod objective_tests {
     }
 
     #[test]
-    fn an_objective_can_be_missed_and_measured() {
+    fn an_slo_can_be_missed_and_measured() {
         for (spec, fields) in [
             ("service: reviews, availability: {target: 99.9}, window: 30d", vec![]),
             ("service: reviews, latency: {threshold: 250ms, target: 99}, rollback: {virtualService: reviews}", vec![]),
@@ -199,7 +199,7 @@ mod backend_tests {
     }
 
     #[test]
-    fn a_back_end_has_one_target_in_a_safe_place() {
+    fn a_backend_has_one_target_in_a_safe_place() {
         for (spec, fields) in [
             ("otlp: {endpoint: 'http://otel:4317', headers: {authorization: Bearer x}}", vec![]),
             ("file: {path: day/traces.json}, signals: [traces], queue: {maxBytes: 1000000}", vec![]),
@@ -226,7 +226,7 @@ mod backend_tests {
     }
 
     #[test]
-    fn its_headers_are_for_the_back_end_alone() {
+    fn its_headers_are_for_the_backend_alone() {
         let mesh = mesh(&backend("otlp: {endpoint: 'http://otel:4317', headers: {authorization: Bearer x}}"));
         let stored = resource(&mesh);
         let settings = stored.spec::<TelemetryBackend>().and_then(TelemetryBackend::settings).expect("settings");

@@ -47,7 +47,7 @@ pub const DEFAULT_TRUST_DOMAIN: &str = "cluster.local";
 /// The `ConfigMap` with the settings.
 pub const NAME: &str = "istio";
 /// The name of the text with certificate authorities.
-pub const AUTHORITIES: &str = "ca.crt";
+pub const CA_CERTIFICATES: &str = "ca.crt";
 /// The name of the text with the settings.
 pub const MESH: &str = "mesh";
 
@@ -61,7 +61,7 @@ impl ConfigKind for ConfigMap {
 
     fn validate(&self, check: &mut Check) {
         if !has_settings(check.id()) {
-            if self.authorities().is_some() {
+            if self.ca_certificates().is_some() {
                 return;
             }
             let (message, suggestion) = (
@@ -80,8 +80,8 @@ impl ConfigKind for ConfigMap {
             );
         }
         let (settings, findings) = decode_text::<MeshConfig>(self.mesh(), MeshConfig::UNSUPPORTED);
-        let (unused, mistakes): (Vec<_>, _) = findings.into_iter().partition(|finding| finding.is_warning);
-        for Finding { field, message, suggestion, .. } in mistakes {
+        let (unused, errors): (Vec<_>, _) = findings.into_iter().partition(|finding| finding.is_warning);
+        for Finding { field, message, suggestion, .. } in errors {
             let separator = if field.is_empty() { "" } else { "." };
             check.issue(format_args!("data.{MESH}{separator}{field}"), message, suggestion);
         }
@@ -97,8 +97,8 @@ impl ConfigKind for ConfigMap {
 
 impl ConfigMap {
     /// Its certificate authorities, PEM.
-    pub fn authorities(&self) -> Option<Vec<u8>> {
-        self.data.get(AUTHORITIES).map(|text| text.clone().into_bytes())
+    pub fn ca_certificates(&self) -> Option<Vec<u8>> {
+        self.data.get(CA_CERTIFICATES).map(|text| text.clone().into_bytes())
     }
 
     /// The settings of the mesh.

@@ -92,7 +92,7 @@ choice! {
 }
 
 /// Where proxies may write below. Otherwise the settings could make them write to any file of their hosts.
-const LOG_FOLDER: &str = "/var/log";
+const LOG_DIRECTORY: &str = "/var/log";
 const STREAMS: [&str; 2] = ["/dev/stdout", "/dev/stderr"];
 
 impl ExtensionProvider {
@@ -157,10 +157,10 @@ pub fn json_format(text: &str) -> Option<BTreeMap<String, String>> {
 
 fn log_file(field: impl Display, path: &str, check: &mut Check) {
     let is_plain = Path::new(path).components().all(|part| matches!(part, Component::RootDir | Component::Normal(_)));
-    let is_log = path.strip_prefix(LOG_FOLDER).is_some_and(|rest| rest.starts_with('/') && !rest.ends_with('/'));
+    let is_log = path.strip_prefix(LOG_DIRECTORY).is_some_and(|rest| rest.starts_with('/') && !rest.ends_with('/'));
     let is_allowed = path.is_empty() || STREAMS.contains(&path) || (is_log && is_plain);
     if !is_allowed {
         let message = format!("proxies do not log to {path:?}");
-        check.issue(field, message, format!("use {} or a path below {LOG_FOLDER}/", STREAMS.join(", ")));
+        check.issue(field, message, format!("use {} or a path below {LOG_DIRECTORY}/", STREAMS.join(", ")));
     }
 }

@@ -307,12 +307,12 @@ impl ConfigKind for DestinationRule {
     const NAMES: Names = Names::networking("DestinationRule", "destinationrules", &["dr"]);
 
     const UNSUPPORTED: &'static [Unsupported] = &[
-        Unsupported::refused(
+        Unsupported::rejected(
             "LoadBalancer",
             &["zoneAwareLbSetting"],
             "a proxy does not know the zones of the other clients: use localityLbSetting",
         ),
-        Unsupported::refused(
+        Unsupported::rejected(
             "TunnelProtocol",
             &["POST"],
             "ordinary HTTP proxies and the gateways of the mesh cannot terminate such a tunnel: use CONNECT",

@@ -105,11 +105,11 @@ choice! {
 impl ServerTls {
     /// Whether the gateway shows a certificate of a `Secret` or a file.
     pub(crate) fn has_certificate(&self) -> bool {
-        self.mode == TlsMode::Simple || self.has_authorities()
+        self.mode == TlsMode::Simple || self.verifies_clients()
     }
 
     /// Whether the gateway checks clients by authorities of a `Secret` or a file.
-    pub fn has_authorities(&self) -> bool {
+    pub fn verifies_clients(&self) -> bool {
         matches!(self.mode, TlsMode::Mutual | TlsMode::OptionalMutual)
     }
 
@@ -117,7 +117,7 @@ impl ServerTls {
     pub(super) fn needs_client_certificate(&self) -> bool {
         let lists = [&self.subject_alt_names, &self.verify_certificate_spki, &self.verify_certificate_hash];
         matches!(self.mode, TlsMode::Mutual | TlsMode::IstioMutual)
-            || (self.has_authorities() && lists.iter().any(|list| !list.is_empty()))
+            || (self.verifies_clients() && lists.iter().any(|list| !list.is_empty()))
     }
 
     /// The secrets with the gateway's certificates.
@@ -127,9 +127,9 @@ impl ServerTls {
     }
 
     /// The secret with the authorities of clients, if the mode needs them and they are not in a file.
-    pub fn authorities_secret(&self) -> Option<&str> {
+    pub fn ca_secret(&self) -> Option<&str> {
         let named = Some(self.ca_cert_credential_name.as_str()).filter(|name| !name.is_empty());
-        named.or(self.certificate_secrets().first().copied()).filter(|_| self.has_authorities())
+        named.or(self.certificate_secrets().first().copied()).filter(|_| self.verifies_clients())
     }
 
     /// The files of each certificate and of its key.
@@ -139,7 +139,7 @@ impl ServerTls {
     }
 
     /// The file with the authorities of clients.
-    pub fn authorities_file(&self) -> Option<&str> {
+    pub fn ca_file(&self) -> Option<&str> {
         let listed = self.tls_certificates.iter().map(|files| &*files.ca_certificates);
         std::iter::once(&*self.ca_certificates).chain(listed).find(|file| !file.is_empty())
     }
@@ -156,8 +156,8 @@ impl ServerTls {
             let message = "only the modes SIMPLE, MUTUAL and OPTIONAL_MUTUAL use a certificate from a Secret or a file";
             check.issue(format_args!("{field}.credentialName"), message, "set mode: SIMPLE, or remove it");
         }
-        if self.has_authorities() {
-            self.check_authorities(check, field);
+        if self.verifies_clients() {
+            self.check_ca_certificates(check, field);
         }
         self.check_clients(check, field);
         self.check_versions(check, field);
@@ -182,12 +182,12 @@ impl ServerTls {
         }
     }
 
-    fn check_authorities(&self, check: &mut Check, field: &str) {
+    fn check_ca_certificates(&self, check: &mut Check, field: &str) {
         if !self.ca_cert_credential_name.is_empty() && !is_dns_name(&self.ca_cert_credential_name) {
             let message = "this must be the name of a Secret in the proxy's namespace";
             check.issue(format_args!("{field}.caCertCredentialName"), message, "");
         }
-        match (self.authorities_secret(), self.authorities_file()) {
+        match (self.ca_secret(), self.ca_file()) {
             (None, None) if !self.certificate_files().is_empty() => {
                 check.issue(field, "this mode needs CA certificates to verify clients", "add caCertificates");
             }
@@ -248,19 +248,19 @@ impl ServerTls {
 
     /// Istio accepts settings that the mode has no use for.
     fn warn_of_unused(&self, check: &mut Check, field: &str) {
-        let (is_mutual, is_of_mesh) = (self.has_authorities(), self.mode == TlsMode::IstioMutual);
-        let ends_tls = self.has_certificate() || is_of_mesh;
+        let (is_mutual, is_of_mesh) = (self.verifies_clients(), self.mode == TlsMode::IstioMutual);
+        let terminates_tls = self.has_certificate() || is_of_mesh;
         for (name, is_set, is_used) in [
             ("caCertCredentialName", !self.ca_cert_credential_name.is_empty(), is_mutual),
-            ("caCertificates", self.authorities_file().is_some(), is_mutual),
+            ("caCertificates", self.ca_file().is_some(), is_mutual),
             ("caCrl", !self.ca_crl.is_empty(), is_mutual),
             ("subjectAltNames", !self.subject_alt_names.is_empty(), is_mutual || is_of_mesh),
             ("verifyCertificateSpki", !self.verify_certificate_spki.is_empty(), is_mutual),
             ("verifyCertificateHash", !self.verify_certificate_hash.is_empty(), is_mutual),
             ("insecureSkipVerify", self.insecure_skip_verify, is_mutual),
-            ("minProtocolVersion", self.min_protocol_version != TlsProtocol::Auto, ends_tls),
-            ("maxProtocolVersion", self.max_protocol_version != TlsProtocol::Auto, ends_tls),
-            ("cipherSuites", !self.cipher_suites.is_empty(), ends_tls),
+            ("minProtocolVersion", self.min_protocol_version != TlsProtocol::Auto, terminates_tls),
+            ("maxProtocolVersion", self.max_protocol_version != TlsProtocol::Auto, terminates_tls),
+            ("cipherSuites", !self.cipher_suites.is_empty(), terminates_tls),
         ] {
             if is_set && !is_used {
                 let suggestion = "remove it, or set mode: MUTUAL";
@@ -274,7 +274,7 @@ impl ServerTls {
 mod tests {
     use crate::testing::problems;
     #[test]
-    fn settings_that_no_proxy_can_honour_are_refused() {
+    fn settings_that_no_proxy_can_honour_are_rejected() {
         for (tls, expected) in [
             ("mode: OPTIONAL_MUTUAL, credentialNames: [rsa, ecdsa]", ""),
             ("mode: MUTUAL, serverCertificate: /a, privateKey: /b, caCertificates: /c, caCrl: /d", ""),

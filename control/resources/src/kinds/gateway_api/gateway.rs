@@ -147,7 +147,7 @@ impl ConfigKind for KubernetesGateway {
     const NAMES: Names = names("Gateway", &["v1", "v1beta1"], "gateways", &["gtw"]);
 
     const UNSUPPORTED: &'static [Unsupported] =
-        &[Unsupported::refused("KubernetesGateway", &["defaultScope"], NO_DEFAULT_GATEWAYS)];
+        &[Unsupported::rejected("KubernetesGateway", &["defaultScope"], NO_DEFAULT_GATEWAYS)];
 
     fn validate(&self, check: &mut Check) {
         check_required(check, "spec.gatewayClassName", &self.gateway_class_name);

@@ -3,7 +3,7 @@
 //! Owns: their fields and their validation. The `config` crate attaches routes to listeners and Services.
 //!
 //! - A resource is refused for what Kubernetes refuses: mistakes that show without looking at other resources.
-//! - A broken reference is a [`Fault`]. The resource is stored, and its status and a warning name the fault.
+//! - A broken reference is a [`ConditionError`]. The resource is stored, and its status and a warning name the fault.
 //! - Statuses are not stored. They come from the same functions as the proxies' configuration, so the two cannot differ.
 
 mod backend_tls;
@@ -29,7 +29,7 @@ pub use filter::{Cors, Filter, Header, HeaderModifier, Mirror, PathModifier, Red
 pub use gateway::{GATEWAY_LABEL, GatewayAddress, KubernetesGateway, ListenerProtocol, ListenerSet, ListenerSpec};
 pub use matches::{MatchType, Path, Rank};
 pub use reference::{ObjectRef, ReferenceGrant};
-pub use route::{Backend, Place, Route, Rule, SERVICES};
+pub use route::{AttachmentPoint, Backend, Route, Rule, SERVICES};
 pub use route_kinds::ParentRef;
 pub(crate) use route_kinds::{GrpcRoute, HttpRoute, TcpRoute, TlsRoute};
 pub use selector::{FromNamespaces, Namespaces};
@@ -43,14 +43,14 @@ const NO_DEFAULT_GATEWAYS: &str = "it is experimental: name the Gateway in the r
 
 /// Why a condition of a status does not hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fault {
+pub struct ConditionError {
     /// The specification's word, for example `BackendNotFound`.
     pub reason: &'static str,
     /// The `message` of the condition.
     pub message: String,
 }
 
-impl Fault {
+impl ConditionError {
     /// `reason`: one that the Gateway API defines, such as `RefNotPermitted`.
     pub fn new(reason: &'static str, message: impl Into<String>) -> Self {
         Self { reason, message: message.into() }

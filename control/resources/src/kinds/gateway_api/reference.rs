@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{Fault, check_required, items, names};
+use super::{ConditionError, check_required, items, names};
 use crate::{
     document::field::message,
     kinds::{ConfigKind, Kind, Names, check::Check, resource::Id},
@@ -64,11 +64,11 @@ impl Target<'_> {
     }
 
     /// The name of the resource, if it is of one of `kinds`. Otherwise the fault has `reason`.
-    pub fn of_kinds(self, kinds: &[Kind], reason: &'static str) -> Result<Id, Fault> {
+    pub fn of_kinds(self, kinds: &[Kind], reason: &'static str) -> Result<Id, ConditionError> {
         self.id().filter(|id| kinds.contains(&id.kind)).ok_or_else(|| {
             let kinds: Vec<_> =
                 kinds.iter().map(|kind| format!("{} of group {:?}", kind.name(), kind.group())).collect();
-            Fault::new(
+            ConditionError::new(
                 reason,
                 format!("{} of group {:?} cannot be used here, only {}", self.kind, self.group, kinds.join(", ")),
             )

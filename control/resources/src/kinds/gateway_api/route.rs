@@ -233,7 +233,7 @@ impl TcpRoute {
 
 /// The proxies that follow a route.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Place {
+pub enum AttachmentPoint {
     /// At the listeners of a Gateway.
     Gateway,
     /// Backends need no grant here, since callers could reach them without the route.
@@ -242,8 +242,12 @@ pub enum Place {
 
 impl ParentRef {
     /// Where a route with this parent is enforced.
-    pub fn place(&self) -> Place {
-        if self.target("").id().is_some_and(|id| SERVICES.contains(&id.kind)) { Place::Sidecar } else { Place::Gateway }
+    pub fn place(&self) -> AttachmentPoint {
+        if self.target("").id().is_some_and(|id| SERVICES.contains(&id.kind)) {
+            AttachmentPoint::Sidecar
+        } else {
+            AttachmentPoint::Gateway
+        }
     }
 
     /// Whether it means the listener or port with this name and number.

@@ -173,10 +173,10 @@ impl ConfigKind for HttpRoute {
     const NAMES: Names = names("HTTPRoute", &["v1", "v1beta1"], "httproutes", &[]);
 
     const UNSUPPORTED: &'static [Unsupported] = &[
-        Unsupported::refused("HttpRoute", &["useDefaultGateways"], NO_DEFAULT_GATEWAYS),
-        Unsupported::refused("HttpRule", &["sessionPersistence"], NO_SESSIONS),
-        Unsupported::refused("Filter", &["externalAuth"], NO_EXTERNAL_AUTH),
-        Unsupported::refused("FilterType", &["ExternalAuth"], NO_EXTERNAL_AUTH),
+        Unsupported::rejected("HttpRoute", &["useDefaultGateways"], NO_DEFAULT_GATEWAYS),
+        Unsupported::rejected("HttpRule", &["sessionPersistence"], NO_SESSIONS),
+        Unsupported::rejected("Filter", &["externalAuth"], NO_EXTERNAL_AUTH),
+        Unsupported::rejected("FilterType", &["ExternalAuth"], NO_EXTERNAL_AUTH),
     ];
 
     fn validate(&self, check: &mut Check) {
@@ -193,8 +193,8 @@ impl ConfigKind for GrpcRoute {
     const NAMES: Names = names("GRPCRoute", &["v1", "v1alpha2"], "grpcroutes", &[]);
 
     const UNSUPPORTED: &'static [Unsupported] = &[
-        Unsupported::refused("GrpcRoute", &["useDefaultGateways"], NO_DEFAULT_GATEWAYS),
-        Unsupported::refused("GrpcRule", &["sessionPersistence"], NO_SESSIONS),
+        Unsupported::rejected("GrpcRoute", &["useDefaultGateways"], NO_DEFAULT_GATEWAYS),
+        Unsupported::rejected("GrpcRule", &["sessionPersistence"], NO_SESSIONS),
     ];
 
     fn validate(&self, check: &mut Check) {
@@ -211,7 +211,7 @@ impl ConfigKind for TlsRoute {
     const NAMES: Names = names("TLSRoute", &["v1", "v1alpha3", "v1alpha2"], "tlsroutes", &[]);
 
     const UNSUPPORTED: &'static [Unsupported] =
-        &[Unsupported::refused("TlsRoute", &["useDefaultGateways"], NO_DEFAULT_GATEWAYS)];
+        &[Unsupported::rejected("TlsRoute", &["useDefaultGateways"], NO_DEFAULT_GATEWAYS)];
 
     fn validate(&self, check: &mut Check) {
         self.route(&check.id().clone()).validate(check);
@@ -222,7 +222,7 @@ impl ConfigKind for TcpRoute {
     const NAMES: Names = names("TCPRoute", &["v1", "v1alpha2"], "tcproutes", &[]);
 
     const UNSUPPORTED: &'static [Unsupported] =
-        &[Unsupported::refused("TcpRoute", &["useDefaultGateways"], NO_DEFAULT_GATEWAYS)];
+        &[Unsupported::rejected("TcpRoute", &["useDefaultGateways"], NO_DEFAULT_GATEWAYS)];
 
     fn validate(&self, check: &mut Check) {
         self.route(&check.id().clone()).validate(check);

@@ -126,7 +126,7 @@ impl ConfigKind for Sidecar {
     const NAMES: Names = Names::networking("Sidecar", "sidecars", &[]);
 
     const UNSUPPORTED: &'static [Unsupported] = &[
-        Unsupported::refused(
+        Unsupported::rejected(
             "IngressListener",
             &["tls"],
             "a sidecar presents only its mesh certificate: terminate other TLS at a Gateway",

@@ -253,7 +253,7 @@ impl ConfigKind for Telemetry {
 
     const UNSUPPORTED: &'static [Unsupported] = &[
         Unsupported::ignored("Metrics", &["reportingInterval"], "proxies report their metrics at a fixed interval"),
-        Unsupported::refused("MetricMatch", &["customMetric"], "proxies have only the standard metrics"),
+        Unsupported::rejected("MetricMatch", &["customMetric"], "proxies have only the standard metrics"),
     ];
 
     fn validate(&self, check: &mut Check) {

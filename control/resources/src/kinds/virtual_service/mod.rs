@@ -390,12 +390,16 @@ impl ConfigKind for VirtualService {
 
     const UNSUPPORTED: &'static [Unsupported] = &[
         Unsupported::ignored("L4Match", &["sourceSubnet"], "Istio ignores it, too"),
-        Unsupported::refused(
+        Unsupported::rejected(
             "FaultDelay",
             &["exponentialDelay"],
             "Envoy has only fixed delays, so Istio refuses it too",
         ),
-        Unsupported::refused("FaultAbort", &["http2Error"], "Envoy aborts only with a status, so Istio refuses it too"),
+        Unsupported::rejected(
+            "FaultAbort",
+            &["http2Error"],
+            "Envoy aborts only with a status, so Istio refuses it too",
+        ),
     ];
 
     fn validate(&self, check: &mut Check) {

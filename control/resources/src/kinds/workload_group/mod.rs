@@ -53,7 +53,7 @@ message! {
 impl ConfigKind for WorkloadGroup {
     const NAMES: Names = Names::networking("WorkloadGroup", "workloadgroups", &["wg"]);
 
-    const UNSUPPORTED: &'static [Unsupported] = &[Unsupported::refused(
+    const UNSUPPORTED: &'static [Unsupported] = &[Unsupported::rejected(
         "ReadinessProbe",
         &["exec"],
         "configuration must not run programs on the hosts of workloads: use httpGet, tcpSocket or grpc",

@@ -38,7 +38,7 @@ fn the_settings_that_istioctl_writes_are_accepted_with_warnings() {
 }
 
 #[test]
-fn mistakes_have_the_lines_of_the_file() {
+fn errors_have_the_lines_of_the_file() {
     for (settings, expected) in [
         ("# a comment\n\nextensionProvider: []", vec![(8, "data.mesh.extensionProvider")]),
         ("extensionProviders:\n- name: 7", vec![(7, "data.mesh.extensionProviders[0].name")]),
@@ -57,7 +57,7 @@ fn mistakes_have_the_lines_of_the_file() {
 }
 
 #[test]
-fn settings_that_the_mesh_cannot_have_are_refused() {
+fn settings_that_the_mesh_cannot_have_are_rejected() {
     for (settings, expected) in [
         ("trustDomain: cluster.local\nrootNamespace: istio-system\nenableAutoMtls: true", None),
         ("trustDomain: other.example", Some("data.mesh.trustDomain")),

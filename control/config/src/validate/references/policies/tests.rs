@@ -18,7 +18,7 @@ fn policy(spec: &str) -> String {
 }
 
 #[test]
-fn mistakes_are_refused_with_their_field() {
+fn errors_are_rejected_with_their_field() {
     let source = |source: &str| format!("{{rules: [{{from: [{{source: {source}}}]}}]}}");
     let operation = |operation: &str| format!("{{rules: [{{to: [{{operation: {operation}}}]}}]}}");
     let when = |when: &str| format!("{{rules: [{{when: [{when}]}}]}}");
@@ -85,7 +85,7 @@ fn rules_that_decide_something_else_get_a_warning() {
 }
 
 #[test]
-fn a_policy_holds_for_the_workloads_that_it_selects() {
+fn a_policy_applies_to_the_workloads_that_it_selects() {
     let one = |namespace: &str, name: &str, more: &str| {
         format!(
             "apiVersion: security.istio.io/v1\nkind: AuthorizationPolicy\nmetadata: {{name: {name}, namespace: \
@@ -116,7 +116,7 @@ fn a_policy_holds_for_the_workloads_that_it_selects() {
 }
 
 #[test]
-fn policies_whose_provider_cannot_be_asked_get_a_warning() {
+fn policies_whose_provider_is_unavailable_get_a_warning() {
     let settings = "
 apiVersion: v1
 kind: ConfigMap

@@ -13,7 +13,7 @@ mod fetch;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use client::{Client, ClientError, Comparison, Op};
-use config::{Compiled, Snapshot, key_urls};
+use config::{Compiled, Snapshot, jwks_urls};
 use futures_util::{StreamExt, stream};
 use tasks::Backoff;
 use tokio::{
@@ -40,7 +40,7 @@ const PARALLEL: usize = 8;
 
 /// When an issuer is asked next, and the backoff since it last answered.
 #[derive(Debug)]
-struct Due {
+struct FetchSchedule {
     at: Instant,
     backoff: Backoff,
 }
@@ -64,7 +64,7 @@ pub(crate) async fn follow(client: Client, compiled: watch::Receiver<Option<Arc<
 /// The configuration, if it names an issuer or has the keys of one.
 fn snapshot_with_issuers(compiled: &watch::Receiver<Option<Arc<Compiled>>>) -> Option<Snapshot> {
     let snapshot = compiled.borrow().as_ref()?.snapshot.clone();
-    (snapshot.issuer_keys.keys().next().is_some() || !key_urls(&snapshot).is_empty()).then_some(snapshot)
+    (snapshot.jwks.keys().next().is_some() || !jwks_urls(&snapshot).is_empty()).then_some(snapshot)
 }
 
 /// Fetches, stores and removes keys until there are no issuers.
@@ -76,11 +76,11 @@ async fn refresh(
 ) -> Result<(), ClientError> {
     let fetcher = &Fetcher::new(limits);
     let first_backoff = Backoff::new(RETRY, limits.jwks_refresh_interval);
-    let mut known: BTreeMap<String, Due> = BTreeMap::new();
+    let mut known: BTreeMap<String, FetchSchedule> = BTreeMap::new();
     while let Some(snapshot) = snapshot_with_issuers(compiled) {
-        let urls = key_urls(&snapshot);
+        let urls = jwks_urls(&snapshot);
         known.retain(|url, _| urls.contains(url));
-        let unused: Vec<_> = snapshot.issuer_keys.keys().filter(|url| !urls.contains(*url)).collect();
+        let unused: Vec<_> = snapshot.jwks.keys().filter(|url| !urls.contains(*url)).collect();
         for url in unused {
             client.write_fenced(&fence, vec![Op::delete(format!("{KEY_PREFIX}{url}"))]).await?;
         }
@@ -97,13 +97,13 @@ async fn refresh(
                     limits.jwks_refresh_interval
                 }
                 Err(error) => {
-                    let has_keys = snapshot.issuer_keys.contains_key(&url);
+                    let has_keys = snapshot.jwks.contains_key(&url);
                     let effect = if has_keys { "its last JWKS stays in use" } else { "its JWTs are rejected" };
                     warn!(%url, %error, "cannot fetch the JWKS of an issuer, {effect}");
                     backoff.next_delay()
                 }
             };
-            known.insert(url, Due { at: Instant::now() + pause, backoff });
+            known.insert(url, FetchSchedule { at: Instant::now() + pause, backoff });
         }
         sleep(INTERVAL).await;
     }
@@ -118,7 +118,7 @@ async fn store(
     url: &str,
     keys: String,
 ) -> Result<(), ClientError> {
-    if snapshot.issuer_keys.get(url).is_some_and(|stored| **stored == *keys) {
+    if snapshot.jwks.get(url).is_some_and(|stored| **stored == *keys) {
         return Ok(());
     }
     client.write_fenced(fence, vec![Op::put(format!("{KEY_PREFIX}{url}"), keys)]).await?;

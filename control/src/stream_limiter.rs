@@ -31,12 +31,12 @@ pub(crate) const KEYS_MAX: usize = 10_000;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Certificate {
     account: SpiffeId,
-    mark: Mark,
+    id: CertificateId,
 }
 
 /// Tells certificates of one account apart.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum Mark {
+enum CertificateId {
     Serial([u8; 16]),
     /// For certificates of another authority.
     Address(Option<IpAddr>),
@@ -44,17 +44,17 @@ enum Mark {
 
 /// Counts the open streams of one method. Clones share the counts.
 #[derive(Clone, Debug)]
-pub struct StreamLimiter(Arc<Shared>);
+pub struct StreamLimiter(Arc<LimiterState>);
 
 #[derive(Debug)]
-struct Shared {
+struct LimiterState {
     limits: Limits,
     stop: CancellationToken,
-    open: Mutex<Open>,
+    open: Mutex<OpenStreams>,
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenStreams {
     last_number: u64,
     accounts: HashMap<SpiffeId, Usage>,
     /// The streams of each certificate, oldest first.
@@ -73,8 +73,8 @@ impl StreamLimiter {
     /// `stop` ends all its streams.
     pub(crate) fn new(limits: &Limits, stop: &CancellationToken) -> Self {
         let opened = RateLimiter::new(limits.stream_opens_max, Duration::from_mins(1), KEYS_MAX);
-        let open = Open { last_number: 0, accounts: HashMap::new(), certificates: HashMap::new(), opened };
-        Self(Arc::new(Shared { limits: limits.clone(), stop: stop.clone(), open: Mutex::new(open) }))
+        let open = OpenStreams { last_number: 0, accounts: HashMap::new(), certificates: HashMap::new(), opened };
+        Self(Arc::new(LimiterState { limits: limits.clone(), stop: stop.clone(), open: Mutex::new(open) }))
     }
 
     /// Counts a stream until the result is dropped.
@@ -84,13 +84,13 @@ impl StreamLimiter {
     pub fn open<T>(&self, request: &Request<T>) -> Result<OpenStream, Status> {
         let account = peer::caller(request)?;
         let info = request.extensions().get::<PeerInfo>();
-        let serial = info.and_then(|info| info.serial).map(Mark::Serial);
-        let mark = serial.unwrap_or_else(|| Mark::Address(info.map(|info| info.addr.ip())));
-        let (certificate, limits) = (Certificate { account, mark }, &self.0.limits);
+        let serial = info.and_then(|info| info.serial).map(CertificateId::Serial);
+        let id = serial.unwrap_or_else(|| CertificateId::Address(info.map(|info| info.addr.ip())));
+        let (certificate, limits) = (Certificate { account, id }, &self.0.limits);
         let mut open = self.0.open.lock();
         if let Err(wait) = open.opened.take(&certificate, 1, Instant::now()) {
             let most = limits.stream_opens_max;
-            return Err(too_much(&certificate.account, &format!("opened {most} streams within a minute"), wait));
+            return Err(rate_limited(&certificate.account, &format!("opened {most} streams within a minute"), wait));
         }
         let streams = open.accounts.get(&certificate.account).map_or(0, |usage| usage.streams);
         if streams >= limits.account_streams_max {
@@ -121,7 +121,7 @@ pub(crate) fn stopping() -> Status {
 }
 
 /// A refusal of something that will be possible after `wait`.
-pub(crate) fn too_much(account: &SpiffeId, what: &str, wait: Duration) -> Status {
+pub(crate) fn rate_limited(account: &SpiffeId, what: &str, wait: Duration) -> Status {
     Status::resource_exhausted(format!("{account} {what}: try again in {} s", wait.as_secs().saturating_add(1)))
 }
 
@@ -188,10 +188,10 @@ impl Drop for OpenStream {
 
 /// Decides which log lines about callers are written, so that no caller fills the log. Clones share it.
 #[derive(Clone, Debug)]
-pub(crate) struct LogLimiter(Arc<Mutex<Lines>>);
+pub(crate) struct LogLimiter(Arc<Mutex<LogBudgets>>);
 
 #[derive(Debug)]
-struct Lines {
+struct LogBudgets {
     allowed: RateLimiter<SpiffeId>,
     /// The lines that say that others are left out.
     notices: RateLimiter<SpiffeId>,
@@ -201,7 +201,7 @@ impl LogLimiter {
     pub(crate) fn new(limits: &Limits) -> Self {
         let hour = Duration::from_hours(1);
         let allowed = RateLimiter::new(limits.account_log_lines_max, hour, KEYS_MAX);
-        Self(Arc::new(Mutex::new(Lines { allowed, notices: RateLimiter::new(1, hour, KEYS_MAX) })))
+        Self(Arc::new(Mutex::new(LogBudgets { allowed, notices: RateLimiter::new(1, hour, KEYS_MAX) })))
     }
 
     /// Whether a line about the caller may be written now.
@@ -236,7 +236,7 @@ mod tests {
     #[test]
     fn a_wait_that_never_ends_is_a_refusal_too() {
         let account = peer::caller(&request("a", 1)).unwrap();
-        assert_eq!(too_much(&account, "is too large", Duration::MAX).code(), tonic::Code::ResourceExhausted);
+        assert_eq!(rate_limited(&account, "is too large", Duration::MAX).code(), tonic::Code::ResourceExhausted);
     }
 
     #[test]

@@ -45,9 +45,9 @@ pub(super) const NETWORK: &str = "envoy.filters.network.ext_authz";
 /// What precedes the provider in the name of a rule. As in Istio.
 const RULES: &str = "istio-ext-authz-";
 /// What ends the name of a rule whose provider cannot be asked. As in Istio.
-const REFUSED: &str = "-deny-due-to-bad-CUSTOM-action";
+const DENY_SUFFIX: &str = "-deny-due-to-bad-CUSTOM-action";
 /// As [`EXT_AUTHZ_PREFIX`], for policies in a dry run.
-const MARKS_ON_TRIAL: &str = "istio_ext_authz_dry_run_";
+const DRY_RUN_SHADOW_PREFIX: &str = "istio_ext_authz_dry_run_";
 
 /// The providers that policies name. `None`: it cannot be asked.
 pub(super) struct Providers(BTreeMap<String, Option<Provider>>);
@@ -60,19 +60,19 @@ struct Provider {
 }
 
 /// The rules of all policies that name one provider.
-pub(super) struct Asking<'a> {
+pub(super) struct CustomRules<'a> {
     pub(super) rules: Rbac,
     /// `None`: what the rules match is refused.
-    pub(super) provider: Option<Marked<'a>>,
+    pub(super) provider: Option<GatedProvider<'a>>,
 }
 
 /// A provider, and the marks of the requests about which it is asked.
-pub(super) struct Marked<'a> {
+pub(super) struct GatedProvider<'a> {
     provider: &'a Provider,
     /// Precedes the names of the rules.
     rules: String,
     /// The prefix under which the filter with the rules tells the one that matched.
-    pub(super) marks: &'static str,
+    pub(super) shadow_prefix: &'static str,
 }
 
 impl Providers {
@@ -86,11 +86,11 @@ impl Providers {
     }
 
     /// `rules_of`: the rules of a policy, by their names.
-    pub(super) fn asking(
+    pub(super) fn custom_rules(
         &self,
         policies: &[AppliedPolicy],
         rules_of: impl Fn(&AppliedPolicy) -> Vec<(String, Policy)>,
-    ) -> Vec<Asking<'_>> {
+    ) -> Vec<CustomRules<'_>> {
         let mut groups: BTreeMap<(bool, &str), Vec<&AppliedPolicy>> = BTreeMap::new();
         for applying in policies {
             if let Some(provider) = &applying.policy().provider {
@@ -99,55 +99,55 @@ impl Providers {
         }
         let enforced: BTreeSet<_> = groups.keys().filter(|(is_dry_run, _)| !is_dry_run).collect();
         let is_clear = enforced.len() == 1;
-        let asking = groups.iter().filter_map(|((is_dry_run, name), policies)| {
+        let custom_rules = groups.iter().filter_map(|((is_dry_run, name), policies)| {
             let prefix = format!("{RULES}{name}-");
             let provider = self.0.get(*name)?.as_ref().filter(|_| is_clear || *is_dry_run);
             if provider.is_none() && *is_dry_run {
                 return None;
             }
-            let end = if provider.is_none() { REFUSED } else { "" };
+            let end = if provider.is_none() { DENY_SUFFIX } else { "" };
             let rules = policies.iter().flat_map(|applying| rules_of(applying));
             let policies: HashMap<_, _> =
                 rules.map(|(rule, policy)| (format!("{prefix}{rule}{end}"), policy)).collect();
-            let marks = if *is_dry_run { MARKS_ON_TRIAL } else { EXT_AUTHZ_PREFIX };
-            Some(Asking {
+            let shadow_prefix = if *is_dry_run { DRY_RUN_SHADOW_PREFIX } else { EXT_AUTHZ_PREFIX };
+            Some(CustomRules {
                 rules: Rbac { action: rbac::Action::Deny.into(), policies, ..Rbac::default() },
-                provider: provider.map(|provider| Marked { provider, rules: prefix, marks }),
+                provider: provider.map(|provider| GatedProvider { provider, rules: prefix, shadow_prefix }),
             })
         });
-        asking.collect()
+        custom_rules.collect()
     }
 }
 
-impl Marked<'_> {
+impl GatedProvider<'_> {
     /// The filter for requests. `marked_by`: the name of the filter with the rules.
-    pub(super) fn http(&self, marked_by: &str) -> ExtAuthz {
+    pub(super) fn http(&self, rbac_filter: &str) -> ExtAuthz {
         ExtAuthz {
-            filter_enabled_metadata: Some(self.condition(marked_by)),
-            shadow_mode: self.marks == MARKS_ON_TRIAL,
+            filter_enabled_metadata: Some(self.condition(rbac_filter)),
+            shadow_mode: self.shadow_prefix == DRY_RUN_SHADOW_PREFIX,
             ..self.provider.http.clone()
         }
     }
 
     /// The filter for connections.
-    pub(super) fn tcp(&self, marked_by: &str) -> Option<NetworkExtAuthz> {
+    pub(super) fn tcp(&self, rbac_filter: &str) -> Option<NetworkExtAuthz> {
         Some(NetworkExtAuthz {
-            filter_enabled_metadata: Some(self.condition(marked_by)),
-            shadow_mode: self.is_on_trial(),
+            filter_enabled_metadata: Some(self.condition(rbac_filter)),
+            shadow_mode: self.is_dry_run(),
             ..self.provider.tcp.clone()?
         })
     }
 
     /// Whether its decisions are only recorded.
-    pub(super) fn is_on_trial(&self) -> bool {
-        self.marks == MARKS_ON_TRIAL
+    pub(super) fn is_dry_run(&self) -> bool {
+        self.shadow_prefix == DRY_RUN_SHADOW_PREFIX
     }
 
-    fn condition(&self, marked_by: &str) -> MetadataMatcher {
-        let key = Segment::Key(format!("{}shadow_effective_policy_id", self.marks));
+    fn condition(&self, rbac_filter: &str) -> MetadataMatcher {
+        let key = Segment::Key(format!("{}shadow_effective_policy_id", self.shadow_prefix));
         let rule = value_matcher::MatchPattern::StringMatch(starting_with(&*self.rules));
         MetadataMatcher {
-            filter: marked_by.to_owned(),
+            filter: rbac_filter.to_owned(),
             path: vec![PathSegment { segment: Some(key) }],
             value: Some(ValueMatcher { match_pattern: Some(rule) }),
             invert: false,
@@ -176,13 +176,13 @@ impl Provider {
         };
         Some(match authorizer {
             Authorizer::Http(http) => {
-                let asked = Services::HttpService(http_service(http, &service, &host.name, cluster));
+                let upstream = Services::HttpService(http_service(http, &service, &host.name, cluster));
                 let allowed_headers = headers(http.request_headers());
-                Self { http: ExtAuthz { services: Some(asked), allowed_headers, ..common }, tcp: None }
+                Self { http: ExtAuthz { services: Some(upstream), allowed_headers, ..common }, tcp: None }
             }
             Authorizer::Grpc(_) => {
                 let target = EnvoyGrpc { cluster_name: cluster, authority: host.name.clone(), ..EnvoyGrpc::default() };
-                let asked = GrpcService {
+                let upstream = GrpcService {
                     target_specifier: Some(TargetSpecifier::EnvoyGrpc(target)),
                     timeout: Some(duration(service.timeout())),
                     ..GrpcService::default()
@@ -191,10 +191,10 @@ impl Provider {
                     stat_prefix: "tcp.".to_owned(),
                     transport_api_version: ApiVersion::V3.into(),
                     failure_mode_allow: fail_open,
-                    grpc_service: Some(asked.clone()),
+                    grpc_service: Some(upstream.clone()),
                     ..NetworkExtAuthz::default()
                 };
-                Self { http: ExtAuthz { services: Some(Services::GrpcService(asked)), ..common }, tcp: Some(tcp) }
+                Self { http: ExtAuthz { services: Some(Services::GrpcService(upstream)), ..common }, tcp: Some(tcp) }
             }
         })
     }

@@ -28,7 +28,7 @@ const HTTP: [&str; 4] = ["h2", "h2c", "http/1.1", "http/1.0"];
 
 /// Which connections an inbound listener accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Accepts {
+pub(super) enum AcceptedTransports {
     Tls,
     Plain,
     Both,
@@ -38,13 +38,13 @@ pub(super) enum Accepts {
 pub(super) fn inbound(
     (bind, port): (IpAddr, u16),
     protocol: Protocol,
-    accepts: Accepts,
+    accepts: AcceptedTransports,
     snapshot: &Snapshot,
     serve: impl Fn(Protocol) -> (TransportSocket, Vec<Filter>),
 ) -> Listener {
     let is_undeclared = protocol == Protocol::Unknown;
-    let inspects = is_undeclared || accepts == Accepts::Both;
-    let chain = |name: &str, transport: &str, served: Protocol, ends_tls: bool| {
+    let inspects = is_undeclared || accepts == AcceptedTransports::Both;
+    let chain = |name: &str, transport: &str, served: Protocol, terminates_tls: bool| {
         let (tls, filters) = serve(served);
         let only_http = is_undeclared && served.is_http();
         let matches = FilterChainMatch {
@@ -56,20 +56,20 @@ pub(super) fn inbound(
             name: if only_http { format!("{name}-http") } else { name.to_owned() },
             filter_chain_match: inspects.then_some(matches),
             filters,
-            transport_socket: ends_tls.then_some(tls),
+            transport_socket: terminates_tls.then_some(tls),
             ..Default::default()
         }
     };
     let mut filter_chains = Vec::new();
     for served in if is_undeclared { vec![Protocol::Http, Protocol::Tcp] } else { vec![protocol] } {
-        filter_chains.extend((accepts != Accepts::Plain).then(|| chain("tls", "tls", served, true)));
-        filter_chains.extend((accepts != Accepts::Tls).then(|| chain("plain", "raw_buffer", served, false)));
+        filter_chains.extend((accepts != AcceptedTransports::Plain).then(|| chain("tls", "tls", served, true)));
+        filter_chains.extend((accepts != AcceptedTransports::Tls).then(|| chain("plain", "raw_buffer", served, false)));
     }
-    if is_undeclared && accepts == Accepts::Plain {
+    if is_undeclared && accepts == AcceptedTransports::Plain {
         filter_chains.push(chain("own-tls", "tls", Protocol::Tcp, false));
     }
     let http_inspector = || listener_filter("envoy.filters.listener.http_inspector", any(&HttpInspector::default()));
-    let may_greet = accepts != Accepts::Tls && (is_undeclared || !protocol.is_http());
+    let may_greet = accepts != AcceptedTransports::Tls && (is_undeclared || !protocol.is_http());
     let timeout = snapshot.settings.protocol_detection_timeout();
     Listener {
         filter_chains,

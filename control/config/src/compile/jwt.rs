@@ -32,13 +32,13 @@ use super::{http_filters, wire::any};
 use crate::mesh::{Snapshot, policies::jwt_rules};
 
 /// The filter's name, by which policies refer to what it found.
-const TOKENS: &str = "envoy.filters.http.jwt_authn";
+const JWT_AUTHN: &str = "envoy.filters.http.jwt_authn";
 /// Where the filter puts the claims.
 const CLAIMS: &str = "payload";
 /// The JWKS of an issuer whose own is not fetched yet: it verifies no JWT. Envoy would reject a listener with an empty JWKS, and
 /// keep the old listener without the policy. No private key is known for this point: its `x` is the first one on the curve from
 /// the SHA-256 of "meshstore: no JWKS".
-const NO_KEYS: &str = r#"{"keys":[{"kty":"EC","alg":"ES256","crv":"P-256","x":"YA5Gi-yuHHwduqZfzc5s_aQO0lf-a2ifokT7uWxPSDM",
+const PLACEHOLDER_JWKS: &str = r#"{"keys":[{"kty":"EC","alg":"ES256","crv":"P-256","x":"YA5Gi-yuHHwduqZfzc5s_aQO0lf-a2ifokT7uWxPSDM",
 "y":"fiyh6WfzWMZkrmFwncnfV9ueaRnAt2rsHuNMestul5g"}]}"#;
 /// Claims with several texts between spaces. As in Istio.
 const SPACE_DELIMITED: [&str; 2] = ["scope", "permission"];
@@ -73,15 +73,15 @@ pub(super) fn filter(
         bypass_cors_preflight: true,
         ..Default::default()
     };
-    Some(http_filters::filter(TOKENS, any(&config)))
+    Some(http_filters::filter(JWT_AUTHN, any(&config)))
 }
 
 fn provider(rule: &JwtRule, snapshot: &Snapshot, is_gateway: bool) -> JwtProvider {
     // Written again, the set has no private keys. People copy them into it by mistake.
     let written = || public_keys(&rule.jwks).ok().and_then(|keys| serde_json::to_string(&keys).ok());
-    let keys = match rule.key_url() {
+    let keys = match rule.jwks_url() {
         None => written(),
-        Some(url) => snapshot.issuer_keys.get(&url).cloned(),
+        Some(url) => snapshot.jwks.get(&url).cloned(),
     };
     let header = |header: &resources::kinds::request_authentication::JwtHeader| JwtHeader {
         name: header.name.clone(),
@@ -107,7 +107,7 @@ fn provider(rule: &JwtRule, snapshot: &Snapshot, is_gateway: bool) -> JwtProvide
         clear_route_cache: is_gateway,
         normalize_payload_in_metadata: Some(NormalizePayload { space_delimited_claims: space_delimited.collect() }),
         jwks_source_specifier: Some(JwksSourceSpecifier::LocalJwks(DataSource {
-            specifier: Some(Specifier::InlineString(keys.unwrap_or_else(|| NO_KEYS.to_owned()))),
+            specifier: Some(Specifier::InlineString(keys.unwrap_or_else(|| PLACEHOLDER_JWKS.to_owned()))),
             ..Default::default()
         })),
         ..Default::default()
@@ -122,7 +122,7 @@ pub(crate) fn claim_matcher(path: &[impl AsRef<str>], matcher: &StringMatcher) -
     let either = OrMatcher { value_matchers: vec![text(), value(MatchPattern::ListMatch(Box::new(list)))] };
     let segment = |key: &str| PathSegment { segment: Some(Segment::Key(key.to_owned())) };
     MetadataMatcher {
-        filter: TOKENS.to_owned(),
+        filter: JWT_AUTHN.to_owned(),
         path: std::iter::once(CLAIMS).chain(path.iter().map(AsRef::as_ref)).map(segment).collect(),
         value: Some(value(MatchPattern::OrMatch(either))),
         invert: false,

@@ -3,8 +3,8 @@
 use resources::{
     Id, Kind,
     kinds::{
-        config_map::{AUTHORITIES, ConfigMap},
-        gateway_api::{Fault, ObjectRef},
+        config_map::{CA_CERTIFICATES, ConfigMap},
+        gateway_api::{ConditionError, ObjectRef},
         secret::Secret,
     },
 };
@@ -12,22 +12,22 @@ use resources::{
 use super::{existing, permit};
 use crate::mesh::Snapshot;
 
-const INVALID_AUTHORITY: &str = "InvalidCACertificateRef";
+const INVALID_CA: &str = "InvalidCACertificateRef";
 
 /// What some references to authorities lead to.
 #[derive(Default)]
-pub(super) struct Authorities {
+pub(super) struct CaCertificates {
     /// The certificates of the valid references, PEM.
     pub(super) pem: Vec<u8>,
     /// The fault of the first invalid one.
-    pub(super) fault: Option<Fault>,
+    pub(super) fault: Option<ConditionError>,
 }
 
-impl Authorities {
+impl CaCertificates {
     /// The fault of having only invalid references.
-    pub(super) fn none_valid(&self) -> Option<Fault> {
+    pub(super) fn none_valid(&self) -> Option<ConditionError> {
         let fault = self.fault.as_ref().filter(|_| self.pem.is_empty())?;
-        Some(Fault::new("NoValidCACertificate", &fault.message))
+        Some(ConditionError::new("NoValidCACertificate", &fault.message))
     }
 
     /// Collects the authorities that `user` refers to. `invalid_kind` is the reason for a reference of another kind.
@@ -48,11 +48,14 @@ fn authority(
     user: &Id,
     reference: &ObjectRef,
     invalid_kind: &'static str,
-) -> Result<Vec<u8>, Fault> {
+) -> Result<Vec<u8>, ConditionError> {
     let id = reference.target(&user.namespace).of_kinds(&[Kind::ConfigMap, Kind::Secret], invalid_kind)?;
     permit(snapshot, user, &id)?;
-    let stored = existing(snapshot, &id, INVALID_AUTHORITY)?;
-    let pem = stored.spec().and_then(ConfigMap::authorities).or_else(|| stored.spec().and_then(Secret::authorities));
+    let stored = existing(snapshot, &id, INVALID_CA)?;
+    let pem =
+        stored.spec().and_then(ConfigMap::ca_certificates).or_else(|| stored.spec().and_then(Secret::ca_certificates));
     let pem = pem.filter(|pem| tls::web::authorities(pem).is_ok());
-    pem.ok_or_else(|| Fault::new(INVALID_AUTHORITY, format!("{id} has no {AUTHORITIES} with certificates in PEM")))
+    pem.ok_or_else(|| {
+        ConditionError::new(INVALID_CA, format!("{id} has no {CA_CERTIFICATES} with certificates in PEM"))
+    })
 }
