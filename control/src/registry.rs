@@ -74,7 +74,9 @@ impl Connected {
 impl Registry {
     /// Adds a proxy, until the returned entry is dropped.
     pub(crate) fn add(&self, spiffe_id: SpiffeId, protocol: Protocol) -> Entry {
-        let (node, client_version, types) = (String::new(), String::new(), BTreeMap::new());
+        let node = String::new();
+        let client_version = String::new();
+        let types = BTreeMap::new();
         let status = ProxyStatus { node, spiffe_id, client_version, protocol, types, roots: None };
         let mut proxies = self.0.lock();
         proxies.last_key += 1;

@@ -110,7 +110,8 @@ impl Source {
     }
 
     async fn compile(&self, snapshot: &Snapshot) {
-        let (snapshot, trust_domain) = (snapshot.clone(), self.trust_domain.clone());
+        let snapshot = snapshot.clone();
+        let trust_domain = self.trust_domain.clone();
         self.metrics.set_unreadable(snapshot.unreadable().len());
         let earlier = self.publish.borrow().clone();
         self.publish_next(move || Some(Compiled::new(snapshot, &trust_domain, earlier.as_deref()))).await;

@@ -86,7 +86,8 @@ impl StreamLimiter {
         let info = request.extensions().get::<PeerInfo>();
         let serial = info.and_then(|info| info.serial).map(CertificateId::Serial);
         let id = serial.unwrap_or_else(|| CertificateId::Address(info.map(|info| info.addr.ip())));
-        let (certificate, limits) = (Certificate { account, id }, &self.0.limits);
+        let certificate = Certificate { account, id };
+        let limits = &self.0.limits;
         let mut open = self.0.open.lock();
         if let Err(wait) = open.opened.take(&certificate, 1, Instant::now()) {
             let most = limits.stream_opens_max;
@@ -102,7 +103,8 @@ impl StreamLimiter {
         }
         open.accounts.entry(certificate.account.clone()).or_default().streams += 1;
         open.last_number += 1;
-        let (number, replaced) = (open.last_number, CancellationToken::new());
+        let number = open.last_number;
+        let replaced = CancellationToken::new();
         let streams = open.certificates.entry(certificate.clone()).or_default();
         streams.push_back((number, replaced.clone()));
         if streams.len() > limits.certificate_streams_max.max(1)
@@ -154,7 +156,8 @@ impl OpenStream {
     pub(crate) fn keep(&mut self, bytes: usize) -> Result<(), Status> {
         let mut open = self.limiter.0.open.lock();
         let usage = open.accounts.entry(self.certificate.account.clone()).or_default();
-        let (others, max) = (usage.bytes - self.bytes, self.limiter.0.limits.account_names_bytes_max);
+        let others = usage.bytes - self.bytes;
+        let max = self.limiter.0.limits.account_names_bytes_max;
         if bytes > self.bytes && others + bytes > max {
             let text = format!(
                 "the proxies of {} subscribe to too many resources that do not exist: their names take more than {max} bytes",
@@ -206,7 +209,8 @@ impl LogLimiter {
 
     /// Whether a line about the caller may be written now.
     pub(crate) fn allows(&self, account: &SpiffeId) -> bool {
-        let (mut lines, now) = (self.0.lock(), Instant::now());
+        let mut lines = self.0.lock();
+        let now = Instant::now();
         let allowed = lines.allowed.take(account, 1, now).is_ok();
         if !allowed && lines.notices.take(account, 1, now).is_ok() {
             warn!(%account, "the proxies of a service account cause too many log lines, suppressing most of them");
@@ -277,8 +281,8 @@ mod tests {
     #[test]
     fn the_streams_of_an_account_share_their_memory() {
         let limiter = StreamLimiter::new(&limits(), &CancellationToken::new());
-        let (mut first, mut second) =
-            (limiter.open(&request("a", 1)).unwrap(), limiter.open(&request("a", 2)).unwrap());
+        let mut first = limiter.open(&request("a", 1)).unwrap();
+        let mut second = limiter.open(&request("a", 2)).unwrap();
         first.keep(8).unwrap();
         assert_eq!(second.keep(3).unwrap_err().code(), tonic::Code::ResourceExhausted);
         first.keep(7).unwrap();

@@ -249,7 +249,8 @@ impl watch_server::Watch for Store {
             return Err(Status::invalid_argument("create first"));
         };
         let (sender, responses) = mpsc::channel(16);
-        let (store, mut changed) = (self.clone(), self.changed.subscribe());
+        let store = self.clone();
+        let mut changed = self.changed.subscribe();
         tokio::spawn(async move {
             let _requests = requests;
             let header = Some(store.state.lock().header());
@@ -290,7 +291,8 @@ impl lease_server::Lease for Store {
         self.change(|state| {
             state.leases_granted += 1;
             state.leases.push(state.leases_granted);
-            let (header, id) = (Some(state.header()), state.leases_granted);
+            let header = Some(state.header());
+            let id = state.leases_granted;
             Ok(Response::new(pb::LeaseGrantResponse {
                 header,
                 id,

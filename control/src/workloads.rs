@@ -371,7 +371,8 @@ impl Registration {
     /// Checks, before anything is written, that the account may write this entry now.
     async fn allow(&self, resource: &Resource, found: Option<&Record>) -> Result<(), Status> {
         let limits = &self.shared.config.limits;
-        let (bytes, max) = (resource.to_json().len(), limits.workload_bytes_max);
+        let bytes = resource.to_json().len();
+        let max = limits.workload_bytes_max;
         if bytes > max {
             let text = format!("the workload takes {bytes} bytes with its labels and ports, and the limit is {max}");
             return Err(Status::invalid_argument(text));

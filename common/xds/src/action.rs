@@ -256,7 +256,8 @@ fn ends_connect(upgrades: Vec<UpgradeConfig>) -> Result<(), Invalid> {
 
 #[expect(deprecated, reason = "a total that differs from the sum must be refused, not overlooked")]
 fn weighted_targets(mut wire: WeightedCluster) -> Result<Targets, Invalid> {
-    let (mut targets, mut total) = (Vec::new(), 0_u64);
+    let mut targets = Vec::new();
+    let mut total = 0_u64;
     for mut cluster in mem::take(&mut wire.clusters) {
         total += u64::from(number(cluster.weight.take()).ok_or(Invalid::Missing("weight"))?);
         let (request, response) = take_mutations!(cluster);

@@ -532,7 +532,9 @@ impl TcpConfig {
 
     /// For connections that are reported as the requests of a listener. Its routes choose their cluster.
     pub fn beside(http: &HttpConfig) -> Self {
-        let (direction, logs, metrics) = (http.direction, http.logs.clone(), http.metrics.clone());
+        let direction = http.direction;
+        let logs = http.logs.clone();
+        let metrics = http.metrics.clone();
         Self { targets: vec![(1, Arc::default())], idle_timeout: None, direction, logs, metrics }
     }
 

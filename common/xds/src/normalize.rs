@@ -92,7 +92,8 @@ pub fn normalize(parts: &mut Parts, rules: RequestRules) -> Result<(), Malformed
 /// The normalized authority, if the `host` header has to be changed to it.
 fn authority(parts: &Parts) -> Result<Option<HeaderValue>, Malformed> {
     let mut hosts = parts.headers.get_all(HOST).iter();
-    let (header, second) = (hosts.next(), hosts.next());
+    let header = hosts.next();
+    let second = hosts.next();
     if second.is_some() {
         return Err(Malformed::Host);
     }
@@ -394,7 +395,8 @@ mod tests {
             let Ok(request) = Request::get(&path).header(HOST, host).body(()) else { return Ok(()) };
             let (mut parts, ()) = request.into_parts();
             if normalize(&mut parts, RULES).is_ok() {
-                let (uri, headers) = (parts.uri.clone(), parts.headers.clone());
+                let uri = parts.uri.clone();
+                let headers = parts.headers.clone();
                 prop_assert_eq!(normalize(&mut parts, RULES), Ok(()));
                 prop_assert_eq!(parts.uri.clone(), uri);
                 prop_assert_eq!(parts.headers, headers);

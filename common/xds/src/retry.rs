@@ -133,7 +133,8 @@ impl RetryPolicy {
 impl RetryOn {
     /// Reads the comma-separated list. As in Istio, a number is a retriable status code.
     fn parse(list: &str) -> Result<(Self, Vec<StatusCode>), Invalid> {
-        let (mut on, mut statuses) = (Self::default(), Vec::new());
+        let mut on = Self::default();
+        let mut statuses = Vec::new();
         for word in list.split(',').map(str::trim).filter(|word| !word.is_empty()) {
             match word {
                 "connect-failure" => on.connect_failure = true,

@@ -242,7 +242,9 @@ fn source_resource(metadata: Option<&Metadata>) -> Option<String> {
     let mut fields = metadata_strings(metadata, "istio");
     let config = fields.remove("config")?;
     let mut parts = config.rsplit('/');
-    let (name, kind, namespace) = (parts.next()?, parts.next()?, parts.next()?);
+    let name = parts.next()?;
+    let kind = parts.next()?;
+    let namespace = parts.next()?;
     let mut words = String::with_capacity(kind.len());
     for word in kind.split('-') {
         let (first, rest) = word.split_at_checked(1)?;
@@ -410,7 +412,8 @@ mod tests {
         let exact = RouteTable::compile(table(&domains), None).expect("valid");
         let wire = RouteConfiguration { ignore_port_in_host_matching: true, ..table(&domains) };
         let ignoring = RouteTable::compile(wire, None).expect("valid");
-        let (method, headers) = (http::Method::GET, http::HeaderMap::new());
+        let method = http::Method::GET;
+        let headers = http::HeaderMap::new();
         for (authority, with_port, without_port) in [
             ("api.example.com", Some("api.example.com"), Some("api.example.com")),
             ("api.example.com:80", Some("api.example.com:80"), Some("api.example.com")),
@@ -464,7 +467,8 @@ mod tests {
                 Some(Metadata { filter_metadata: [("istio".to_owned(), istio.clone())].into(), ..Metadata::default() });
         }
         let second = RouteTable::compile(wire, Some(&first)).expect("valid");
-        let (method, headers) = (http::Method::GET, http::HeaderMap::new());
+        let method = http::Method::GET;
+        let headers = http::HeaderMap::new();
         let route = |authority| {
             let request = view(&method, authority, &headers);
             second.route(&request).expect("a route")

@@ -69,7 +69,8 @@ impl Secret {
     pub fn compile(mut wire: WireSecret) -> Result<Self, Invalid> {
         if let Some(domain) = federated_domain(&wire.name) {
             let domain = TrustDomain::parse(domain).map_err(|error| Invalid::bad("name", error))?;
-            let (name, MeshRoots { roots, revocations }) = (wire.name.as_str().into(), MeshRoots::compile(wire)?);
+            let name = wire.name.as_str().into();
+            let MeshRoots { roots, revocations } = MeshRoots::compile(wire)?;
             let bundle = TrustBundle::federated(&domain, &roots, &revocations)
                 .map_err(|error| Invalid::bad("trusted_ca", error))?;
             return Ok(Self { name, content: SecretContent::Federated(bundle) });
@@ -150,7 +151,8 @@ mod tests {
                 TlsCertificate { certificate_chain: source(chain), private_key: source(key), ..Default::default() };
             Secret::compile(WireSecret { name: "shop".to_owned(), r#type: Some(Type::TlsCertificate(certificate)) })
         };
-        let (chain, key) = (one.cert.pem(), one.signing_key.serialize_pem());
+        let chain = one.cert.pem();
+        let key = one.signing_key.serialize_pem();
         let compiled = secret(chain.clone(), key.clone()).expect("valid");
         let SecretContent::Certificate(certificate) = compiled.content else { panic!("{:?}", compiled.content) };
         assert_eq!((&*compiled.name, &certificate.cert[0]), ("shop", one.cert.der()));

@@ -245,11 +245,13 @@ fn web(mut context: UpstreamTlsContext) -> Result<WebTls, Invalid> {
 
 /// The authorities of servers, and the file with their revocation lists.
 fn trust(wire: &mut CertificateValidationContext) -> Result<(Trust, Option<PathBuf>), Invalid> {
-    let (roots, lists) = (wire.trusted_ca.take(), wire.crl.take());
+    let roots = wire.trusted_ca.take();
+    let lists = wire.crl.take();
     // The lists are never used for authorities.
     wire.only_verify_leaf_cert_crl = false;
     let Ok(path) = file("trusted_ca", roots.clone()) else {
-        let (ca_certificates, revocations) = (inline("trusted_ca", roots)?.into(), inline("crl", lists)?.into());
+        let ca_certificates = inline("trusted_ca", roots)?.into();
+        let revocations = inline("crl", lists)?.into();
         return Ok((Trust::Pem { authorities: ca_certificates, revocations }, None));
     };
     let lists = lists.map(|lists| file("crl", Some(lists))).transpose()?;
@@ -368,7 +370,8 @@ fn validation(secret: SdsSecretConfig) -> Result<Validation, Invalid> {
 }
 
 fn peers(mut wire: CertificateValidationContext) -> Result<Peers, Invalid> {
-    let (mut exact, mut prefixes) = (Vec::new(), Vec::new());
+    let mut exact = Vec::new();
+    let mut prefixes = Vec::new();
     for name in mem::take(&mut wire.match_typed_subject_alt_names) {
         let pattern = name.matcher.and_then(|matcher| matcher.match_pattern);
         match pattern.filter(|_| name.san_type == i32::from(SanType::Uri)) {

@@ -50,7 +50,8 @@ pub fn request_verdict(
     let rules = RequestRules { uri_bytes_max: URI_BYTES_MAX, paths: config.paths };
     normalize(&mut head, rules)?;
     head.extensions.insert(MatchedRules::default());
-    let (mut is_allowed, mut asking) = (true, Vec::new());
+    let mut is_allowed = true;
+    let mut asking = Vec::new();
     for filter in config.filters.of_route(None) {
         let mut request = FilterRequest { head: &mut head, connection, client: |_| None };
         match filter.request(&mut request) {

@@ -85,7 +85,8 @@ pub(crate) fn reject_unread_fields<M: Message + Default + PartialEq + Debug>(res
     if *rest == empty {
         return Ok(());
     }
-    let (rest, empty) = (format!("{rest:#?}"), format!("{empty:#?}"));
+    let rest = format!("{rest:#?}");
+    let empty = format!("{empty:#?}");
     let kind = empty.split_whitespace().next().unwrap_or("message").to_owned();
     let field = fields(&rest).find(|line| !fields(&empty).any(|other| other == *line));
     let field = field.and_then(|line| line.split(':').next()).unwrap_or("a field");
@@ -195,10 +196,11 @@ pub(crate) fn optional_header_value(field: &'static str, text: &mut String) -> R
 /// Reads name, value, action and `keep_empty_value` of a header change.
 pub(crate) fn header_option(mut option: HeaderValueOption) -> Result<(String, String, i32, bool), Invalid> {
     let mut header = option.header.take().ok_or(Invalid::Missing("header"))?;
-    let (name, value) = (std::mem::take(&mut header.key), std::mem::take(&mut header.value));
+    let name = std::mem::take(&mut header.key);
+    let value = std::mem::take(&mut header.value);
     reject_unread_fields(&header)?;
-    let (action, keep_empty) =
-        (std::mem::take(&mut option.append_action), std::mem::take(&mut option.keep_empty_value));
+    let action = std::mem::take(&mut option.append_action);
+    let keep_empty = std::mem::take(&mut option.keep_empty_value);
     reject_unread_fields(&option)?;
     Ok((name, value, action, keep_empty))
 }

@@ -52,7 +52,8 @@ pub fn resources(text: &str) -> Vec<Resource> {
     let mut resources = Vec::new();
     for config in [Role::Sidecar, Role::Gateway].map(|role| compiled.for_proxy(&proxy(role), None)) {
         for one in ResourceType::all().flat_map(|kind| config.resources(kind).iter()) {
-            let (name, resource) = (one.name.clone(), Some(one.body.clone()));
+            let name = one.name.clone();
+            let resource = Some(one.body.clone());
             resources.push(Resource { name, resource, ..Resource::default() });
         }
     }

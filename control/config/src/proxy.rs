@@ -169,7 +169,8 @@ fn inbound(fields: &Struct) -> Option<Inbound> {
 fn tcp_outbound(fields: &Struct) -> Option<TcpOutbound> {
     let text = |name: &str| fields.fields.get(name).and_then(as_text).map(str::to_owned);
     let port = |name: &str| fields.fields.get(name).and_then(as_port);
-    let (bind, host) = (text("bind")?.parse().ok()?, text("host")?);
+    let bind = text("bind")?.parse().ok()?;
+    let host = text("host")?;
     Some(TcpOutbound { bind, port: port("port")?, host, service_port: port("service_port")? })
 }
 

@@ -143,7 +143,8 @@ impl Reader<'_> {
                 }
             }
             Err(error) => {
-                let (line, message) = (error.line, format!("the file {}", error.message));
+                let line = error.line;
+                let message = format!("the file {}", error.message);
                 self.found.problems.push(Problem { source: source.name.clone(), line, message, ..Problem::default() });
             }
         }
@@ -159,7 +160,8 @@ impl Reader<'_> {
         }
         if let Some(other) = other_kind(text("apiVersion"), text("kind")) {
             let label = label(text("kind"), &document, self.default_namespace);
-            let (line, message) = (document.line_of("kind"), other.message(&label));
+            let line = document.line_of("kind");
+            let message = other.message(&label);
             let finding = Finding { line, field: "kind".to_owned(), message, ..Finding::default() };
             let list = if other.is_ignored { &mut self.found.passed_over } else { &mut self.found.problems };
             return list.push(problem(source, &label, finding));
@@ -257,7 +259,8 @@ fn kind_of(document: &Node) -> Result<Kind, Finding> {
         };
         Err(Finding { line, field: field.to_owned(), message, ..Finding::default() })
     };
-    let (api_version, kind) = (text("apiVersion")?, text("kind")?);
+    let api_version = text("apiVersion")?;
+    let kind = text("kind")?;
     Kind::of_document(api_version, kind).map_err(|unknown| Finding {
         line: document.line_of(unknown.field),
         field: unknown.field.to_owned(),

@@ -202,7 +202,8 @@ impl Session {
     /// A response with new and changed resources.
     fn additions(&mut self, resource_type: ResourceType) -> Option<Response> {
         let config = self.config.clone();
-        let (protocol, resources) = (self.protocol, config.resources(resource_type));
+        let protocol = self.protocol;
+        let resources = config.resources(resource_type);
         let subscription = self.subscription(resource_type);
         subscription.compare_with(resources);
         if !subscription.may_send() || subscription.is_up_to_date() {
@@ -246,7 +247,8 @@ impl Session {
     /// A response that removes resources.
     fn removals(&mut self, resource_type: ResourceType) -> Option<Response> {
         let config = self.config.clone();
-        let (protocol, resources) = (self.protocol, config.resources(resource_type));
+        let protocol = self.protocol;
+        let resources = config.resources(resource_type);
         if resource_type.stage() == Stage::Referenced && !self.references_are_acknowledged() {
             return None;
         }
@@ -289,7 +291,8 @@ impl Session {
         removed: Vec<String>,
     ) -> Response {
         self.nonces += 1;
-        let (nonce, revision) = (self.nonces.to_string(), self.config.revision);
+        let nonce = self.nonces.to_string();
+        let revision = self.config.revision;
         if let Some(roots) = resources.iter().find(|resource| resource.name == ROOTS_SECRET) {
             self.roots_sent = Some((nonce.clone(), roots.version.since()));
         }
@@ -427,7 +430,8 @@ impl Subscription {
     }
 
     fn forget_unsubscribed(&mut self) {
-        let (names, wildcard) = (&self.names, self.wildcard);
+        let names = &self.names;
+        let wildcard = self.wildcard;
         self.resend.retain(|name| names.contains(name));
         self.reported_missing.retain(|name| names.contains(name));
         if !wildcard {
@@ -500,7 +504,8 @@ impl Subscription {
             self.reported_missing.remove(&resource.name);
             self.held.insert(resource.name.clone(), Some(resource.clone()));
         }
-        let (names, held) = (&self.names, &self.held);
+        let names = &self.names;
+        let held = &self.held;
         self.resend.retain(|name| names.contains(name) && held.contains_key(name));
     }
 }

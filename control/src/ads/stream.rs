@@ -179,7 +179,8 @@ impl<F: XdsVariant> Connection<F> {
         if !demand.change(subscribe, unsubscribe) {
             return Ok(());
         }
-        let (hosts, max) = (demand.hosts.len(), self.config.limits.proxy_hosts_max);
+        let hosts = demand.hosts.len();
+        let max = self.config.limits.proxy_hosts_max;
         if hosts > max {
             let text =
                 format!("the proxy subscribes to {hosts} hosts, and the server's limit proxy-hosts-max is {max}");

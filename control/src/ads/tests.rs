@@ -53,12 +53,14 @@ impl Bench {
     async fn with_limits(caller: &str, limits: Limits) -> Self {
         let snapshot = mesh(&BOOKINFO.replace("8080", &free_port().to_string()));
         let (publish, compiled) = watch::channel(None);
-        let (metrics, stop) = (Metrics::default(), CancellationToken::new());
+        let metrics = Metrics::default();
+        let stop = CancellationToken::new();
         let directory =
             directory::follow(Store::new().client(), None, &tasks::Supervisor::default().group(stop.clone()));
         let log = LogLimiter::new(&limits);
         let trust = watch::channel(TrustRoots::default()).1;
-        let (registry, until) = (metrics.registry.clone(), stop.clone());
+        let registry = metrics.registry.clone();
+        let until = stop.clone();
         let ads = Ads::new(Config { limits, compiled, trust, directory, metrics, log, stop: until });
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");
         let addr = listener.local_addr().expect("bound");

@@ -90,7 +90,8 @@ impl Bench {
     }
 
     async fn documents(&self, kind: &str, name: &str) -> Vec<serde_json::Value> {
-        let (kind, name) = (kind.to_owned(), name.to_owned());
+        let kind = kind.to_owned();
+        let name = name.to_owned();
         let request = GetRequest { kind, name, namespace: "default".to_owned(), revision: 0 };
         let found = self.api.get(by(ADMIN, request)).await.expect("answered").into_inner();
         found.resources.iter().map(|resource| serde_json::from_str(&resource.json).expect("JSON")).collect()
@@ -163,7 +164,8 @@ async fn a_call_stores_its_changes_at_one_revision() {
 
 #[tokio::test]
 async fn private_keys_are_neither_stored_in_plaintext_nor_shown() {
-    let (bench, text) = (Bench::new(), secret("shop", "shop.example"));
+    let bench = Bench::new();
+    let text = secret("shop", "shop.example");
     let applied = bench.apply(&text, false).await;
     assert_eq!((applied.revision, &applied.problems[..]), (2, &[][..]));
     let stored = bench.store.bytes("/mesh/config/core/Secret/default/shop").expect("stored");

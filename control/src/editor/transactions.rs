@@ -80,7 +80,8 @@ pub(super) async fn store(
             Ok(_) => "another client changed the configuration".to_owned(),
             Err(error) => error.to_string(),
         };
-        let (done, all) = (revisions.len(), batches.len());
+        let done = revisions.len();
+        let all = batches.len();
         let text = format!(
             "this large change stopped after {done} of its {all} transactions: {reason}. Repeat it for the rest"
         );

@@ -50,7 +50,8 @@ mod tests {
 
     #[test]
     fn an_address_means_one_host_for_all_callers() {
-        let (here, there) = ("127.0.0.1:4000", "10.0.0.9:4000");
+        let here = "127.0.0.1:4000";
+        let there = "10.0.0.9:4000";
         for (address, peer, is_allowed) in [
             ("10.0.0.7", there, true),
             ("10.0.0.7", here, true),

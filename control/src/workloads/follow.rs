@@ -17,7 +17,8 @@ pub(super) fn follow<T: Clone + PartialEq + Send + 'static>(
     open: OpenStream,
     read: impl Fn(&Compiled, &SpiffeId) -> T + Send + 'static,
 ) -> Responses<T> {
-    let (mut compiled, leader_lost) = (config.compiled.clone(), Box::pin(config.directory.clone().leader_lost()));
+    let mut compiled = config.compiled.clone();
+    let leader_lost = Box::pin(config.directory.clone().leader_lost());
     compiled.mark_changed();
     let state = (compiled, None::<T>, leader_lost, open, read);
     Box::pin(stream::unfold(Some(state), |state| async {

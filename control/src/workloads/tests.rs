@@ -105,7 +105,8 @@ const REVIEWS: &str = "spiffe://cluster.local/ns/default/sa/reviews";
 
 #[tokio::test]
 async fn a_workload_stays_while_its_proxy_keeps_it_alive() {
-    let (store, stop) = (Store::new(), CancellationToken::new());
+    let store = Store::new();
+    let stop = CancellationToken::new();
     let server = serve(&store, REVIEWS, &stop).await;
     let mut peer = Peer::open(&server, register(workload())).await.expect("opened");
     assert_eq!(peer.answer().await.expect("registered"), Some(10));
@@ -131,7 +132,8 @@ async fn a_workload_stays_while_its_proxy_keeps_it_alive() {
 
 #[tokio::test]
 async fn a_restarted_server_continues_a_registration() {
-    let (store, stop) = (Store::new(), CancellationToken::new());
+    let store = Store::new();
+    let stop = CancellationToken::new();
     let server = serve(&store, REVIEWS, &stop).await;
     let mut first = Peer::open(&server, register(workload())).await.expect("opened");
     first.answer().await.expect("registered");
@@ -154,7 +156,8 @@ async fn a_restarted_server_continues_a_registration() {
 
 #[tokio::test]
 async fn a_registration_outlives_its_stream() {
-    let (store, stop) = (Store::new(), CancellationToken::new());
+    let store = Store::new();
+    let stop = CancellationToken::new();
     let server = serve(&store, REVIEWS, &stop).await;
     let mut first = Peer::open(&server, register(workload())).await.expect("opened");
     first.answer().await.expect("registered");
@@ -166,7 +169,8 @@ async fn a_registration_outlives_its_stream() {
 
 #[tokio::test]
 async fn a_proxy_cannot_register_workloads_of_others() {
-    let (store, stop) = (Store::new(), CancellationToken::new());
+    let store = Store::new();
+    let stop = CancellationToken::new();
     let server = serve(&store, REVIEWS, &stop).await;
     let mut owner = Peer::open(&server, register(workload())).await.expect("opened");
     owner.answer().await.expect("registered");
@@ -192,7 +196,8 @@ async fn a_proxy_cannot_register_workloads_of_others() {
 
 #[tokio::test]
 async fn an_account_cannot_take_a_name_from_another() {
-    let (store, stop) = (Store::new(), CancellationToken::new());
+    let store = Store::new();
+    let stop = CancellationToken::new();
     let same_name = Workload { service_account: "ratings".to_owned(), instance: "two".to_owned(), ..workload() };
     outcome(&serve(&store, RATINGS, &stop).await, register(same_name)).await.expect("registered");
     outcome(&serve(&store, REVIEWS, &stop).await, register(workload())).await.expect("registered, too");
@@ -209,7 +214,8 @@ async fn an_account_cannot_take_a_name_from_another() {
 
 #[tokio::test]
 async fn an_account_writes_a_bounded_amount() {
-    let (store, stop) = (Store::new(), CancellationToken::new());
+    let store = Store::new();
+    let stop = CancellationToken::new();
     let limits = Limits { account_registration_bytes_max: 8000, workload_bytes_max: 4000, ..Limits::default() };
     let server = serve_with(&store, REVIEWS, &stop, limits).await;
     let large = |name: &str, labels: u32| {
@@ -232,7 +238,8 @@ async fn an_account_writes_a_bounded_amount() {
 
 #[tokio::test]
 async fn an_account_has_a_bounded_number_of_workloads() {
-    let (store, stop) = (Store::new(), CancellationToken::new());
+    let store = Store::new();
+    let stop = CancellationToken::new();
     let server = serve_with(&store, REVIEWS, &stop, Limits { account_workloads_max: 2, ..Limits::default() }).await;
     let named = |number: u32| register(Workload { name: format!("w-{number}"), ..workload() });
     let mut number = 0;
@@ -253,7 +260,8 @@ async fn an_account_has_a_bounded_number_of_workloads() {
 
 #[tokio::test]
 async fn a_name_belongs_to_one_workload() {
-    let (store, stop) = (Store::new(), CancellationToken::new());
+    let store = Store::new();
+    let stop = CancellationToken::new();
     let server = serve(&store, REVIEWS, &stop).await;
     let mut owner = Peer::open(&server, register(workload())).await.expect("opened");
     owner.answer().await.expect("registered");

@@ -116,7 +116,8 @@ impl CheckMethod {
                 Ok(Self::Grpc { authority, service })
             }
             HealthChecker::TcpHealthCheck(mut tcp) => {
-                let (send, expect) = (bytes(tcp.send.take())?, bytes(tcp.receive.pop())?);
+                let send = bytes(tcp.send.take())?;
+                let expect = bytes(tcp.receive.pop())?;
                 reject_unread_fields(&tcp)?;
                 Ok(Self::Tcp { send, expect })
             }

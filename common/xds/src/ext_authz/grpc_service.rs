@@ -42,7 +42,8 @@ impl GrpcService {
             return Err(Invalid::Unsupported("a GrpcService other than envoy_grpc".to_owned()));
         };
         reject_unread_fields(&wire)?;
-        let (cluster, authority) = (mem::take(&mut target.cluster_name), mem::take(&mut target.authority));
+        let cluster = mem::take(&mut target.cluster_name);
+        let authority = mem::take(&mut target.authority);
         reject_unread_fields(&target)?;
         let authority = if authority.is_empty() { &cluster } else { &authority };
         let authority = HeaderValue::try_from(authority).map_err(|error| Invalid::bad("authority", error))?;

@@ -124,8 +124,8 @@ impl HttpService {
         let removed = removed.as_ref().and_then(|names| names.to_str().ok()).unwrap_or_default();
         removed.split(',').map(str::trim).filter(|name| !name.is_empty()).try_for_each(|name| changes.remove(name))?;
         for (name, value) in &headers {
-            let (overwrite, add) =
-                (HeaderAppendAction::OverwriteIfExistsOrAdd, HeaderAppendAction::AppendIfExistsOrAdd);
+            let overwrite = HeaderAppendAction::OverwriteIfExistsOrAdd;
+            let add = HeaderAppendAction::AppendIfExistsOrAdd;
             if lists(&self.to_upstream, name) {
                 changes.set(name.as_str(), value.as_bytes(), overwrite)?;
             }

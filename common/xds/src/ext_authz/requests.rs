@@ -63,7 +63,8 @@ impl Authorizer {
     pub(crate) fn compile(mut wire: ExtAuthz) -> Result<Self, Invalid> {
         api_version(mem::take(&mut wire.transport_api_version))?;
         let status = status_on_error(wire.status_on_error.take())?;
-        let (allowed, disallowed) = (wire.allowed_headers.take(), wire.disallowed_headers.take());
+        let allowed = wire.allowed_headers.take();
+        let disallowed = wire.disallowed_headers.take();
         let (service, target, always) = match wire.services.take().ok_or(Invalid::Missing("services"))? {
             Services::GrpcService(grpc) => {
                 let (service, target) = GrpcService::compile(grpc).within(|| "grpc_service".to_owned())?;

@@ -45,7 +45,8 @@ impl From<&str> for OperatorValue {
 
 impl Format {
     pub(crate) fn compile(text: &str) -> Result<Self, Invalid> {
-        let (mut parts, mut rest) = (Vec::new(), text);
+        let mut parts = Vec::new();
+        let mut rest = text;
         while let Some((before, after)) = rest.split_once('%') {
             push_text(&mut parts, before);
             if let Some(after) = after.strip_prefix('%') {

@@ -128,7 +128,8 @@ impl HttpFilters {
         };
         let mut filters = Vec::new();
         for filter in wire {
-            let (name, optional) = (filter.name.clone(), filter.is_optional);
+            let name = filter.name.clone();
+            let optional = filter.is_optional;
             let place = || format!("HTTP filter {name:?}");
             let config = typed_config(filter).within(place)?.unwrap_or_default();
             // The filter of Envoy's dynamic forward proxy looks up hosts, which our cluster does itself.

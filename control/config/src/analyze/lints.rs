@@ -51,7 +51,8 @@ impl Lints<'_> {
     }
 
     fn other_sidecars(&mut self, sidecar: &Sidecar) {
-        let (mesh, id) = (self.mesh, self.id);
+        let mesh = self.mesh;
+        let id = self.id;
         let before = mesh.snapshot.all::<Sidecar>().take_while(|(stored, _)| stored.id() != id);
         for (stored, other) in before.filter(|(stored, _)| stored.id().namespace == id.namespace) {
             let code = match (sidecar.labels(), other.labels()) {

@@ -66,7 +66,8 @@ pub fn declared_resources(sources: Vec<mesh::Source>, default_namespace: &str) -
 /// The problems and the warnings of a mesh that consists of these resources.
 fn check_together(parsed: &[Parsed]) -> [Vec<Problem>; 2] {
     let revision = Revision::FIRST.next();
-    let (before, mut after) = (Snapshot::empty(Revision::FIRST), Snapshot::empty(revision));
+    let before = Snapshot::empty(Revision::FIRST);
+    let mut after = Snapshot::empty(revision);
     for Parsed { resource, .. } in parsed {
         after.put(Arc::new(Stored::new(resource.clone(), revision, revision)));
     }

@@ -179,7 +179,8 @@ impl Authorization {
         let others = self.trust_domains.iter().chain(&self.federated).filter(|other| *other != peer.as_str());
         let claims =
             others.map(|other| Condition::Test(PrincipalTest::Identity(starting_with(format!("spiffe://{other}/")))));
-        let (permissions, principals) = (vec![permission(Condition::Always(true))], claims.map(principal).collect());
+        let permissions = vec![permission(Condition::Always(true))];
+        let principals = claims.map(principal).collect();
         let policies = [("second-identity".to_owned(), Policy { permissions, principals, ..Policy::default() })].into();
         let rules = Some(Rbac { action: rbac::Action::Deny.into(), policies, ..Rbac::default() });
         network_filter(NETWORK, any(&NetworkRbac { rules, stat_prefix: "peer.".to_owned(), ..NetworkRbac::default() }))
@@ -201,7 +202,8 @@ impl Authorization {
                 let policies: HashMap<_, _> = policies.flat_map(|applying| rules_of(applying, port)).collect();
                 Some(Rbac { action: wire.into(), policies, ..Rbac::default() })
             };
-            let (enforced, dry_run) = (of_action(false), of_action(true));
+            let enforced = of_action(false);
+            let dry_run = of_action(true);
             (enforced.is_some() || dry_run.is_some()).then_some(Rules { name, enforced, dry_run })
         })
     }
@@ -223,7 +225,8 @@ fn rules_of(applying: &AppliedPolicy, port: Port<'_>) -> Vec<(String, Policy)> {
     let policy = applying.policy();
     let rules = policy.rules.iter().enumerate().filter_map(|(index, rule)| {
         let conditions = rule_conditions(rule, applying.namespace(), port, policy.action == Action::Allow)?;
-        let (permissions, principals) = (vec![permission(conditions.request)], vec![principal(conditions.caller)]);
+        let permissions = vec![permission(conditions.request)];
+        let principals = vec![principal(conditions.caller)];
         Some((applying.rule_name(index), Policy { permissions, principals, ..Policy::default() }))
     });
     rules.collect()

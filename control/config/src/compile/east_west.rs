@@ -47,7 +47,8 @@ struct Target<'a> {
 
 impl Target<'_> {
     fn server_name(&self, peer: &Peer) -> String {
-        let (id, dot) = (self.host.stored.id(), if self.subset.is_empty() { "" } else { "." });
+        let id = self.host.stored.id();
+        let dot = if self.subset.is_empty() { "" } else { "." };
         format!("{}{dot}{}.{}.{}.{}", self.subset, self.port.number, id.name, id.namespace, domain(peer))
     }
 
@@ -140,7 +141,8 @@ pub fn gateways(snapshot: &Snapshot) -> Vec<Gateway> {
     let workloads =
         snapshot.all_in::<WorkloadEntry>(GATEWAY_NAMESPACE).filter_map(|stored| stored.spec::<WorkloadEntry>());
     let gateway = |workload: &WorkloadEntry| {
-        let (host, port) = (&workload.address, u16::try_from(*workload.ports.get(GATEWAY_PORT_NAME)?).ok()?);
+        let host = &workload.address;
+        let port = u16::try_from(*workload.ports.get(GATEWAY_PORT_NAME)?).ok()?;
         let address =
             host.parse().map_or_else(|_| format!("{host}:{port}"), |ip| SocketAddr::new(ip, port).to_string());
         let locality = workload.locality().0.join("/").trim_end_matches('/').to_owned();
@@ -157,7 +159,9 @@ pub(super) fn gateway(compiled: &Compiled, proxy: &Proxy) -> Option<(Listener, V
     let chain = |name, cluster: &str| {
         listener::chain(vec![name], None, vec![listener::tcp(&stats, vec![(cluster.to_owned(), 1)])])
     };
-    let (peers, mut chains, mut clusters) = (Peer::all(&compiled.snapshot), Vec::new(), Vec::new());
+    let peers = Peer::all(&compiled.snapshot);
+    let mut chains = Vec::new();
+    let mut clusters = Vec::new();
     for (host, export) in exported_hosts(compiled) {
         for target in host.ports.iter().flat_map(|port| targets(compiled, host, port)) {
             let cluster = target.cluster();

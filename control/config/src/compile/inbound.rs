@@ -52,7 +52,8 @@ pub(super) fn with_ingress(proxy: &Proxy, sidecar: Option<&Sidecar>) -> Proxy {
         let declared = ingress.port.clone().unwrap_or_default();
         if let Some(address) = ingress.own_address().filter(|address| !proxy.uses_port(address.port())) {
             // As in Istio, policies name the port of the listener.
-            let (bind, port) = (address.ip(), address.port());
+            let bind = address.ip();
+            let port = address.port();
             proxy.inbound.push(Inbound { name: declared.name, protocol: String::new(), bind, port, app_port: port });
         }
         let undeclared = proxy.inbound.iter_mut().filter(|inbound| Protocol::parse(&inbound.protocol).is_none());

@@ -239,7 +239,8 @@ proptest! {
         let mut known = Dependents::new(Mesh::new(mesh(""), None), &trust_domain());
         for (row, spec) in steps {
             let text = spec.map(|spec| resource(&RESOURCES[row], spec)).unwrap_or_default();
-            let (changed, mut after) = (read(&text), with(&known.mesh.snapshot, &text));
+            let changed = read(&text);
+            let mut after = with(&known.mesh.snapshot, &text);
             if spec.is_none() {
                 after.remove(&id(&RESOURCES[row]));
             }
@@ -287,7 +288,8 @@ proptest! {
                 on_demand::assert_like_whole(&anew, proxy, &next);
                 // Sessions send what a configuration says to have changed.
                 for kind in ResourceType::all() {
-                    let (before, now) = (last[at].resources(kind), next.resources(kind));
+                    let before = last[at].resources(kind);
+                    let now = next.resources(kind);
                     let Some(changed) = now.changed_since(before) else { continue };
                     let changed: std::collections::HashSet<_> = changed.collect();
                     for name in before.iter().chain(now.iter()).map(|one| &one.name) {

@@ -40,10 +40,8 @@ pub(super) fn base_table(mesh: &Mesh, proxy: &Proxy) -> RouteConfiguration {
 
 /// The table `http_proxy/NAME`. It is empty if the mesh has no such host, or only a wildcard for it.
 pub(super) fn host_table(mesh: &Mesh, proxy: &Proxy, name: &str) -> RouteConfiguration {
-    let (candidates, name) = (
-        mesh.host_names.candidates(name, &proxy.namespace, &mesh.snapshot.domain),
-        format!("{HTTP_PROXY_ROUTES}/{name}"),
-    );
+    let candidates = mesh.host_names.candidates(name, &proxy.namespace, &mesh.snapshot.domain);
+    let name = format!("{HTTP_PROXY_ROUTES}/{name}");
     let exists = |host: &String| {
         mesh.catalog.first(host).is_some() || !mesh.virtual_services.naming(host, MESH, &proxy.namespace).is_empty()
     };
@@ -117,7 +115,8 @@ impl Compiled {
             return last.clone();
         }
         self.bundle_pool.get_or_make((part.clone(), self.route_key(proxy), self.caller(proxy)), is_current, || {
-            let (tables, caller) = (self.tables(proxy, part, last.map(|last| &last.tables)), self.caller(proxy));
+            let tables = self.tables(proxy, part, last.map(|last| &last.tables));
+            let caller = self.caller(proxy);
             let host = |name| view::host(&caller, name, self.inputs(), &self.pool).0;
             let (hosts, origin) = self.compile(|| tables.origin.reads.hosts().filter_map(host).collect::<Vec<_>>());
             let earlier = last.map(|last| &last.resources);

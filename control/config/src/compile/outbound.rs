@@ -34,7 +34,8 @@ const HTTP_PORT: u16 = 80;
 
 /// The route table of the HTTP proxy, with the selected hosts.
 pub(super) fn http_proxy_routes(mesh: &Mesh, proxy: &Proxy, selection: &Selection) -> RouteConfiguration {
-    let (router, mut table) = (Router::new(mesh, proxy), Table::default());
+    let router = Router::new(mesh, proxy);
+    let mut table = Table::default();
     let mut hosts = selection.hosts(mesh, &proxy.namespace);
     hosts.retain(|host| router.ports(host).next().is_some());
     for host in &hosts {
@@ -157,7 +158,8 @@ impl<'a> Router<'a> {
     }
 
     fn add_host(&self, table: &mut Table, host: &'a Host) {
-        let (target, addresses) = (self.target(host), host.addresses());
+        let target = self.target(host);
+        let addresses = host.addresses();
         let mut names = names_of(host, &self.proxy.namespace);
         names.extend(addresses.iter().filter_map(|address| address.host()));
         for port in self.ports(host) {
@@ -172,8 +174,10 @@ impl<'a> Router<'a> {
 
     /// The routes of `name` on a port. Traffic that no virtual service routes goes to `host`.
     fn port_routes(&self, name: &str, host: &Host, port: &Port) -> Vec<Route> {
-        let (service, cluster) = (self.service(name, port.number), outbound_cluster(port.number, "", &host.name));
-        let (resolver, caller) = (Resolver::of(self.mesh), &self.proxy.namespace);
+        let service = self.service(name, port.number);
+        let cluster = outbound_cluster(port.number, "", &host.name);
+        let resolver = Resolver::of(self.mesh);
+        let caller = &self.proxy.namespace;
         let mut routes = match (resolver.service_routes(host, port, caller), &service) {
             _ if !port.protocol.is_http() => Vec::new(),
             (Some(attached), _) => attached,
@@ -268,7 +272,8 @@ fn is_default(host: &Host, port: &Port) -> bool {
 fn names_of(host: &Host, viewer: &str) -> Vec<String> {
     let mut names = vec![host.name.clone()];
     if host.is_service() {
-        let (name, namespace) = (&host.stored.id().name, host.namespace());
+        let name = &host.stored.id().name;
+        let namespace = host.namespace();
         names.extend([format!("{name}.{namespace}.svc"), format!("{name}.{namespace}")]);
         names.extend((namespace == viewer).then(|| name.clone()));
     }

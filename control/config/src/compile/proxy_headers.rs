@@ -38,8 +38,8 @@ pub(super) fn manager(side: Side, settings: &MeshConfig) -> HttpConnectionManage
 }
 
 fn client_cert_mode(side: Side, settings: &MeshConfig) -> Mode {
-    let (of_gateways, of_all) =
-        (mode(settings.gateway_client_cert()), mode(settings.proxy_headers().forwarded_client_cert));
+    let of_gateways = mode(settings.gateway_client_cert());
+    let of_all = mode(settings.proxy_headers().forwarded_client_cert);
     match side {
         Side::Outbound => Mode::Sanitize,
         Side::Gateway { .. } => of_gateways.or(of_all).unwrap_or(Mode::SanitizeSet),

@@ -61,7 +61,8 @@ pub(crate) fn imports<'a>(snapshot: &'a Snapshot, host: &'a Host) -> Vec<(Peer, 
 
 /// Those that have the port and the subset of `destination`.
 fn serving<'a>(destination: &Destination<'a>) -> Vec<(Peer, &'a ServiceImport, &'a ImportedSubset)> {
-    let (port, subset) = (destination.port.number, destination.subset_name());
+    let port = destination.port.number;
+    let subset = destination.subset_name();
     let all = imports(destination.snapshot, destination.host).into_iter();
     all.filter_map(|(peer, import)| Some((peer, import, import.subset(port, subset)?))).collect()
 }

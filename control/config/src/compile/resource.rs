@@ -131,14 +131,16 @@ impl Resources {
 
     /// The names whose resources differ from `earlier`; `None` if that is unknown.
     pub fn changed_since(&self, earlier: &Self) -> Option<impl Iterator<Item = &String> + use<'_>> {
-        let (shared, own) = (self.shared.changed_since(&earlier.shared)?, self.own.changed_since(&earlier.own)?);
+        let shared = self.shared.changed_since(&earlier.shared)?;
+        let own = self.own.changed_since(&earlier.own)?;
         Some(shared.chain(own))
     }
 }
 
 /// Collects resources by name. Those that did not change are taken from `earlier`.
 pub fn named(resources: impl IntoIterator<Item = Arc<Encoded>>, earlier: Option<&Arc<Named>>) -> Arc<Named> {
-    let (mut all, mut names) = (OrderedMap::default(), Vec::new());
+    let mut all = OrderedMap::default();
+    let mut names = Vec::new();
     for resource in resources {
         let before = earlier.and_then(|earlier| earlier.get(&resource.name));
         let resource = resource.or_unchanged(before);
@@ -154,7 +156,8 @@ pub fn named(resources: impl IntoIterator<Item = Arc<Encoded>>, earlier: Option<
 
 /// Replaces some resources of `earlier`. `None` removes one.
 pub(crate) fn replaced(earlier: &Arc<Named>, some: Vec<(String, Option<Arc<Encoded>>)>) -> Arc<Named> {
-    let (mut all, mut names) = (earlier.resources.clone(), Vec::new());
+    let mut all = earlier.resources.clone();
+    let mut names = Vec::new();
     for (name, resource) in some {
         let before = earlier.get(&name);
         match resource.map(|resource| resource.or_unchanged(before)) {

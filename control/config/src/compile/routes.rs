@@ -256,7 +256,8 @@ fn query_matcher(name: &str, value: &StringMatch) -> QueryParameterMatcher {
 }
 
 fn route_action(entry: &HttpRoute, context: Context<'_>) -> RouteAction {
-    let (rewrite, mesh) = (entry.rewrite.as_ref(), &context.snapshot.settings);
+    let rewrite = entry.rewrite.as_ref();
+    let mesh = &context.snapshot.settings;
     let regex_rewrite = rewrite.and_then(|rewrite| rewrite.uri_regex_rewrite.as_ref()).map(|rewrite| {
         RegexMatchAndSubstitute { pattern: Some(regex(&rewrite.r#match)), substitution: rewrite.rewrite.clone() }
     });

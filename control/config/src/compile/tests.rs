@@ -529,7 +529,8 @@ spec:
 
 #[test]
 fn every_route_table_allows_long_direct_responses() {
-    let (gateway, sidecar) = (bookinfo().for_proxy(&gateway(), None), bookinfo().for_proxy(&sidecar("reviews"), None));
+    let gateway = bookinfo().for_proxy(&gateway(), None);
+    let sidecar = bookinfo().for_proxy(&sidecar("reviews"), None);
     for (config, name) in [(gateway, "http.8080"), (sidecar, "http_proxy")] {
         let table: RouteConfiguration = get(&config, ResourceType::Route, name);
         assert_eq!(table.max_direct_response_body_size_bytes, wire::number(1 << 20), "{name}");

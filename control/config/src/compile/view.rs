@@ -155,7 +155,8 @@ impl View {
         if let Some((earlier, changed)) = changed {
             return earlier.next(caller, &changed, inputs, pool);
         }
-        let (mut hosts, mut common) = (OrderedMap::default(), BTreeSet::new());
+        let mut hosts = OrderedMap::default();
+        let mut common = BTreeSet::new();
         for seen in inputs.mesh.catalog.seen_by(&caller.namespace) {
             let (compiled, reads) = host(caller, &seen.name, inputs, pool);
             add_common(&mut common, &seen.name, &reads);
@@ -188,8 +189,10 @@ impl View {
 
     /// The view after some hosts have changed.
     fn next(&self, caller: &Caller, changed: &BTreeSet<String>, inputs: Inputs<'_>, pool: &HostCache) -> Self {
-        let (mut hosts, mut common) = (self.hosts.clone(), self.common.clone());
-        let (mut clusters, mut endpoints) = (Vec::new(), Vec::new());
+        let mut hosts = self.hosts.clone();
+        let mut common = self.common.clone();
+        let mut clusters = Vec::new();
+        let mut endpoints = Vec::new();
         for name in changed {
             let (now, reads) = host(caller, name, inputs, pool);
             add_common(Arc::make_mut(&mut common), name, &reads);
@@ -233,7 +236,8 @@ fn add_common(common: &mut BTreeSet<Read>, host: &str, reads: &Reads) {
 
 fn compile_host(host: &Host, rules: [Vec<Arc<Stored>>; 3], caller: Caller, inputs: Inputs<'_>) -> CompiledHost {
     let ((clusters, endpoints), reads) = recording(|| compile(host, &rules, &caller, inputs));
-    let (declared, workloads) = (host.stored.clone(), host.workloads.clone());
+    let declared = host.stored.clone();
+    let workloads = host.workloads.clone();
     let origin = Provenance::new(reads, &inputs.mesh.changes);
     CompiledHost { declared, ports: host.ports.clone(), rules, workloads, caller, origin, clusters, endpoints }
 }
@@ -250,7 +254,8 @@ fn compile(
     let peer_authentications = &[now.clone(), before.clone()];
     let merged = MergedRules(destination_rules);
     let subsets: Vec<Option<&Subset>> = std::iter::once(None).chain(merged.subsets().into_iter().map(Some)).collect();
-    let (mut clusters, mut endpoints) = (Vec::new(), Vec::new());
+    let mut clusters = Vec::new();
+    let mut endpoints = Vec::new();
     for port in &host.ports {
         for subset in subsets.iter().copied() {
             let policy = merged.policy(port, subset);

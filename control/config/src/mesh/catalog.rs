@@ -148,7 +148,8 @@ impl Selecting {
     fn of(host: &Host) -> Option<Self> {
         let Source::Selector(selector) = &host.source else { return None };
         let (label, value) = selector.first_key_value()?;
-        let (namespace, host) = (host.namespace().to_owned(), host.name.clone());
+        let namespace = host.namespace().to_owned();
+        let host = host.name.clone();
         Some(Self { namespace, label: label.clone(), value: value.clone(), host })
     }
 }
@@ -169,7 +170,8 @@ impl Catalog {
     /// Indexes the hosts of a snapshot.
     #[cfg(test)]
     pub(crate) fn new(snapshot: &Snapshot) -> Self {
-        let (nothing, mut catalog) = (Snapshot::empty(snapshot.revision), Self::default());
+        let nothing = Snapshot::empty(snapshot.revision);
+        let mut catalog = Self::default();
         catalog.update(snapshot, &snapshot.differences(&nothing));
         catalog
     }
@@ -225,7 +227,8 @@ impl Catalog {
         let name = host.name.clone();
         declared.push(Arc::new(host));
         declared.sort_by(|left, right| {
-            let (left, right) = (&left.stored, &right.stored);
+            let left = &left.stored;
+            let right = &right.stored;
             (left.id().kind, left.age()).cmp(&(right.id().kind, right.age()))
         });
         self.hosts.insert(name, join_ports(declared));
@@ -274,7 +277,9 @@ impl Catalog {
     }
 
     fn selecting_by(&self, namespace: &str, label: &str, value: &str) -> impl Iterator<Item = &Selecting> + use<'_> {
-        let (namespace, label, value) = (namespace.to_owned(), label.to_owned(), value.to_owned());
+        let namespace = namespace.to_owned();
+        let label = label.to_owned();
+        let value = value.to_owned();
         let first = Selecting { namespace, label, value, host: String::new() };
         let from_first = self.selecting.from(&first).map(|(one, ())| one);
         from_first.take_while(move |one| {
@@ -306,7 +311,8 @@ impl Catalog {
         };
         for host in self.hosts.differences(&before.hosts, is_same) {
             changes.change(Read::Workloads(host.key.clone()));
-            let (before, after) = (host.before.unwrap_or_default(), host.after.unwrap_or_default());
+            let before = host.before.unwrap_or_default();
+            let after = host.after.unwrap_or_default();
             let declaration = |host: &Arc<Host>| Arc::as_ptr(&host.stored);
             if before.iter().map(declaration).eq(after.iter().map(declaration)) {
                 continue;

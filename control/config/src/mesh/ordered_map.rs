@@ -169,7 +169,8 @@ mod tests {
             first in prop::collection::vec((0_u16..600, any::<Option<u8>>()), 0..900),
             then in prop::collection::vec((0_u16..600, any::<Option<u8>>()), 0..20),
         ) {
-            let (mut map, mut model) = (OrderedMap::default(), BTreeMap::new());
+            let mut map = OrderedMap::default();
+            let mut model = BTreeMap::new();
             let apply = |map: &mut OrderedMap<u16, u8>, model: &mut BTreeMap<u16, u8>, changes: &[(u16, Option<u8>)]| {
                 for (key, value) in changes {
                     if let Some(value) = value {
@@ -182,7 +183,8 @@ mod tests {
                 }
             };
             apply(&mut map, &mut model, &first);
-            let (before, known) = (map.clone(), model.clone());
+            let before = map.clone();
+            let known = model.clone();
             apply(&mut map, &mut model, &then);
             prop_assert!(map.iter().eq(model.iter()) && before.iter().eq(known.iter()));
             prop_assert!(map.from(&300).eq(model.range(300..)));

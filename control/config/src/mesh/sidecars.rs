@@ -83,7 +83,8 @@ mod tests {
             istio("Sidecar", "b/own", "egress: [{hosts: [\"*/*\"]}]"),
             istio("Sidecar", "b/one", "workloadSelector: {labels: {app: x}}, outboundTrafficPolicy: {}"),
         ];
-        let (snapshot, empty) = (mesh(&text.concat()), mesh(""));
+        let snapshot = mesh(&text.concat());
+        let empty = mesh("");
         for (snapshot, namespace, app, expected) in [
             (&empty, "a", "x", OutboundTrafficMode::AllowAny),
             (&snapshot, "a", "x", OutboundTrafficMode::RegistryOnly),

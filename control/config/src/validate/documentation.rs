@@ -12,7 +12,8 @@ use crate::{
 
 /// A code block: its info string, and its text.
 fn blocks(document: &str) -> Vec<(&str, String)> {
-    let (mut blocks, mut open) = (Vec::new(), None);
+    let mut blocks = Vec::new();
+    let mut open = None;
     for line in document.lines() {
         match (line.strip_prefix("```"), &mut open) {
             (Some(info), None) => open = Some((info, String::new())),

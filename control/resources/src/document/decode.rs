@@ -374,7 +374,9 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
         }
         let unsupported = self.state.schema.unsupported(name, text);
         if let (Some(row), Some(first)) = (unsupported.filter(|row| row.is_ignored), variants.first()) {
-            let (line, field, message) = (self.node.line, self.path.to_string(), row.message(text));
+            let line = self.node.line;
+            let field = self.path.to_string();
+            let message = row.message(text);
             self.state.findings.borrow_mut().push(Finding {
                 line,
                 field,

@@ -102,7 +102,8 @@ pub struct GoDuration(pub Duration);
 
 impl fmt::Display for GoDuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (seconds, nanos) = (self.0.as_secs(), self.0.subsec_nanos());
+        let seconds = self.0.as_secs();
+        let nanos = self.0.subsec_nanos();
         if nanos == 0 {
             return write!(f, "{seconds}s");
         }

@@ -143,7 +143,8 @@ impl Node {
 
     /// The field at `path`, or its closest parent, with its line and the rest of the path.
     pub(super) fn closest<'a, 'p>(&'a self, path: &'p str) -> (&'a Self, u32, &'p str) {
-        let (mut node, mut line) = (self, self.line);
+        let mut node = self;
+        let mut line = self.line;
         let mut rest = path;
         while !rest.is_empty() {
             rest = rest.strip_prefix('.').unwrap_or(rest);

@@ -238,7 +238,8 @@ impl Check {
 
     /// No number or name of a port may appear twice. Ports that are not for TCP have no number here.
     pub(crate) fn port_list<'a>(&mut self, ports: impl Iterator<Item = (Option<u32>, &'a str)>) {
-        let (mut numbers, mut names) = (Vec::new(), Vec::new());
+        let mut numbers = Vec::new();
+        let mut names = Vec::new();
         for (index, (number, name)) in ports.enumerate() {
             if let Some(number) = number.filter(|number| numbers.contains(number)) {
                 self.issue(format_args!("spec.ports[{index}]"), format!("port {number} is given twice"), "keep one");
@@ -309,7 +310,9 @@ pub struct Issue {
 impl Issue {
     /// An issue without a code.
     pub fn new(id: &Id, field: impl Display, message: impl Into<String>, suggestion: impl Into<String>) -> Self {
-        let (field, message, suggestion) = (field.to_string(), message.into(), suggestion.into());
+        let field = field.to_string();
+        let message = message.into();
+        let suggestion = suggestion.into();
         Self { id: id.clone(), field, message, suggestion, code: None }
     }
 }

@@ -208,7 +208,8 @@ pub(crate) fn read_document<S: ConfigKind>(json: &[u8], spec: fn(S) -> Spec) -> 
 
 /// Writes canonical JSON.
 pub(crate) fn write_document<S: ConfigKind>(metadata: Metadata, spec: &S) -> serde_json::Result<String> {
-    let (api_version, kind) = (S::KIND.api_version(), S::KIND.name().to_owned());
+    let api_version = S::KIND.api_version();
+    let kind = S::KIND.name().to_owned();
     let document = Document { api_version, kind, metadata, spec };
     if !S::FIELDS_AT_TOP {
         return serde_json::to_string(&document);

@@ -117,13 +117,15 @@ impl ConfigKind for Secret {
             let message = "this must be a version 2 CRL in PEM, with its CA certificates in ca.crt";
             check.issue(self.field(name), message, "OpenSSL writes version 2 if its configuration has a crlnumber");
         }
-        let (certificate, ca_certificates) = (self.certificate(), self.ca_certificates());
+        let certificate = self.certificate();
+        let ca_certificates = self.ca_certificates();
         if certificate.is_none() && ca_certificates.is_none() {
             let suggestion = "proxies read tls.crt with tls.key, and ca.crt";
             check.warn("data", "the mesh does not use this Secret", suggestion);
         }
         for (cert, key) in CERTIFICATES {
-            let (cert, key) = (self.get(cert).map(|_| cert), self.get(key).map(|_| key));
+            let cert = self.get(cert).map(|_| cert);
+            let key = self.get(key).map(|_| key);
             if let (Some(name), None) | (None, Some(name)) = (cert, key) {
                 check.issue(self.field(name), "a certificate and its private key belong together", "add the other one");
             }

@@ -142,7 +142,8 @@ impl Client {
                 Names::Change { subscribe: names, unsubscribe: Vec::new(), held: Vec::new() }
             }
         };
-        let (wildcard, wanted) = (have.wildcard, &have.names);
+        let wildcard = have.wildcard;
+        let wanted = &have.names;
         have.held.retain(|name, _| wildcard || wanted.contains(name));
         self.session.request(resource_type, Request { names, ..Request::default() });
     }

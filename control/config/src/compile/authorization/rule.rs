@@ -220,7 +220,8 @@ impl Names<'_> {
     /// `NAMESPACE/NAME`, or `NAME`. The ID in a certificate may go on after the account's name.
     fn service_account(self, name: &str) -> Condition<PrincipalTest> {
         let (namespace, name) = name.split_once('/').unwrap_or((self.namespace, name));
-        let (namespace, name) = (regex::escape(namespace), regex::escape(name));
+        let namespace = regex::escape(namespace);
+        let name = regex::escape(name);
         identity(whole_text(&format!("spiffe://[^/]+/ns/{namespace}/sa/{name}(/.+)?")))
     }
 }
@@ -324,7 +325,8 @@ mod tests {
         let domains = ["own", "west", "north"].map(str::to_owned);
         let port = Port { numbers: &[80], is_http: true, trust_domains: &domains[..1], federated: &domains[1..] };
         let from = |source: &str| format!("{{from: [{{source: {{{source}}}}}]}}");
-        let (allows, denies) = (true, false);
+        let allows = true;
+        let denies = false;
         for (action, rule, expected) in [
             (allows, "{}".to_owned(), "own"),
             (allows, from("namespaces: [shop]"), "own"),

@@ -86,7 +86,8 @@ impl Version {
 /// The `typed_extension_protocol_options` of a cluster. Routes may send requests to any port, so one for TCP has them if the
 /// policy says something about HTTP.
 pub(super) fn options(version: Version, policy: &Policy) -> HashMap<String, Any> {
-    let (tcp, http) = (policy.pool.tcp.clone().unwrap_or_default(), policy.pool.http.clone().unwrap_or_default());
+    let tcp = policy.pool.tcp.clone().unwrap_or_default();
+    let http = policy.pool.http.clone().unwrap_or_default();
     let common = CommonOptions {
         idle_timeout: span(http.idle_timeout.or(tcp.idle_timeout)),
         max_connection_duration: span(tcp.max_connection_duration),

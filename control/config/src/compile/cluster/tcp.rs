@@ -76,7 +76,8 @@ fn apply(policy: &Policy, tcp: &mut TcpProxy) {
         tcp.hash_policy = vec![HashPolicy { policy_specifier: Some(PolicySpecifier::SourceIp(SourceIp {})) }];
     }
     tcp.tunneling_config = policy.tunnel.as_ref().map(|tunnel| {
-        let (host, port) = (&tunnel.target_host, tunnel.target_port);
+        let host = &tunnel.target_host;
+        let port = tunnel.target_port;
         let hostname = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
         TunnelingConfig { hostname, ..Default::default() }
     });

@@ -83,7 +83,8 @@ fn localities_get_priorities_and_weights_by_caller() {
         let encoded = resource(&compiled, &at(caller), ResourceType::Endpoints);
         let groups =
             ClusterLoadAssignment::decode(&encoded.body.value[..]).unwrap().endpoints.into_iter().map(|group| {
-                let (locality, weight) = (group.locality.unwrap(), group.load_balancing_weight.unwrap().value);
+                let locality = group.locality.unwrap();
+                let weight = group.load_balancing_weight.unwrap().value;
                 format!("{}:{}/{}={weight}", group.priority, locality.region, locality.zone)
             });
         assert_eq!(groups.collect::<Vec<_>>().join(" "), expected, "{of_mesh}; {own}; {caller}");
@@ -138,8 +139,8 @@ fn only_gateways_and_selected_sidecars_get_a_private_key() {
         let compiled = compiled(&format!("{rule}---\n{}", secret("client", "client.test")));
         let secrets = compiled.for_proxy(&proxy, None).resources(ResourceType::Secret).iter().count();
         assert_eq!(secrets, usize::from(gets_key), "{selector} {proxy:?}");
-        let (follows_rule, has_endpoints) =
-            (selector.is_empty() || gets_key, cluster(&compiled, &proxy).eds_cluster_config.is_some());
+        let follows_rule = selector.is_empty() || gets_key;
+        let has_endpoints = cluster(&compiled, &proxy).eds_cluster_config.is_some();
         assert_eq!(has_endpoints, gets_key || !follows_rule, "{selector} {proxy:?}");
     }
 }

@@ -64,8 +64,8 @@ pub(super) fn set(cluster: &mut Cluster, destination: &Destination<'_>, version:
 }
 
 fn set_by_policy(cluster: &mut Cluster, destination: &Destination<'_>, policy: BackendTls<'_>, protocol: Protocol) {
-    let (Destination { snapshot, caller, host, .. }, BackendTls { sni, names, ca_certificates, .. }) =
-        (destination, policy);
+    let Destination { snapshot, caller, host, .. } = destination;
+    let BackendTls { sni, names, ca_certificates, .. } = policy;
     if ca_certificates.as_ref().is_some_and(Vec::is_empty) {
         *cluster = without_endpoints(cluster);
         return;

@@ -40,7 +40,8 @@ fn clusters_of(gateways: Gateways<'_>, host: &Host) -> Vec<Cluster> {
     let Gateways { snapshot, trust_domain, proxy, .. } = gateways;
     let rules = gateways.destination_rules.of(&host.name, host.namespace(), &proxy.namespace);
     let subsets: Vec<_> = MergedRules(&rules).subsets().into_iter().map(Some).chain([None]).collect();
-    let (caller, peer_authentications) = (&Caller::default(), &gateways.peer_authentications.of(host.namespace()));
+    let caller = &Caller::default();
+    let peer_authentications = &gateways.peer_authentications.of(host.namespace());
     let cluster = |(port, subset)| {
         // The caller's own sidecar follows the traffic policy.
         let policy = Policy::default();

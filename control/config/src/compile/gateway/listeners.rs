@@ -109,7 +109,8 @@ fn table_name(port: GatewayPort<'_>, listener: &Listener<'_>) -> String {
 
 /// `None` if TLS passes through.
 fn transport_socket(gateways: Gateways<'_>, listener: &Listener<'_>) -> Option<TransportSocket> {
-    let (termination, mesh) = (listener.termination.as_ref()?, &gateways.snapshot.settings);
+    let termination = listener.termination.as_ref()?;
+    let mesh = &gateways.snapshot.settings;
     let protocol = if listener.protocol == ListenerProtocol::Https { Protocol::Http } else { Protocol::Tcp };
     let settings = ServerTls {
         mode: termination.mode,

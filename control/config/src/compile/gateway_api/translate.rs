@@ -61,7 +61,8 @@ struct Share<'a> {
 
 impl<'a> Translation<'a> {
     pub(super) fn entries(&self) -> Vec<Entry> {
-        let (shares, mut entries) = (self.shares(), Vec::new());
+        let shares = self.shares();
+        let mut entries = Vec::new();
         for matched in &self.rule.matches {
             for alternative in matched.alternatives() {
                 for share in &shares {
@@ -83,7 +84,8 @@ impl<'a> Translation<'a> {
         if let Some(destinations) = plain.collect() {
             return vec![Share { below: None, destinations, filters: &[] }];
         }
-        let (mut sum, total) = (0, backends.iter().map(|backend| u64::from(backend.weight)).sum::<u64>());
+        let mut sum = 0;
+        let total = backends.iter().map(|backend| u64::from(backend.weight)).sum::<u64>();
         let share = |backend: &Backend<'a>| {
             sum += u64::from(backend.weight);
             let below = u32::try_from(sum * MILLION / total).ok().filter(|_| sum < total);

@@ -37,7 +37,8 @@ impl Router<'_> {
             return Some(self.http_listener(address));
         }
         // A connection does not name its host, so the port leads to the first one that has it.
-        let (catalog, viewer) = (&self.mesh.catalog, &self.proxy.namespace);
+        let catalog = &self.mesh.catalog;
+        let viewer = &self.proxy.namespace;
         let names = egress.hosts.iter().filter_map(|entry| Some(entry.split_once('/')?.1));
         let hosts: Vec<_> = if names.clone().any(|name| name.starts_with('*')) {
             // Another cluster chooses its names, so it could always be the first.

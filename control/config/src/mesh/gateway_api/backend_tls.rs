@@ -26,7 +26,8 @@ pub(crate) struct BackendTls<'a> {
 
 /// The TLS that a policy asks for at a port.
 pub(crate) fn backend_tls<'a>(snapshot: &'a Snapshot, host: &Host, port: &Port) -> Option<BackendTls<'a>> {
-    let (attached, service) = (snapshot.attached_to_host(host), host.stored.id());
+    let attached = snapshot.attached_to_host(host);
+    let service = host.stored.id();
     let (id, policy) = oldest(&attached, service, Some(&port.name)).or_else(|| oldest(&attached, service, None))?;
     let BackendValidation { hostname, subject_alt_names, .. } = &policy.validation;
     let ca_certificates =
@@ -52,8 +53,8 @@ pub(crate) fn client_certificate<'a>(
 impl Resolver<'_> {
     /// Checks that the policy `id` is the one that counts for a target.
     pub(super) fn attach_policy(self, id: &Id, target: &PolicyTarget) -> Result<(), ConditionError> {
-        let (service, section) =
-            (target.target(&id.namespace).of_kinds(&SERVICES, "Invalid")?, target.section_name.as_deref());
+        let service = target.target(&id.namespace).of_kinds(&SERVICES, "Invalid")?;
+        let section = target.section_name.as_deref();
         let ports = self.ports(&service, "TargetNotFound")?;
         if let Some(name) = section.filter(|name| ports.iter().all(|port| port.name != *name)) {
             return Err(ConditionError::new("TargetNotFound", format!("{service} has no port with the name {name:?}")));

@@ -85,7 +85,8 @@ impl<'a> Resolver<'a> {
         let gateway = Parent { id: member.gateway_id, listeners: &member.gateway.listeners, ..member };
         let attached = self.snapshot.attached(gateway.id).into_iter();
         let sets = attached.filter_map(|stored| self.listener_set(stored.id(), stored.spec()?).ok());
-        let (mut all, mut taken) = (Vec::new(), BTreeMap::new());
+        let mut all = Vec::new();
+        let mut taken = BTreeMap::new();
         for parent in std::iter::once(gateway).chain(sets) {
             for spec in parent.listeners {
                 // The listeners that have a port agree on its protocol, so the first one stands for all.
@@ -129,7 +130,8 @@ impl<'a> Resolver<'a> {
 
 /// Why a proxy could not tell the traffic of two listeners apart.
 fn conflict(listener: &ListenerSpec, owner: &Id, rival: &ListenerSpec) -> Option<ConditionError> {
-    let (own, other) = (listener.protocol()?, rival.protocol().filter(|_| rival.port == listener.port)?);
+    let own = listener.protocol()?;
+    let other = rival.protocol().filter(|_| rival.port == listener.port)?;
     let (reason, purpose) = if own != other && !(own.has_tls() && other.has_tls()) || own == ListenerProtocol::Tcp {
         ("ProtocolConflict", rival.protocol.as_str())
     } else if listener.hostname() == rival.hostname() {

@@ -128,8 +128,8 @@ impl<'a> Report<'a> {
             _ => self.unless(RESOLVED_REFS, unresolved.as_ref()),
         }];
         if gateway.tls.has_insecure_fallback() {
-            let (kind, message) =
-                ("InsecureFrontendValidationMode", "AllowInsecureFallback admits clients without a valid certificate");
+            let kind = "InsecureFrontendValidationMode";
+            let message = "AllowInsecureFallback admits clients without a valid certificate";
             conditions.push(self.condition(kind, "True", "ConfigurationChanged", message));
             self.note("spec.tls.frontend", ConditionError::new(kind, message));
         }
@@ -137,7 +137,8 @@ impl<'a> Report<'a> {
     }
 
     fn listener(&mut self, index: usize, listener: &Declared<'a>, all: &[Declared<'a>]) -> Value {
-        let (field, spec) = (format!("spec.listeners[{index}]"), listener.spec);
+        let field = format!("spec.listeners[{index}]");
+        let spec = listener.spec;
         let mut conditions = vec![
             self.check(ACCEPTED, &field, self.resolver.accepted(listener).err()),
             self.check(RESOLVED_REFS, &field, self.unresolved(listener)),

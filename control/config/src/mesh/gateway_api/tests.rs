@@ -46,7 +46,8 @@ fn resource(kind: &str, name: &str, spec: &str) -> String {
 
 /// The status of the last resource of `text`, once it is applied.
 fn status(before: &Snapshot, text: &str) -> Value {
-    let (snapshot, id) = (with(before, text), read(text).pop().expect("a resource").resource.id);
+    let snapshot = with(before, text);
+    let id = read(text).pop().expect("a resource").resource.id;
     let resolver = Resolver { snapshot: &snapshot, catalog: &Catalog::new(&snapshot) };
     resolver.status(snapshot.get(&id).expect("applied"), 1).expect("a status")
 }

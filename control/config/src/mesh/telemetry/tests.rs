@@ -122,7 +122,8 @@ fn metrics_are_changed_one_by_one() {
         tagOverrides: {path: {value: request.url_path}, version: {operation: REMOVE}}}, {match: {mode: SERVER}, disabled: false}]}]";
     let snapshot = mesh(&telemetry("mesh", "istio-system", spec));
     let applying = telemetry_of(&snapshot, "a", &labels(&[]));
-    let (client, server) = (applying.overrides(Side::Client), applying.overrides(Side::Server));
+    let client = applying.overrides(Side::Client);
+    let server = applying.overrides(Side::Server);
     assert_eq!((client.len(), server.len()), (10, 1));
     let count = &client[&Metric::RequestCount];
     assert!(!count.disabled && client[&Metric::TcpSentBytes].disabled);

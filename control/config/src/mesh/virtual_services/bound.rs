@@ -36,7 +36,8 @@ pub(crate) fn bound_to<'a>(snapshot: &'a Snapshot, gateway: &str, viewer: &str) 
 
 /// The virtual service, if it is bound to `gateway` and visible in the namespace `viewer`.
 pub(super) fn bind<'a>(stored: &'a Stored, gateway: &str, viewer: &str) -> Option<Bound<'a>> {
-    let (spec, owner) = (stored.spec::<VirtualService>()?, &stored.id().namespace);
+    let spec = stored.spec::<VirtualService>()?;
+    let owner = &stored.id().namespace;
     let is_bound = if spec.gateways.is_empty() {
         gateway == MESH
     } else {

@@ -61,7 +61,8 @@ fn is_plain_tcp(server: &Server) -> bool {
 /// can share a port, since the host of a request tells them apart. So can TLS servers, by the server name that clients
 /// ask for.
 fn conflict(server: &Server, earlier: &Server) -> Option<(&'static str, String)> {
-    let (one, other) = (server.port.as_ref()?, earlier.port.as_ref()?);
+    let one = server.port.as_ref()?;
+    let other = earlier.port.as_ref()?;
     let listens_at = |port: &Port| if port.target_port == 0 { port.number } else { port.target_port };
     let port = listens_at(one);
     if port != listens_at(other) || server.bind != earlier.bind {

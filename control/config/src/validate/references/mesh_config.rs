@@ -17,7 +17,8 @@ pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
     let Some((stored, _)) = settings else { return };
     check_authorizers(stored.id(), mesh, references);
     check_telemetry_providers(stored.id(), mesh, references);
-    let (given, own) = (&mesh.snapshot.settings.trust_domain, mesh.trust_domain);
+    let given = &mesh.snapshot.settings.trust_domain;
+    let own = mesh.trust_domain;
     if !matches!(given.as_str(), "" | DEFAULT_TRUST_DOMAIN) && *given != own.to_string() {
         let message = format!("the trust domain of this mesh is {own}, and cannot change");
         let suggestion = "trustDomainAliases may have others";
@@ -29,7 +30,8 @@ pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
 pub(super) fn check_authorizers(id: &Id, mesh: &MeshIndex<'_>, references: &mut References) {
     for (index, provider) in mesh.snapshot.settings.extension_providers.iter().enumerate() {
         let Some(authorizer) = provider.authorizer() else { continue };
-        let (service, field) = (authorizer.service(), format!("data.{MESH}.extensionProviders[{index}]"));
+        let service = authorizer.service();
+        let field = format!("data.{MESH}.extensionProviders[{index}]");
         let field = format!("{field}.{}", kind(authorizer));
         let Some(host) = provider_host(service.name, mesh.catalog) else {
             let message =

@@ -64,10 +64,8 @@ impl ConfigKind for ConfigMap {
             if self.ca_certificates().is_some() {
                 return;
             }
-            let (message, suggestion) = (
-                "the mesh does not use this ConfigMap",
-                format!("its settings are in the ConfigMap {NAME} of namespace {ROOT_NAMESPACE}"),
-            );
+            let message = "the mesh does not use this ConfigMap";
+            let suggestion = format!("its settings are in the ConfigMap {NAME} of namespace {ROOT_NAMESPACE}");
             return check.warn("metadata.name", message, suggestion);
         }
         let names = self.data.keys().map(|name| ("data", name)).filter(|(_, name)| *name != MESH);

@@ -162,7 +162,8 @@ impl ConsistentHash {
     }
 
     fn validate_key(&self, check: &mut Check, field: &str) {
-        let (header, parameter) = (&self.http_header_name, &self.http_query_parameter_name);
+        let header = &self.http_header_name;
+        let parameter = &self.http_query_parameter_name;
         let keys = [!header.is_empty(), self.http_cookie.is_some(), self.use_source_ip, !parameter.is_empty()];
         let suggestion = "use one of httpHeaderName, httpCookie, useSourceIp and httpQueryParameterName";
         match keys.into_iter().filter(|is_set| *is_set).count() {

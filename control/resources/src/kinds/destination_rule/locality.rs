@@ -124,7 +124,8 @@ impl LocalityLbSetting {
             None => workload.label(label) == caller.get(*label).map_or("", String::as_str),
         };
         let labels = self.failover_priority.iter().skip_while(is_shared).count();
-        let (Locality(own), Locality(other)) = (Locality::of_labels(caller), workload.locality());
+        let Locality(own) = Locality::of_labels(caller);
+        let Locality(other) = workload.locality();
         let by_labels_only = !self.failover_priority.is_empty() && self.failover.is_empty();
         if by_labels_only || !self.distribute.is_empty() || own == Locality::default().0 {
             return Distance { labels, ..Distance::default() };

@@ -166,7 +166,8 @@ impl ServerTls {
     }
 
     fn check_certificates(&self, check: &mut Check, field: &str) {
-        let (secrets, files) = (self.certificate_secrets(), self.certificate_files());
+        let secrets = self.certificate_secrets();
+        let files = self.certificate_files();
         if (secrets.is_empty() && files.is_empty()) || !secrets.iter().copied().all(is_dns_name) {
             let message = "the name of a Secret with the certificate is required";
             check.issue(format_args!("{field}.credentialName"), message, "the Secret must be in the proxy's namespace");
@@ -248,7 +249,8 @@ impl ServerTls {
 
     /// Istio accepts settings that the mode has no use for.
     fn warn_of_unused(&self, check: &mut Check, field: &str) {
-        let (is_mutual, is_of_mesh) = (self.verifies_clients(), self.mode == TlsMode::IstioMutual);
+        let is_mutual = self.verifies_clients();
+        let is_of_mesh = self.mode == TlsMode::IstioMutual;
         let terminates_tls = self.has_certificate() || is_of_mesh;
         for (name, is_set, is_used) in [
             ("caCertCredentialName", !self.ca_cert_credential_name.is_empty(), is_mutual),

@@ -203,7 +203,8 @@ impl ConfigKind for ListenerSet {
 }
 
 fn validate_listeners(check: &mut Check, listeners: &[ListenerSpec]) {
-    let (mut names, mut places) = (BTreeSet::new(), BTreeMap::new());
+    let mut names = BTreeSet::new();
+    let mut places = BTreeMap::new();
     for (field, listener) in items(check, "spec.listeners", listeners, 1..=64) {
         listener.validate(check, &field);
         if !names.insert(&listener.name) {

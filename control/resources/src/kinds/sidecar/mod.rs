@@ -195,7 +195,8 @@ impl EgressListener {
 
     /// The address that the sidecar opens for it, if any. Connections to loopback are never captured, so they need one.
     pub fn own_address(&self) -> Option<SocketAddr> {
-        let (port, bind) = (self.port.as_ref()?, self.bind.parse::<IpAddr>().ok());
+        let port = self.port.as_ref()?;
+        let bind = self.bind.parse::<IpAddr>().ok();
         let opens =
             self.capture_mode == CaptureMode::None || port.is_http_proxy() || bind.is_some_and(|ip| ip.is_loopback());
         opens.then_some(SocketAddr::new(bind.unwrap_or(Ipv4Addr::LOCALHOST.into()), port.number()?))

@@ -52,7 +52,8 @@ fn ingress(check: &mut Check, field: &str, listener: &IngressListener) {
         check.issue(field, "an ingress listener needs a port", "");
     }
     bind(check, field, &listener.bind);
-    let (endpoint, place) = (&listener.default_endpoint, format!("{field}.defaultEndpoint"));
+    let endpoint = &listener.default_endpoint;
+    let place = format!("{field}.defaultEndpoint");
     let is_needed = !endpoint.is_empty() || listener.capture_mode == CaptureMode::None;
     if endpoint.starts_with("unix:") {
         check.issue(place, NO_UNIX, "use 127.0.0.1:PORT");
