@@ -6,8 +6,8 @@
 //!
 //! - A member that has been gone for a minute is not listed any more.
 //! - A member that cannot read the directory has lost its leader. It delivers no changes, so it ends its streams, and
-//!   proxies go on with another member. It still accepts new streams: if no member has a leader, a proxy that starts gets
-//!   the last configuration.
+//!   proxies continue with another member. It still accepts new streams: if no member has a leader, a proxy that starts
+//!   gets the last configuration.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -173,7 +173,8 @@ impl DirectoryTask {
         Ok(found.kvs.iter().filter_map(entry).collect())
     }
 
-    /// Writes this member's entry if it is missing or old, and renews its lease in time. After a restart, the entry goes on.
+    /// Writes this member's entry if it is missing or old, and renews its lease in time. After a restart, the entry
+    /// continues.
     async fn keep_listed(&mut self, entries: &Entries) -> Result<(), ClientError> {
         let Some(own) = &self.own else { return Ok(()) };
         let lease = entries.get(&own.member).filter(|(server, _)| *server == own.server).and_then(|(_, lease)| *lease);

@@ -1,12 +1,12 @@
-//! The public keys of issuers that `RequestAuthentication`s name by URL.
+//! Fetches the JWKS of the issuers that `RequestAuthentication` policies name by URL.
 //!
 //! Owns: the keys in the store under [`KEY_PREFIX`], each named by its URL.
-//! In:   the configuration, and the issuers' answers.
-//! Out:  a key set of each issuer, which all members read together with the configuration.
+//! In:   the configuration, and the issuers' HTTP responses.
+//! Out:  the JWKS of each issuer, which all members read together with the configuration.
 //!
-//! - Only one member asks issuers, once for the whole mesh. Its writes are fenced.
+//! - Only one member fetches, once for the whole mesh. Its writes are fenced.
 //! - A URL cannot reach the server's own host, or the service by which a cloud gives credentials to its machines.
-//! - If an issuer does not answer, its last keys stay in use.
+//! - If a fetch fails, the issuer's last JWKS stays in use.
 
 mod fetch;
 
@@ -32,13 +32,13 @@ const KEY_PREFIX: &str = "/mesh/config-issuer-keys/";
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The first step of the backoff for an issuer that fails.
 const RETRY: Duration = Duration::from_secs(4);
-/// The lock of the member that asks issuers, and the time after which another member takes over.
+/// The lock of the member that fetches, and the time after which another member takes over.
 const LOCK: &str = "/mesh/jwks-member";
 const LOCK_TTL: Duration = Duration::from_secs(3);
-/// The most issuers that are asked at the same time.
+/// The most concurrent fetches.
 const PARALLEL: usize = 8;
 
-/// When an issuer is asked next, and the backoff since it last answered.
+/// When a JWKS is fetched next, and the backoff since the last success.
 #[derive(Debug)]
 struct FetchSchedule {
     at: Instant,
@@ -50,7 +50,7 @@ pub(crate) fn url_of_key(key: &[u8]) -> Option<&str> {
     std::str::from_utf8(key).ok()?.strip_prefix(KEY_PREFIX)
 }
 
-/// Keeps the keys of all issuers in the store up to date.
+/// Keeps the JWKS of all issuers in the store up to date.
 pub(crate) async fn follow(client: Client, compiled: watch::Receiver<Option<Arc<Compiled>>>, limits: Limits) {
     let needed = || async {
         while snapshot_with_issuers(&compiled).is_none() {
@@ -61,13 +61,13 @@ pub(crate) async fn follow(client: Client, compiled: watch::Receiver<Option<Arc<
     client.run_as_leader(LOCK, LOCK_TTL, needed, work).await;
 }
 
-/// The configuration, if it names an issuer or has the keys of one.
+/// The configuration, if it names an issuer or has a stored JWKS.
 fn snapshot_with_issuers(compiled: &watch::Receiver<Option<Arc<Compiled>>>) -> Option<Snapshot> {
     let snapshot = compiled.borrow().as_ref()?.snapshot.clone();
     (snapshot.jwks.keys().next().is_some() || !jwks_urls(&snapshot).is_empty()).then_some(snapshot)
 }
 
-/// Fetches, stores and removes keys until there are no issuers.
+/// Fetches, stores and removes key sets until there are no issuers.
 async fn refresh(
     client: &Client,
     fence: Comparison,
@@ -87,10 +87,10 @@ async fn refresh(
         let now = Instant::now();
         let due: Vec<_> = urls.iter().filter(|url| known.get(*url).is_none_or(|due| due.at <= now)).cloned().collect();
         let fetch = |url: String| async move { (fetcher.keys(&url).await, url) };
-        let mut answers = stream::iter(due).map(fetch).buffer_unordered(PARALLEL);
-        while let Some((answer, url)) = answers.next().await {
+        let mut fetches = stream::iter(due).map(fetch).buffer_unordered(PARALLEL);
+        while let Some((fetched, url)) = fetches.next().await {
             let mut backoff = known.remove(&url).map_or_else(|| first_backoff.clone(), |due| due.backoff);
-            let pause = match answer {
+            let pause = match fetched {
                 Ok(keys) => {
                     store(client, &fence, &snapshot, &url, keys).await?;
                     backoff.reset();

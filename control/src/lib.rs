@@ -229,7 +229,7 @@ impl Control {
 
     /// The registration of workloads. Callers need the certificate of their workload.
     pub fn workloads(&self) -> WorkloadsServer<Workloads> {
-        // A workload that is only a little too large gets a refusal that names the limit.
+        // A workload that is only a little too large gets an error that names the limit.
         let message_bytes_max = self.limits.workload_bytes_max.saturating_mul(4);
         WorkloadsServer::new(self.workloads.clone()).max_decoding_message_size(message_bytes_max)
     }
@@ -259,12 +259,12 @@ impl Control {
         )
     }
 
-    /// Decides which identities proxies may hand out to programs of their hosts.
+    /// Decides which identities proxies may issue to programs of their hosts.
     pub fn registrations(&self) -> Registrations {
         self.registrations.clone()
     }
 
-    /// What the configuration says about each service, for people.
+    /// Descriptions of the services, for the dashboard.
     pub fn description(&self) -> MeshDescription {
         self.description.clone()
     }
@@ -274,7 +274,7 @@ impl Control {
         self.federation.clone()
     }
 
-    /// The back ends for telemetry and the objectives, as the configuration has them.
+    /// The backends for telemetry and the SLOs, as the configuration has them.
     pub fn telemetry(&self) -> watch::Receiver<Arc<TelemetrySettings>> {
         self.telemetry.clone()
     }

@@ -1,4 +1,4 @@
-//! What the control plane counts, under the names that Istio's dashboards query.
+//! The control plane's metrics, under the names that Istio's dashboards query.
 //!
 //! Owns: the counters, and the registry of connected proxies.
 //! In:   each change of the configuration, each response to a proxy, and each rejection.
@@ -105,7 +105,7 @@ impl Metrics {
         sizes.up_to.iter_mut().zip(SIZES).filter(|(_, most)| bytes <= *most).for_each(|(count, _)| *count += 1);
     }
 
-    /// A proxy refused a response.
+    /// A proxy rejected (NACKed) a response.
     pub(crate) fn rejected(&self, resource_type: ResourceType) {
         self.counts.rejections.add(resource_type);
     }

@@ -10,8 +10,8 @@ use config::ResourceType;
 use parking_lot::Mutex;
 use types::{Revision, SpiffeId};
 
-/// How long the answers of all proxies are remembered, so that many can wait for them.
-const ANSWERED_KNOWN: Duration = Duration::from_millis(10);
+/// How long the oldest acknowledged revision is cached, so that many waiters do not each scan all proxies.
+const ACKED_CACHE_TTL: Duration = Duration::from_millis(10);
 
 /// The two variants of the xDS protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub(crate) enum Protocol {
 pub(crate) struct Progress {
     pub(crate) sent: Option<Revision>,
     pub(crate) acknowledged: Option<Revision>,
-    /// The revision that the client's last answer rejected, and the reason.
+    /// The revision of the client's last NACK, and the reason.
     pub(crate) rejected: Option<(Revision, String)>,
 }
 
@@ -50,23 +50,23 @@ pub(crate) struct Registry(Arc<Mutex<Connected>>);
 struct Connected {
     last_key: u64,
     proxies: BTreeMap<u64, ProxyStatus>,
-    /// When the proxies' answers were last compared, and the result.
-    answered: Option<(Instant, Option<Revision>)>,
+    /// When the proxies' ACKs were last compared, and the result.
+    acked: Option<(Instant, Option<Revision>)>,
 }
 
 impl Connected {
-    /// The oldest endpoints that are the newest of some proxy; `None` if no proxy has asked for any.
+    /// The oldest endpoints revision that any proxy is at; `None` if no proxy subscribes to endpoints.
     fn oldest_endpoints(&mut self) -> Option<Revision> {
-        if let Some((_, oldest)) = self.answered.filter(|(at, _)| at.elapsed() < ANSWERED_KNOWN) {
+        if let Some((_, oldest)) = self.acked.filter(|(at, _)| at.elapsed() < ACKED_CACHE_TTL) {
             return oldest;
         }
-        let answered = |progress: &Progress| {
+        let acked = |progress: &Progress| {
             let rejected = progress.rejected.as_ref().map(|(revision, _)| *revision);
             progress.acknowledged.max(rejected).unwrap_or(Revision::FIRST)
         };
         let all = self.proxies.values().filter_map(|status| status.types.get(&ResourceType::Endpoints));
-        let oldest = all.map(answered).min();
-        self.answered = Some((Instant::now(), oldest));
+        let oldest = all.map(acked).min();
+        self.acked = Some((Instant::now(), oldest));
         oldest
     }
 }
@@ -85,7 +85,7 @@ impl Registry {
         Entry { registry: self.clone(), key }
     }
 
-    /// Whether all connected proxies have answered the endpoints of `revision`, or later ones.
+    /// Whether all connected proxies have ACKed or NACKed the endpoints of `revision`, or later ones.
     pub(crate) fn have_endpoints(&self, revision: Revision) -> bool {
         self.0.lock().oldest_endpoints().is_none_or(|oldest| oldest >= revision)
     }

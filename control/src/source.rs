@@ -7,7 +7,7 @@
 //! - A change is compiled as soon as it arrives. After a change of policies for mutual TLS, the same revision is compiled
 //!   once more, when all proxies had time to follow them.
 //! - If the store has compacted the history that the watch needs, all resources are read again.
-//! - A resource that cannot be read is never dropped: a substitute refuses the traffic that it may apply to.
+//! - A resource that cannot be read is never dropped: a substitute denies the traffic that it may apply to.
 
 use std::{sync::Arc, time::Duration};
 
@@ -31,7 +31,7 @@ use crate::{
 const WATCHED: &str = "/mesh/config";
 /// The delays after a failure of the store.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
-/// The time in which proxies learn a changed policy for mutual TLS.
+/// The time allowed for a changed `PeerAuthentication` to reach all proxies.
 const SETTLE: Duration = Duration::from_secs(1);
 /// The most batches of changes that are compiled together.
 const COALESCE_MAX: usize = 1024;

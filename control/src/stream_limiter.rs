@@ -1,4 +1,4 @@
-//! What one service account may cost: its open streams, what they keep in memory, and its log lines.
+//! Limits what one service account can consume: open streams, their memory, and log lines.
 //!
 //! Owns: the number of open streams of each account and certificate.
 //! In:   the certificate of each caller.
@@ -38,7 +38,7 @@ struct Certificate {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum CertificateId {
     Serial([u8; 16]),
-    /// For certificates of another authority.
+    /// For certificates of another CA.
     Address(Option<IpAddr>),
 }
 
@@ -122,7 +122,7 @@ pub(crate) fn stopping() -> Status {
     Status::unavailable("the server is stopping")
 }
 
-/// A refusal of something that will be possible after `wait`.
+/// The status for a rate-limited call that can be retried after `wait`.
 pub(crate) fn rate_limited(account: &SpiffeId, what: &str, wait: Duration) -> Status {
     Status::resource_exhausted(format!("{account} {what}: try again in {} s", wait.as_secs().saturating_add(1)))
 }
@@ -152,7 +152,7 @@ impl OpenStream {
         }
     }
 
-    /// Notes that the stream keeps `bytes` of what the client sent.
+    /// Records that the stream keeps `bytes` of what the client sent.
     pub(crate) fn keep(&mut self, bytes: usize) -> Result<(), Status> {
         let mut open = self.limiter.0.open.lock();
         let usage = open.accounts.entry(self.certificate.account.clone()).or_default();
@@ -196,7 +196,7 @@ pub(crate) struct LogLimiter(Arc<Mutex<LogBudgets>>);
 #[derive(Debug)]
 struct LogBudgets {
     allowed: RateLimiter<SpiffeId>,
-    /// The lines that say that others are left out.
+    /// The lines that say that others are omitted.
     notices: RateLimiter<SpiffeId>,
 }
 

@@ -1,4 +1,4 @@
-//! Publishes the telemetry back ends and the SLOs of the newest configuration, for the crate `observe`.
+//! Publishes the telemetry backends and the SLOs of the newest configuration, for the crate `observe`.
 
 use std::sync::Arc;
 

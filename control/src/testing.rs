@@ -319,13 +319,13 @@ impl lease_server::Lease for Store {
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let store = self.clone();
-        let answers = request.into_inner().map(move |request| {
+        let responses = request.into_inner().map(move |request| {
             let id = request?.id;
             let state = store.state.lock();
             let ttl = if state.leases.contains(&id) { 10 } else { 0 };
             Ok(pb::LeaseKeepAliveResponse { header: Some(state.header()), id, ttl })
         });
-        Ok(Response::new(Box::pin(answers)))
+        Ok(Response::new(Box::pin(responses)))
     }
 
     async fn lease_time_to_live(

@@ -1,4 +1,4 @@
-//! What proxies need to check each other's certificates: the roots of the mesh, and the revocation lists.
+//! The trust bundle that proxies verify each other with: the mesh's root certificates and CRLs.
 //!
 //! - All proxies get the same, as the secret `ROOTCA`, apart from their configuration. So a revocation never waits for the
 //!   compiler.
@@ -15,8 +15,8 @@ pub struct TrustRoots {
 }
 
 impl TrustRoots {
-    /// `version`: greater for later states, by which each proxy's progress is known. `roots` and `revocations`: certificates
-    /// and their authorities' revocation lists, PEM. Without lists, nothing is revoked.
+    /// `version`: greater for later states, by which each proxy's progress is known. `roots` and `revocations`:
+    /// certificates and their CAs' revocation lists, PEM. Without lists, nothing is revoked.
     pub fn new(version: Revision, roots: &str, revocations: &str) -> Self {
         let secret = roots_secret(roots, revocations);
         Self { secrets: named([Encoded::new(&secret.name, &secret, version)], None) }

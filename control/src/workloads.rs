@@ -6,10 +6,10 @@
 //!
 //! - A proxy can register only workloads of its own service account, with labels that its join token allows.
 //! - A workload's name is unique within its service account: see [`owner`]. So accounts cannot take names from each other.
-//! - An unchanged or refused registration writes nothing. What an account writes, and how often, is limited.
+//! - An unchanged or rejected registration writes nothing. The size and rate of an account's writes are limited.
 //! - Its address means one host for all callers: see [`address`].
-//! - A registration belongs to the workload, not to a stream. After the end of a stream the workload stays registered until
-//!   its lease expires. If the proxy reconnects before, to this or another member, the registration goes on.
+//! - A registration belongs to the workload, not to a stream. After the end of a stream the workload stays registered
+//!   until its lease expires. If the proxy reconnects before, to this or another member, the registration continues.
 //! - If the proxy leaves, the workload is removed at once.
 
 mod address;
@@ -64,7 +64,7 @@ const GATEWAY_TLS_MODE: &str = "disabled";
 /// The least time between two messages of a stream. Proxies send one in some seconds.
 const MESSAGE_PAUSE: Duration = Duration::from_millis(100);
 
-/// How often, and how long, the proxies' answers are awaited.
+/// How often, and how long, the proxies' ACKs are polled.
 const PROXIES_INTERVAL: Duration = Duration::from_millis(10);
 const PROXIES_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -195,14 +195,14 @@ impl workloads_server::Workloads for Workloads {
         let open = self.0.waiting.open(&request)?;
         let revision = Revision::new(request.get_ref().revision);
         let revision = revision.ok_or_else(|| Status::invalid_argument("the revision must be positive"))?;
-        let answered = async {
+        let acked = async {
             while !self.0.config.registry.have_endpoints(revision) {
                 sleep(PROXIES_INTERVAL).await;
             }
         };
         tokio::select! {
             ended = open.ended() => Err(ended),
-            answered = timeout(PROXIES_TIMEOUT, answered) => match answered {
+            acked = timeout(PROXIES_TIMEOUT, acked) => match acked {
                 Ok(()) => Ok(Response::new(AwaitProxiesResponse {})),
                 Err(_) => Err(Status::deadline_exceeded("some proxies have not acknowledged the change")),
             },
@@ -313,7 +313,8 @@ impl Registration {
         Ok(ttl)
     }
 
-    /// Writes the workload with a new lease. If it is registered unchanged, by this or another member, its lease goes on.
+    /// Writes the workload with a new lease. If it is registered unchanged, by this or another member, its lease
+    /// continues.
     async fn store(&mut self, described: Resource) -> Result<Duration, Status> {
         let resource = self.with_group(described.clone());
         let found = self.entry(&resource).await?;
@@ -424,8 +425,8 @@ impl Registration {
         Err(Status::aborted("another client kept changing the registration at the same time, try again"))
     }
 
-    /// Renews the lease. If the workload's entry is gone, because its lease expired or somebody deleted it, the workload is
-    /// registered again. So it is after a change of its group.
+    /// Renews the lease. If the workload's entry is gone, because its lease expired or an administrator deleted it, the
+    /// workload is registered again. The same happens after a change of its group.
     async fn renew(&mut self) -> Result<Duration, Status> {
         if let Some(held) = &self.registered
             && self.with_group(held.described.clone()) != held.resource

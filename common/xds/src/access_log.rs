@@ -1,4 +1,4 @@
-//! Access logs: which requests and connections are logged, where, and how.
+//! Reads access log configuration: filters, formats and sinks.
 
 use std::{sync::Arc, time::Duration};
 
@@ -47,7 +47,7 @@ pub struct LogConfig {
 pub enum LogTarget {
     /// A file by its path, and the format of its lines.
     File(Arc<str>, LineFormat),
-    /// The member that the proxy is connected to passes them on to this back end.
+    /// The member that the proxy is connected to passes them on to this backend.
     Backend(Arc<str>),
 }
 
@@ -98,7 +98,7 @@ fn target(config: &Any) -> Result<Option<LogTarget>, Invalid> {
     let common = if config.type_url == FileAccessLog::type_url() {
         return file(unpack(config)?).map(Some);
     } else if config.type_url == HttpGrpcAccessLogConfig::type_url() {
-        // Entries have the same fields for all back ends.
+        // Entries have the same fields for all backends.
         unpack::<HttpGrpcAccessLogConfig>(config)?.common_config
     } else if config.type_url == TcpGrpcAccessLogConfig::type_url() {
         unpack::<TcpGrpcAccessLogConfig>(config)?.common_config

@@ -1,4 +1,4 @@
-//! Route actions: forward a request, redirect it, or answer it.
+//! Route actions: forward a request to a cluster, redirect it, or send a direct response.
 
 use std::{borrow::Cow, mem, sync::Arc, time::Duration};
 
@@ -31,9 +31,9 @@ use super::{
 pub enum Action {
     /// Send the request to a cluster.
     Forward(Box<Forward>),
-    /// Answer with a redirect.
+    /// Respond with a redirect.
     Redirect(Redirect),
-    /// Answer with a fixed response.
+    /// Respond with a fixed status and body.
     DirectResponse(DirectResponse),
 }
 
@@ -51,7 +51,7 @@ pub struct Forward {
     pub host: Option<HeaderValue>,
     /// Whether `x-forwarded-host` gets the host that is rewritten.
     pub tells_forwarded_host: bool,
-    /// The clusters that get copies of requests.
+    /// The request mirror policies.
     pub mirrors: Vec<Mirror>,
     /// The response's status if the cluster does not exist.
     pub no_cluster: StatusCode,
@@ -99,7 +99,7 @@ pub enum PathRewrite {
     },
 }
 
-/// Answers with a redirect.
+/// A redirect action.
 #[derive(Debug)]
 pub struct Redirect {
     /// One of 301, 302, 303, 307 and 308.
@@ -118,7 +118,7 @@ enum RedirectPath {
     Rewrite(PathRewrite),
 }
 
-/// Answers with a fixed response.
+/// A direct response.
 #[derive(Debug)]
 pub struct DirectResponse {
     /// The response's status.
@@ -368,7 +368,7 @@ pub(crate) fn direct(mut wire: DirectResponseAction, body_bytes_max: usize) -> R
     Ok(Action::DirectResponse(DirectResponse { status, body }))
 }
 
-/// Redirects plain-text requests of a virtual host with `require_tls`.
+/// Redirects plaintext requests of a virtual host with `require_tls`.
 pub(crate) fn to_https() -> Redirect {
     Redirect {
         status: StatusCode::MOVED_PERMANENTLY,

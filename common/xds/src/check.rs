@@ -1,7 +1,7 @@
 //! Checks log formats and CEL expressions before the control plane stores them.
 //!
-//! A proxy refuses a whole listener for one mistake in either. What passes here is accepted by our reader, and by Envoy, which
-//! is stricter in places. This module is the one place with Envoy's additional rules.
+//! A proxy rejects a whole listener for one error in either. What passes here is accepted by our reader, and by Envoy,
+//! which is stricter in places. This module is the one place with Envoy's additional rules.
 
 use cel::Env;
 
@@ -30,7 +30,7 @@ const FUNCTIONS: [&str; 13] = [
 /// The longest expression, in bytes.
 const BYTES_MAX: usize = 4096;
 
-/// Why a log format or an expression is refused.
+/// Why a log format or an expression is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct CheckError {
@@ -38,7 +38,7 @@ pub struct CheckError {
     pub message: String,
     /// What to do, unless a known name is close to the `unknown` one. It may be empty.
     pub suggestion: String,
-    /// The name, if the mistake is an unknown operator or attribute.
+    /// The name, if the error is an unknown operator or attribute.
     pub unknown: Option<UnknownName>,
 }
 

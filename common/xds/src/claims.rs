@@ -1,4 +1,4 @@
-//! Conditions on what a user's token says. Envoy calls them matchers of the dynamic metadata that its filter for tokens leaves.
+//! Matches JWT claims. In xDS these are matchers on the dynamic metadata of the `jwt_authn` filter.
 
 use std::mem;
 
@@ -54,7 +54,7 @@ impl ClaimMatch {
         Ok(Self { path, test, invert })
     }
 
-    /// Without a token, no claim fits.
+    /// Without a JWT, no claim matches.
     pub(crate) fn matches(&self, claims: Option<&Claims>) -> bool {
         let claim = claims.and_then(|Claims(claims)| find(claims, &self.path));
         claim.is_some_and(|claim| self.test.matches(claim)) != self.invert

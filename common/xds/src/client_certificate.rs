@@ -1,4 +1,4 @@
-//! The certificates that a client has shown, in the forms in which Envoy writes them into headers and logs.
+//! A downstream client's certificate chain, formatted as Envoy does for `x-forwarded-client-cert` and access logs.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -11,12 +11,12 @@ use x509_parser::{
     prelude::{AttributeTypeAndValue, FromDer, GeneralName, RelativeDistinguishedName, X509Certificate, X509Name},
 };
 
-/// A chain that begins with the client's own certificate. It is parsed only when somebody asks for a part.
+/// A certificate chain, leaf first. It is parsed lazily, since most connections never need its fields.
 #[derive(Clone, Debug)]
 pub struct ClientCertificate(Arc<[CertificateDer<'static>]>);
 
 impl ClientCertificate {
-    /// `None` if the client has shown none.
+    /// `None` if the client has presented none.
     pub fn new(chain: &[CertificateDer<'static>]) -> Option<Self> {
         (!chain.is_empty()).then(|| Self(chain.into()))
     }

@@ -208,7 +208,8 @@ impl ClusterConfig {
         self.service.host.is_empty().then_some(port)
     }
 
-    /// The secret with the certificate that the proxy shows to the endpoints, and those with the roots of other clusters.
+    /// The secret with the certificate that the proxy presents to the endpoints, and those with the roots of other
+    /// clusters.
     pub fn secret_names(&self) -> impl Iterator<Item = &Arc<str>> {
         let certificate = if let Transport::Web(web) = &self.transport { web.secret.as_ref() } else { None };
         let transports = self.transport_matches.iter().map(|(_, transport)| transport).chain([&self.transport]);
@@ -283,7 +284,7 @@ fn requested(custom: CustomClusterType) -> Result<Discovery, Invalid> {
     (config.allow_coalesced_connections, config.allow_insecure_cluster_options) = (false, false);
     reject_unread_fields(&config)?;
     let family = dns::family(mem::take(&mut cache.dns_lookup_family))?;
-    // The proxy looks a host up again when the answer's time to live is over.
+    // The proxy resolves a host again when the record's TTL expires.
     cache.name.clear();
     (cache.dns_refresh_rate, cache.dns_min_refresh_rate, cache.host_ttl, cache.max_hosts) = (None, None, None, None);
     reject_unread_fields(&cache)?;

@@ -22,10 +22,10 @@ pub struct ConnectionInfo {
     pub local_address: SocketAddr,
     /// The SPIFFE ID that the peer proved by mutual TLS.
     pub peer_identity: Option<Arc<str>>,
-    /// What the peer has shown, whether an authority of the mesh issued it or another one.
+    /// The peer's certificate chain, whether the mesh CA issued it or another CA.
     pub certificate: Option<ClientCertificate>,
     /// Whether the proxy terminates TLS.
     pub tls: bool,
-    /// The name that the peer asked for in its TLS handshake.
+    /// The SNI of the TLS handshake.
     pub server_name: Option<Arc<str>>,
 }

@@ -1,4 +1,4 @@
-//! TLS towards clients outside of the mesh: certificates from secrets or files, and the checks of clients.
+//! Downstream TLS for clients outside the mesh: certificates from SDS or files, and client certificate validation.
 
 use std::{mem, path::PathBuf, sync::Arc};
 
@@ -23,7 +23,7 @@ use super::{
 pub struct EdgeTls {
     /// At least one.
     pub certificates: Vec<SecretSource>,
-    /// `None`: the proxy asks clients for no certificate.
+    /// `None`: the proxy does not request a client certificate.
     pub clients: Option<ClientValidation>,
     /// The allowed versions and algorithms.
     pub parameters: TlsParameters,
@@ -31,7 +31,7 @@ pub struct EdgeTls {
     pub alpn: Vec<Vec<u8>>,
 }
 
-/// Where a certificate comes from, or the authorities of clients.
+/// Where a certificate comes from, or the CA certificates that verify clients.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum SecretSource {
     /// By ADS, under this name.
@@ -50,7 +50,7 @@ pub enum SecretFiles {
         /// The private key.
         key: PathBuf,
     },
-    /// The CAs of clients.
+    /// The CA certificates that verify clients.
     CaCertificates {
         /// Their certificates.
         roots: PathBuf,
@@ -64,7 +64,7 @@ pub enum SecretFiles {
 pub struct ClientValidation {
     /// The CAs that may issue them.
     pub ca_certificates: SecretSource,
-    /// Whether a client without a certificate is refused.
+    /// Whether a client without a certificate is rejected.
     pub is_required: bool,
     /// Whether a certificate that fails the checks is accepted all the same.
     pub accepts_untrusted: bool,
@@ -76,7 +76,7 @@ pub struct ClientValidation {
 }
 
 impl EdgeTls {
-    /// Whether a context shows another certificate than the proxy's own.
+    /// Whether a context presents another certificate than the proxy's own.
     pub(super) fn is_meant(wire: &CommonTlsContext) -> bool {
         let has_source = |secret: &SdsSecretConfig| secret.sds_config.is_some();
         !wire.tls_certificates.is_empty() || wire.tls_certificate_sds_secret_configs.iter().any(has_source)
@@ -144,7 +144,7 @@ fn covers(shown: &str, name: &str) -> bool {
     }
 }
 
-/// Separates the authorities from the other checks.
+/// Separates the CA certificates from the other checks.
 fn ca_certificates(wire: ValidationContextType) -> Result<(SecretSource, CertificateValidationContext), Invalid> {
     match wire {
         ValidationContextType::ValidationContextSdsSecretConfig(secret) => {

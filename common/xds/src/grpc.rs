@@ -1,4 +1,4 @@
-//! The frame around the message of a gRPC call.
+//! gRPC's length-prefixed message framing.
 
 use bytes::Bytes;
 use prost::Message;
@@ -6,7 +6,7 @@ use prost::Message;
 /// Before each message: whether it is compressed, and its length.
 const PREFIX_BYTES: usize = 5;
 
-/// The body of a call or an answer with one message.
+/// The body of a request or response with one message.
 pub fn frame<M: Message>(message: &M) -> Bytes {
     let message = message.encode_to_vec();
     let length = u32::try_from(message.len()).unwrap_or(u32::MAX).to_be_bytes();

@@ -1,14 +1,14 @@
-//! Reads Envoy's resources, and says what a request meets.
+//! Compiles xDS resources into the form that the proxy runs, and evaluates routes and filters for a request.
 //!
 //! Owns: what each resource means, and every decision that needs nothing but the configuration and the request.
 //! In:   xDS resources, from the proxy's ADS client or from the control plane's compiler.
 //! Out:  compiled clusters, endpoints, listeners, route tables and secrets for the proxy; [`request_verdict`], [`check_log_format`] and
 //!       [`check_expression`] for the control plane.
 //!
-//! - A resource is accepted as a whole or refused with a reason. A setting that the proxy cannot honour is refused by
-//!   name, never ignored.
+//! - A resource is accepted as a whole or rejected with a reason. A setting that the proxy does not support is rejected
+//!   by name, never ignored.
 //! - Compiled resources are immutable.
-//! - This crate needs no runtime and opens no connection, so the control plane can ask the proxy's own reader.
+//! - This crate needs no runtime and opens no connection, so the control plane can validate with the proxy's own code.
 
 mod access_log;
 mod action;

@@ -48,7 +48,7 @@ pub struct ListenerConfig {
     /// How long the proxy waits for a connection's first byte, which decides the filter chain. `None`: the proxy's
     /// default.
     pub protocol_detection_timeout: Option<Duration>,
-    /// After that time a silent connection counts as plain text. Otherwise it is closed.
+    /// After that time a silent connection counts as plaintext. Otherwise it is closed.
     pub silent_is_plain: bool,
     /// Connections begin with a header of the PROXY protocol.
     pub proxy_protocol: bool,
@@ -72,20 +72,20 @@ pub struct FilterChain {
 #[derive(Debug, Default, PartialEq, Eq)]
 struct ChainMatch {
     protocol: Option<TransportProtocol>,
-    /// Names that clients ask for by TLS, in lower case: `shop.example` or `*.example`. Empty: all connections.
+    /// Server names (SNI) in lower case: `shop.example` or `*.example`. Empty matches all connections.
     server_names: Vec<String>,
     /// The client has to offer one of them. Empty: all connections.
     application_protocols: Vec<String>,
 }
 
-/// What a client shows before the proxy answers.
+/// What the listener's inspectors read from a connection's first bytes, for filter chain matching.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InspectedConnection {
     /// What its first byte shows.
     pub protocol: TransportProtocol,
-    /// The name that it asks for by TLS, in lower case; `None` if no chain depends on it.
+    /// The SNI, in lower case; `None` if no chain depends on it.
     pub server_name: Option<String>,
-    /// What it offers by ALPN, or its version of HTTP in plain text; empty if no chain depends on it.
+    /// What it offers by ALPN, or its version of HTTP in plaintext; empty if no chain depends on it.
     pub application_protocols: Vec<String>,
 }
 
@@ -121,7 +121,8 @@ pub struct HttpConfig {
     pub upgrades: Upgrades,
     /// The headers that the proxy adds.
     pub headers: ProxyHeaders,
-    /// Requests come from outside of the mesh: the proxy tells endpoints the address of its peer.
+    /// Envoy's `use_remote_address`: requests come from outside the mesh, so the proxy appends its peer to
+    /// `x-forwarded-for`.
     pub edge: bool,
     /// The number of proxies in front of this one whose `x-forwarded-for` entries are true.
     pub trusted_proxies: u32,

@@ -1,4 +1,4 @@
-//! Matchers for text, headers and query parameters.
+//! String, header, query parameter and path matchers.
 //!
 //! - A matcher is compiled once, when its resource arrives.
 //! - Regular expressions match the whole text. Their syntax is RE2's.
@@ -46,13 +46,13 @@ pub struct RequestView<'a> {
     pub query: Option<&'a str>,
     /// All headers.
     pub headers: &'a HeaderMap,
-    /// Those of the user's token, once a filter has verified it.
+    /// Those of the JWT, once a filter has verified it.
     pub claims: Option<&'a Claims>,
 }
 
 impl<'a> RequestView<'a> {
-    /// A request that came by this connection. As in Envoy, `x-forwarded-proto` tells its scheme. The proxy has replaced the
-    /// header, unless it trusts the one who sent it.
+    /// A request on this connection. As in Envoy, the scheme comes from `x-forwarded-proto`, which the proxy has
+    /// overwritten unless the peer is a trusted proxy.
     pub fn new(head: &'a Parts, connection: &ConnectionInfo) -> Self {
         let forwarded = head.headers.get(&X_FORWARDED_PROTO).map(HeaderValue::as_bytes);
         Self {
@@ -298,7 +298,7 @@ impl Share {
     }
 }
 
-/// Left in a request's extensions: the claims of its token.
+/// Stored in a request's extensions: the claims of its JWT.
 #[derive(Clone, Debug)]
 pub struct Claims(pub Arc<Value>);
 

@@ -1,4 +1,4 @@
-//! The names whose routes a sidecar has to ask the server for. All other names are outside of the mesh.
+//! The domains whose routes a sidecar loads by on-demand xDS. All other names are outside the mesh.
 
 use std::collections::HashSet;
 

@@ -1,5 +1,5 @@
-//! Changes to Istio's metrics, which `Telemetry` resources ask for: metrics that are off, and labels that are removed or that
-//! an expression computes.
+//! Metric overrides from `Telemetry` resources: disabled metrics, and labels that are removed or computed by an
+//! expression.
 //!
 //! - They are in the metadata of a listener under `meshstore`, where an Envoy ignores them: `{"metrics": [{"metric":
 //!   "REQUEST_COUNT", "disabled": false, "tags": {"request_operation": "request.url_path", "response_flags": null}}]}`.

@@ -1,4 +1,4 @@
-//! Mirror policies: the clusters that get copies of a route's requests.
+//! Request mirror policies.
 
 use std::{mem, sync::Arc};
 
@@ -9,7 +9,7 @@ use super::{
     wire::{Invalid, reject_unread_fields},
 };
 
-/// A cluster that gets copies of a share of the requests.
+/// A cluster that receives a mirrored share of a route's requests.
 #[derive(Debug)]
 pub struct Mirror {
     /// The name of the xDS cluster.
@@ -27,7 +27,7 @@ impl Mirror {
             share: Share::or_all(wire.runtime_fraction.take())?,
             marks_host: !mem::take(&mut wire.disable_shadow_host_suffix_append),
         };
-        // The proxy records no spans for copies.
+        // The proxy records no spans for mirrored requests.
         wire.trace_sampled.take_if(|sampled| !sampled.value);
         reject_unread_fields(&wire)?;
         Ok(mirror)

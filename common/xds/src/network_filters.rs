@@ -29,7 +29,7 @@ const FILTERS: [(&str, Compile); 2] = [
     ("type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC", authorization),
 ];
 
-/// The filter whose rules mark the connections about which another service decides.
+/// The filter whose shadow rules select the connections for external authorization.
 const RBAC_FILTER: &str = "envoy.filters.network.rbac";
 
 /// One filter with its configuration.
@@ -37,7 +37,7 @@ pub trait NetworkFilter: Debug + Send + Sync {
     /// Decides about a connection.
     fn admits(&self, connection: &ConnectionInfo, notes: &mut FilterState) -> Admission;
 
-    /// The cluster that it asks.
+    /// The cluster that it calls.
     fn cluster(&self) -> Option<&Arc<str>> {
         None
     }
@@ -63,7 +63,7 @@ pub struct FilterState {
     pub audited: Vec<Arc<str>>,
     /// The `ALLOW` rule that it matches.
     pub(crate) allowed_by: Option<Arc<str>>,
-    /// Why it is refused.
+    /// Why it is denied.
     pub(crate) denied: Option<Denied>,
 }
 

@@ -14,7 +14,7 @@ use crate::{EscapedSlashes, PathRules};
 /// The default limit of a request target, bytes.
 pub const URI_BYTES_MAX: usize = 32 << 10;
 
-/// Why a request is refused.
+/// Why a request is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
     /// The target and the `host` headers disagree.
@@ -23,7 +23,7 @@ pub enum Malformed {
     /// Neither the target nor a header has a host.
     #[error("it names no host")]
     NoHost,
-    /// The host is no valid authority.
+    /// The host is not a valid authority.
     #[error("the host must be a name or an IP address, with an optional port")]
     HostSyntax,
     /// The target is longer than the limit.
@@ -35,7 +35,7 @@ pub enum Malformed {
     /// The path has a control character.
     #[error("the path has %00 or a control character")]
     Control,
-    /// The listener refuses `%2F` and `%5C`.
+    /// The listener rejects `%2F` and `%5C`.
     #[error("the path has an escaped slash or backslash")]
     EscapedSlash,
     /// The target of CONNECT is not `HOST:PORT`.

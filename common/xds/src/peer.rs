@@ -1,4 +1,4 @@
-//! The ends of a request or connection, as metrics, logs and spans name them.
+//! The source and destination of a request or connection, as metrics, logs and spans label them.
 
 use types::SpiffeId;
 

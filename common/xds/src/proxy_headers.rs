@@ -32,7 +32,7 @@ pub struct ProxyHeaders {
 #[derive(Debug)]
 pub struct ClientCertHeader {
     mode: ForwardClientCertDetails,
-    /// The parts of a certificate that are told beside its hash.
+    /// The parts of a certificate that the header has in addition to its hash.
     details: SetCurrentClientCertDetails,
 }
 

@@ -20,7 +20,7 @@ pub enum ProxyProtocol {
 }
 
 impl ProxyProtocol {
-    /// If `socket` asks for the protocol, replaces it by the socket within.
+    /// If `socket` is the PROXY protocol's wrapper, replaces it with the inner socket.
     pub(super) fn take(socket: &mut Option<TransportSocket>) -> Result<Option<Self>, Invalid> {
         let mut outer: ProxyProtocolUpstreamTransport =
             match socket.as_ref().and_then(|socket| socket.config_type.as_ref()) {

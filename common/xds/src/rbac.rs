@@ -1,8 +1,8 @@
 //! Envoy's role-based access control (RBAC): which requests and connections policies admit.
 //!
 //! - The same rules serve HTTP requests and connections. On a connection, tests of a request fail.
-//! - Rules without effect are of two kinds. Those of a policy on trial only tell what they would refuse. The others leave a
-//!   [mark](DynamicMetadata), by which a later filter knows that it has to ask another service.
+//! - Shadow rules have two uses, as in Istio. Those of a dry-run policy only report what they would deny. The others
+//!   set [`DynamicMetadata`], which enables a later `ext_authz` filter.
 
 use std::{
     collections::BTreeMap,
@@ -31,7 +31,7 @@ use super::{
     wire::{Invalid, Within, number, reject_unread_fields},
 };
 
-/// How Envoy's filter names the rule without effect that matched, after the prefix of its settings.
+/// How Envoy's filter names the shadow rule that matched, after the prefix of its settings.
 const EFFECTIVE_POLICY: &str = "shadow_effective_policy_id";
 
 /// The rules of one action.
@@ -62,15 +62,15 @@ enum Condition {
     ClientIp(IpNet),
     LocalIp(IpNet),
     LocalPort(u16),
-    /// The name that the client asked for by TLS.
+    /// The SNI.
     ServerName(StringMatcher),
     /// Without a text, any identity.
     Identity(Option<StringMatcher>),
-    /// Of the user's token.
+    /// Of the JWT.
     Claim(ClaimMatch),
 }
 
-/// The rules of `shadow_rules`, which refuse nothing.
+/// Envoy's `shadow_rules`: evaluated and reported, but not enforced.
 #[derive(Debug)]
 pub(crate) struct ShadowRules {
     rules: Rules,
@@ -79,11 +79,11 @@ pub(crate) struct ShadowRules {
     is_dry_run: bool,
 }
 
-/// The rules without effect that matched, by the names under which Envoy's filter tells them.
+/// The shadow rules that matched, under the keys that Envoy's RBAC filter uses in dynamic metadata.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DynamicMetadata(BTreeMap<String, Arc<str>>);
 
-/// The condition that a rule without effect has matched.
+/// The condition that a shadow rule has matched.
 #[derive(Debug)]
 pub(crate) struct MetadataMatcher {
     name: String,
@@ -107,7 +107,7 @@ pub(crate) struct Admitted {
     pub(crate) audited: Option<Arc<str>>,
 }
 
-/// A refusal.
+/// A denial.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Denied {
     /// The `DENY` rule that matched. `None`: no `ALLOW` rule did.
@@ -151,13 +151,13 @@ impl Rules {
 }
 
 impl ShadowRules {
-    /// `prefix`: that of the names under which the filter tells its results.
+    /// `prefix` is `shadow_rules_stat_prefix`, which also prefixes the keys in dynamic metadata.
     pub(crate) fn compile(rules: Rbac, prefix: &str) -> Result<Self, Invalid> {
         let name = format!("{prefix}{EFFECTIVE_POLICY}");
         Ok(Self { rules: Rules::compile(rules)?, name, is_dry_run: prefix != EXT_AUTHZ_PREFIX })
     }
 
-    /// Returns the refusal by a policy on trial. Other rules leave a mark if they match.
+    /// Returns the denial of a dry-run policy. Other shadow rules set dynamic metadata if they match.
     pub(crate) fn check(&self, subject: RbacInput<'_>, metadata: &mut DynamicMetadata) -> Option<Denied> {
         if self.is_dry_run {
             return self.rules.check(subject).err();
@@ -169,7 +169,7 @@ impl ShadowRules {
     }
 }
 
-/// An RBAC filter. It refuses the requests or connections that policies do not admit.
+/// An RBAC filter. It denies the requests or connections that policies do not allow.
 #[derive(Debug)]
 pub(crate) struct Authorization {
     pub(crate) enforced: Option<Rules>,

@@ -72,9 +72,9 @@ pub struct HttpRecord {
     pub answered_after: Option<Duration>,
     /// The time that the last attempt took, up to the response's head.
     pub upstream_time: Option<Duration>,
-    /// Why a proxy refused it, for example the policy.
+    /// Envoy's response code details, such as the policy that denied the request.
     pub details: Option<String>,
-    /// The policy on trial that would have refused the request.
+    /// The dry-run policy that would have denied the request.
     pub dry_run: Option<String>,
     /// The rules by which policies audit the request.
     pub audit: Option<String>,

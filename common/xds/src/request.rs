@@ -9,7 +9,7 @@ use crate::{ConnectionInfo, Flags, RequestView};
 
 /// A request as filters see it.
 pub struct FilterRequest<'a> {
-    /// The normalized head. Its extensions carry what a filter verified, such as a token's claims, to later filters.
+    /// The normalized head. Its extensions carry what a filter verified, such as JWT claims, to later filters.
     pub head: &'a mut Parts,
     /// The connection that it came by.
     pub connection: &'a ConnectionInfo,
@@ -18,7 +18,7 @@ pub struct FilterRequest<'a> {
 }
 
 impl FilterRequest<'_> {
-    /// The address of the client, or of the peer if nobody has forwarded the request.
+    /// The original client's address, or the peer's if no proxy forwarded the request.
     pub(crate) fn client(&self) -> IpAddr {
         (self.client)(&self.head.headers).unwrap_or(self.connection.peer_address.ip())
     }
@@ -29,7 +29,7 @@ impl FilterRequest<'_> {
     }
 }
 
-/// An answer that a filter gives in place of an endpoint.
+/// A response that the proxy generates itself, without an endpoint.
 #[derive(Clone, Debug)]
 pub struct LocalReply {
     /// The response's status.
@@ -47,7 +47,7 @@ pub struct LocalReply {
 }
 
 impl LocalReply {
-    /// An answer with a text.
+    /// A local reply with a plain body.
     pub fn new(status: StatusCode, body: &'static str) -> Self {
         Self {
             status,
@@ -60,6 +60,6 @@ impl LocalReply {
     }
 }
 
-/// Left in a request's extensions: a policy on trial would have refused the request.
+/// Stored in a request's extensions: a dry-run policy would have denied the request.
 #[derive(Clone, Debug)]
 pub struct DryRun(pub String);

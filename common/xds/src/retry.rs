@@ -21,7 +21,7 @@ use super::{
 const RETRIES: u32 = 1;
 const BASE_INTERVAL: Duration = Duration::from_millis(25);
 const MAX_INTERVAL_FACTOR: u32 = 10;
-/// A response with this header was refused by a rate limit. It is retried only if the policy says so.
+/// Marks a rate-limited response, which is retried only with `envoy-ratelimited`.
 const RATE_LIMITED: &str = "x-envoy-ratelimited";
 const PREVIOUS_HOSTS: &str = "envoy.retry_host_predicates.previous_hosts";
 
@@ -41,7 +41,7 @@ pub struct RetryPolicy {
     pub(crate) max_interval: Duration,
     /// If set, a retry avoids endpoints that have already failed this request.
     pub avoid_tried: Option<u32>,
-    /// If set, a request goes on to the next priority after so many attempts.
+    /// If set, a request continues to the next priority after so many attempts.
     pub attempts_per_priority: Option<NonZeroU32>,
 }
 
@@ -147,7 +147,7 @@ impl RetryOn {
                 "retriable-status-codes" => on.retriable_status_codes = true,
                 "retriable-headers" => on.retriable_headers = true,
                 "envoy-ratelimited" => on.rate_limited = true,
-                // Endpoints are never asked by HTTP/3.
+                // The proxy never uses HTTP/3 upstream.
                 "http3-post-connect-failure" => {}
                 "cancelled" => on.grpc |= 1 << 1,
                 "deadline-exceeded" => on.grpc |= 1 << 4,

@@ -1,8 +1,8 @@
 //! Route tables: they map a request to a virtual host, and there to a route.
 //!
 //! - A table is immutable, and finding a route allocates nothing.
-//! - A virtual host with a setting that the proxy cannot honour is refused alone. Its last accepted version serves on. If
-//!   there is none, its requests get status 503. All other virtual hosts change.
+//! - A virtual host with a setting that the proxy does not support is rejected alone. Its last accepted version serves
+//!   on. If there is none, its requests get status 503. All other virtual hosts change.
 //! - The first route that matches wins, as in Envoy.
 
 use std::{
@@ -51,7 +51,7 @@ pub struct RouteTable {
     pub on_demand: Option<MeshDomains>,
     /// Every xDS cluster that a route names.
     pub clusters: BTreeSet<Arc<str>>,
-    /// Why virtual hosts were refused.
+    /// Why virtual hosts were rejected.
     pub refused: Vec<Invalid>,
 }
 
@@ -59,7 +59,7 @@ pub struct RouteTable {
 #[derive(Debug)]
 struct VirtualHost {
     name: Box<str>,
-    /// The route of plain-text requests, if the virtual host requires TLS.
+    /// The route of plaintext requests, if the virtual host requires TLS.
     https_redirect: Option<Arc<Route>>,
     routes: Vec<(RouteMatch, Arc<Route>)>,
 }
@@ -127,7 +127,7 @@ impl RouteTable {
         Ok(table)
     }
 
-    /// Adds a virtual host, or what serves in its place if it is refused.
+    /// Adds a virtual host, or what serves in its place if it is rejected.
     fn add(&mut self, mut wire: WireHost, content: u64, outer: &Inherited, earlier: Option<&Self>) {
         let name = wire.name.clone();
         let mut free = Ok(());
@@ -209,7 +209,7 @@ impl VirtualHost {
         Ok(host)
     }
 
-    /// Answers every request with status 503.
+    /// A virtual host that responds to every request with status 503.
     fn unavailable(name: String) -> Self {
         let everything = RouteMatch {
             path: PathMatch::Prefix("".into()),
@@ -222,11 +222,15 @@ impl VirtualHost {
         };
         let body =
             "the proxy does not support a setting of this host's routes: its log and `meshstore mesh status` say which";
-        let answer = Action::DirectResponse(DirectResponse {
+        let unavailable_response = Action::DirectResponse(DirectResponse {
             status: StatusCode::SERVICE_UNAVAILABLE,
             body: Bytes::from_static(body.as_bytes()),
         });
-        Self { name: name.into(), https_redirect: None, routes: vec![(everything, Arc::new(Route::of(answer)))] }
+        Self {
+            name: name.into(),
+            https_redirect: None,
+            routes: vec![(everything, Arc::new(Route::of(unavailable_response)))],
+        }
     }
 }
 

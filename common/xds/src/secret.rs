@@ -1,4 +1,4 @@
-//! Secrets: certificates and authorities that the server sends, and to which TLS contexts refer by name.
+//! SDS secrets: certificates and validation contexts, which TLS contexts refer to by name.
 
 use std::{mem, sync::Arc};
 
@@ -37,7 +37,7 @@ impl MeshRoots {
         };
         let roots = inline("trusted_ca", context.trusted_ca.take())?;
         let revocations = context.crl.take().map(|lists| inline("crl", Some(lists))).transpose()?.unwrap_or_default();
-        // The lists are never of authorities.
+        // The proxy checks only leaf certificates against the CRLs.
         context.only_verify_leaf_cert_crl = false;
         reject_unread_fields(&context)?;
         Ok(Self { roots: roots.to_vec(), revocations: revocations.to_vec() })
@@ -58,7 +58,7 @@ pub struct Secret {
 pub enum SecretContent {
     /// A certificate chain with its private key.
     Certificate(Arc<CertifiedKey>),
-    /// Checks that one of some authorities issued a client's certificate.
+    /// Verifies client certificates against some CA certificates.
     CaCertificates(Arc<dyn ClientCertVerifier>),
     /// The roots and revocations of another trust domain.
     Federated(TrustBundle),
@@ -101,7 +101,7 @@ impl SecretContent {
         Self::ca_certificates_of_pem(&roots, revocations.as_deref())
     }
 
-    /// As in Envoy, revocation lists must be current, and there must be one of each authority of a chain, or none at all.
+    /// As in Envoy, CRLs must be current, and there must be one for each CA in a chain, or none at all.
     pub fn ca_certificates_of_pem(roots: &[u8], revocations: Option<&[u8]>) -> Result<Self, Invalid> {
         let lists = CertificateRevocationListDer::pem_slice_iter(revocations.unwrap_or_default());
         let lists = lists.collect::<Result<Vec<_>, _>>().unwrap_or_default();

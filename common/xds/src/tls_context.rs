@@ -1,9 +1,9 @@
-//! TLS contexts: which certificate the proxy shows, and which peers it accepts.
+//! TLS contexts: which certificate the proxy presents, and which peers it accepts.
 //!
 //! - A context refers to certificates by name. `default` is the proxy's own certificate and `ROOTCA` the roots of the
 //!   mesh. The proxy always has both.
-//! - Towards clients, a context may name any other certificate, which then comes by ADS or from a file. So do the authorities
-//!   that issue the certificates of such clients. These certificates prove no identity in the mesh.
+//! - Towards clients, a context may name any other certificate, which then comes by ADS or from a file. So do the CA
+//!   certificates that issue the certificates of such clients. These certificates prove no identity in the mesh.
 
 use std::{
     mem,
@@ -34,7 +34,7 @@ use super::{
 };
 
 const OWN_CERTIFICATE: &str = "default";
-/// The file in which Envoy finds the authorities that its host trusts.
+/// The file in which Envoy finds the CA certificates that its host trusts.
 const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 /// How the proxy connects to an endpoint below HTTP.
@@ -44,7 +44,7 @@ pub enum Transport {
     Plain,
     /// Mutual TLS within the mesh.
     Tls(UpstreamTls),
-    /// TLS towards a server outside of the mesh.
+    /// TLS towards a server outside the mesh.
     Web(WebTls),
 }
 
@@ -55,7 +55,7 @@ impl Transport {
     }
 }
 
-/// TLS towards a server outside of the mesh.
+/// TLS towards a server outside the mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct WebTls {
     /// The server name to send.
@@ -90,7 +90,7 @@ pub struct UpstreamTls {
 pub enum DownstreamTls {
     /// With the proxy's own certificate. A client with a certificate must be one of `peers`.
     Mesh {
-        /// Whether a client without one is refused.
+        /// Whether a client without one is rejected.
         require_client_certificate: bool,
         /// The identities that clients may have.
         peers: Peers,
@@ -108,7 +108,7 @@ impl DownstreamTls {
     }
 }
 
-/// The certificate that the proxy shows.
+/// The certificate that the proxy presents.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Certificate {
     /// The proxy's own, which proves its identity in the mesh.
@@ -163,7 +163,7 @@ impl Peers {
     }
 }
 
-/// The TLS context of a transport socket. `None` is plain text.
+/// The TLS context of a transport socket. `None` is plaintext.
 fn tls_context<M: Message + Default + Name>(socket: TransportSocket) -> Result<Option<M>, Invalid> {
     match socket.config_type {
         Some(ConfigType::TypedConfig(config)) if unpack::<RawBuffer>(&config).is_ok() => Ok(None),
@@ -195,7 +195,7 @@ pub(crate) fn upstream(socket: TransportSocket) -> Result<Transport, Invalid> {
     Ok(Transport::Tls(UpstreamTls { sni, peers, alpn: common.alpn }))
 }
 
-/// Whether a context is for servers outside of the mesh: it does not refer to the certificates of the mesh.
+/// Whether a context is for servers outside the mesh: it does not refer to the certificates of the mesh.
 fn is_web(common: &CommonTlsContext) -> bool {
     let by_file = matches!(common.validation_context_type, None | Some(ValidationContextType::ValidationContext(_)));
     by_file && common.tls_certificate_sds_secret_configs.iter().all(|secret| secret.sds_config.is_some())
@@ -243,11 +243,11 @@ fn web(mut context: UpstreamTlsContext) -> Result<WebTls, Invalid> {
     Ok(web)
 }
 
-/// The authorities of servers, and the file with their revocation lists.
+/// The CA certificates that verify servers, and the file with their revocation lists.
 fn trust(wire: &mut CertificateValidationContext) -> Result<(Trust, Option<PathBuf>), Invalid> {
     let roots = wire.trusted_ca.take();
     let lists = wire.crl.take();
-    // The lists are never used for authorities.
+    // The proxy checks only leaf certificates against the CRLs.
     wire.only_verify_leaf_cert_crl = false;
     let Ok(path) = file("trusted_ca", roots.clone()) else {
         let ca_certificates = inline("trusted_ca", roots)?.into();
@@ -266,7 +266,7 @@ fn server_name(name: SubjectAltNameMatcher) -> Result<String, Invalid> {
     }
 }
 
-/// Reads a downstream transport socket. `None` is plain text.
+/// Reads a downstream transport socket. `None` is plaintext.
 pub(crate) fn downstream(socket: Option<TransportSocket>) -> Result<Option<DownstreamTls>, Invalid> {
     let Some(mut context) = socket.map(tls_context::<DownstreamTlsContext>).transpose()?.flatten() else {
         return Ok(None);
@@ -296,7 +296,7 @@ struct Common {
     alpn: Vec<Vec<u8>>,
 }
 
-/// By whose authorities a peer's certificate is checked.
+/// The CA certificates that verify the peer.
 enum Validation {
     Mesh(Peers),
     /// Those of the secret with this name.

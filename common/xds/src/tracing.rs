@@ -1,4 +1,4 @@
-//! Tracing: which requests become spans, and what these say.
+//! Reads tracing configuration: sampling, span names and custom tags.
 
 use std::{mem, sync::Arc};
 
@@ -32,7 +32,7 @@ const PATH_BYTES_MAX: u32 = 256;
 pub struct Tracing {
     /// Of the requests that begin a trace.
     random: Share,
-    /// Of the requests for whose trace the client asks.
+    /// Client sampling: the share of the requests with `x-client-trace-id`.
     client: Share,
     /// Of all those.
     overall: Share,
@@ -40,7 +40,7 @@ pub struct Tracing {
     pub path_bytes_max: usize,
     /// Spans for the request that arrives and for each that is sent, whatever the direction.
     pub is_hop: bool,
-    /// Endpoints learn of the trace.
+    /// Whether the trace context is propagated upstream.
     pub propagates: bool,
     operation: Option<Format>,
     upstream_operation: Option<Format>,
@@ -85,7 +85,7 @@ impl Tracing {
         Ok(Some(tracing))
     }
 
-    /// Decides at random whether a request begins a trace that is recorded. `asked`: its client asks for that.
+    /// Decides at random whether a request starts a sampled trace. `asked`: the client requested one.
     pub fn samples(&self, asked: bool) -> bool {
         ((asked && self.client.draw()) || self.random.draw()) && self.overall.draw()
     }

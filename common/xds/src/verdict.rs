@@ -1,4 +1,4 @@
-//! Whether a proxy with certain filters would accept a request or a connection, without a running proxy.
+//! Evaluates a listener's filters for a request or connection without a running proxy, for `meshstore mesh check`.
 
 use http::Request;
 use proto::envoy::{
@@ -21,7 +21,7 @@ pub struct Verdict {
     pub is_allowed: bool,
     /// The rules that decided, in order.
     pub rules: Vec<String>,
-    /// The rules because of which a proxy asks another service, which may still refuse the request. They name its provider.
+    /// The `CUSTOM` rules that matched. Their names include the provider, which may still deny the request.
     pub asking: Vec<String>,
     /// The rules that audit the request.
     pub auditing: Vec<String>,
@@ -30,16 +30,15 @@ pub struct Verdict {
 /// Why there is no verdict.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VerdictError {
-    /// The proxy would refuse the configuration.
+    /// The proxy would reject the configuration.
     #[error(transparent)]
     Invalid(#[from] Invalid),
-    /// The proxy would refuse the request before any filter sees it.
+    /// The proxy would reject the request before any filter sees it.
     #[error("the proxy rejects the request: {0}")]
     Malformed(#[from] Malformed),
 }
 
-/// Shows a request to the filters of an inbound port, as its proxy would after it has normalized the request. No service is
-/// asked.
+/// Normalizes a request and runs the filters of an inbound port on it. External authorization services are not called.
 pub fn request_verdict(
     manager: HttpConnectionManager,
     request: Request<()>,
@@ -55,9 +54,9 @@ pub fn request_verdict(
     for filter in config.filters.of_route(None) {
         let mut request = FilterRequest { head: &mut head, connection, client: |_| None };
         match filter.request(&mut request) {
-            Decision::LocalReply(answer) => {
+            Decision::LocalReply(reply) => {
                 is_allowed = false;
-                let details = answer.details.as_deref().map(str::to_owned);
+                let details = reply.details.as_deref().map(str::to_owned);
                 head.extensions.get_or_insert_default::<MatchedRules>().0.extend(details);
                 break;
             }
@@ -73,7 +72,7 @@ pub fn request_verdict(
     Ok(Verdict { is_allowed, rules, asking, auditing })
 }
 
-/// Shows a connection to the network filters that precede a port's TCP proxy. No service is asked.
+/// Runs the network filters that precede a port's TCP proxy. External authorization services are not called.
 pub fn connection_verdict(filters: &[Filter], connection: &ConnectionInfo) -> Result<Verdict, VerdictError> {
     let mut notes = FilterState::default();
     let mut asking = Vec::new();

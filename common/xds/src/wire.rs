@@ -1,7 +1,7 @@
 //! Helpers for reading Envoy's messages.
 //!
 //! - A reader takes the supported fields out of a message. If anything is left, the resource has an unsupported setting
-//!   and is refused.
+//!   and is rejected.
 
 use std::{
     collections::BTreeMap,
@@ -22,10 +22,10 @@ use proto::{
     google::protobuf::{Any, BoolValue, Duration as WireDuration, Struct, UInt32Value, value::Kind},
 };
 
-/// Why a resource is refused. The server gets this text.
+/// Why a resource is rejected. The server gets this text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Invalid {
-    /// A setting that the proxy cannot honour.
+    /// A setting that the proxy does not support.
     #[error("{0} is not supported")]
     Unsupported(String),
     /// A required field is not set.
@@ -79,7 +79,7 @@ impl<T> Within<T> for Result<T, Invalid> {
     }
 }
 
-/// Refuses a message that is not empty, and names its first field.
+/// Rejects a message that is not empty, and names its first field.
 pub(crate) fn reject_unread_fields<M: Message + Default + PartialEq + Debug>(rest: &M) -> Result<(), Invalid> {
     let empty = M::default();
     if *rest == empty {

@@ -56,7 +56,7 @@ pub enum CheckError {
     /// The call has no request, but this port is for HTTP.
     #[error("port {0} is for HTTP: add a method and a path, such as 'GET /'")]
     NoRequest(u16),
-    /// A proxy would refuse the request, or its configuration.
+    /// A proxy would reject the request, or its configuration.
     #[error(transparent)]
     Refused(#[from] VerdictError),
 }
@@ -111,7 +111,7 @@ fn check_workload(
             let rules = vec!["PeerAuthentication: mutual TLS is required".to_owned()];
             return Ok(CheckVerdict { workload, rules, ..CheckVerdict::default() });
         }
-        // Callers send plain text, which proves no identity.
+        // Callers send plaintext, which proves no identity.
         MutualTlsMode::Disable => None,
         _ => call.caller.as_ref(),
     };

@@ -2,13 +2,14 @@
 //!
 //! Owns: the [`Snapshot`] of all resources with its indexes, the checks of references, and the compiler.
 //! In:   typed resources from the crate `resources`; the properties of a [`Proxy`].
-//! Out:  [`Compiled`], from which each proxy gets its Envoy resources; problems and conditions; descriptions for people.
+//! Out:  [`Compiled`], from which each proxy gets its xDS resources; problems and conditions; descriptions for the
+//!       dashboard.
 //!
 //! - Everything is a pure function of a snapshot: no runtime, no store, no clock.
 //! - Each step costs as much as the change, not as the mesh.
 //!
-//! From the bottom up: `mesh` indexes the resources, `compile` turns them into xDS, `validate` checks a change, and `describe`,
-//! `analyze` and `access` answer people's queries.
+//! From the bottom up: `mesh` indexes the resources, `compile` turns them into xDS, `validate` checks a change, and
+//! `describe`, `analyze` and `access` serve the queries of the dashboard and the command line.
 
 mod access;
 mod analyze;

@@ -16,7 +16,7 @@ use proto::{
 
 use types::names::HTTP_PROXY_ROUTES;
 
-/// The most inbound or outbound listeners that a proxy may ask for.
+/// The most inbound or outbound listeners that a proxy may declare.
 const LISTENERS_MAX: usize = 256;
 
 /// The role of a proxy.
@@ -48,9 +48,10 @@ pub struct Proxy {
     pub demand: Option<Demand>,
     /// Whether it is an Envoy, which does not report its traffic by itself.
     pub(crate) is_envoy: bool,
-    /// The number of proxies in front of a gateway that tell it the client's address. `None`: that of the mesh.
+    /// The number of trusted proxies in front of a gateway. `None` uses the value of the `MeshConfig`.
     pub(crate) trusted_proxies: Option<u32>,
-    /// The folder from which an Envoy reads its certificate. Without it, the certificate is in Envoy's bootstrap file.
+    /// The directory from which an Envoy reads its certificate. Without it, the certificate is in Envoy's bootstrap
+    /// file.
     pub secrets_dir: Option<String>,
 }
 
@@ -192,7 +193,7 @@ fn as_port(value: &Value) -> Option<u16> {
     Some(port).filter(|port| *port != 0)
 }
 
-/// What a proxy that can load hosts on demand has asked for.
+/// The subscriptions of a proxy that supports on-demand xDS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Demand {
     /// While the mesh has at most this many hosts, the proxy gets all of them.

@@ -6,7 +6,7 @@ use std::{cmp::Ordering, collections::BTreeMap};
 
 pub use subnet::Subnet;
 
-/// Policies of this namespace hold for the whole mesh.
+/// Policies of this namespace apply to the whole mesh.
 pub const ROOT_NAMESPACE: &str = "istio-system";
 
 /// The name that stands for all sidecars in a list of gateways.
@@ -95,9 +95,9 @@ impl Protocol {
 pub enum Resolution {
     /// They are part of the configuration and sent by EDS.
     Static,
-    /// By DNS. All answers are used.
+    /// By DNS, using all addresses. Envoy's `STRICT_DNS`.
     Dns,
-    /// By DNS. The first answer is used.
+    /// By DNS, using the first address. Envoy's `LOGICAL_DNS`.
     DnsRoundRobin,
     /// Traffic goes to the host and port that the client names.
     Requested,

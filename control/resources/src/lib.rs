@@ -1,7 +1,7 @@
 //! The kinds of configuration as Rust types: Istio's, the Gateway API's, Kubernetes' and our own.
 //!
 //! Owns: the schema of each kind, reading it from YAML, its canonical JSON, and the validation of one resource by itself.
-//! In:   YAML or JSON that people wrote; values of the store.
+//! In:   YAML or JSON from users; values of the store.
 //! Out:  typed [`Resource`]s, and [`Problem`]s with file, line and field.
 //!
 //! - Nothing here knows of more than one resource. References between resources are the subject of the crate `config`.

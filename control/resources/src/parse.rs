@@ -76,7 +76,7 @@ impl From<Resource> for Parsed {
 }
 
 impl Parsed {
-    /// Validates the resource by itself. Returns the mistakes, and the warnings.
+    /// Validates the resource by itself. Returns the errors, and the warnings.
     pub fn validate(&self) -> [Vec<Problem>; 2] {
         let locate = |issues: Vec<Issue>| issues.into_iter().map(|issue| self.origin.locate(issue)).collect::<Vec<_>>();
         let [errors, warnings] = self.resource.validate().map(locate);
@@ -108,8 +108,8 @@ impl Documents {
         reader.found
     }
 
-    /// All problems, if some documents could not be read: also the mistakes that the others have by themselves. Their references
-    /// would only seem broken.
+    /// All problems, if some documents could not be read: also the errors that the others have by themselves. Their
+    /// references would only seem broken.
     pub fn all_problems(&self) -> Vec<Problem> {
         // A resource with a problem lacks the fields that could not be read.
         let damaged: BTreeSet<_> = self.problems.iter().map(|problem| &problem.resource).collect();

@@ -136,7 +136,7 @@ pub struct Status {
     pub never_valid: bool,
 }
 
-/// What the store says about a key, beside its value.
+/// What the store says about a key, besides its value.
 #[derive(Clone, Copy, Debug)]
 pub struct Version {
     /// The revision that created it.
@@ -223,7 +223,7 @@ impl Record {
         }
     }
 
-    /// The document that people may see, without a status. That of an unreadable resource has at least its name, so it can be
+    /// The redacted document, without a status. That of an unreadable resource has at least its name, so it can be
     /// passed to `mesh delete -f`.
     pub fn document(&self) -> Value {
         if let Ok(resource) = &self.content {

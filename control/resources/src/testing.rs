@@ -2,7 +2,7 @@
 
 use crate::{Documents, Problem, SourceText};
 
-/// The mistakes in the resources of `text`, each validated by itself.
+/// The errors in the resources of `text`, each validated by itself.
 pub(crate) fn problems(text: &str) -> Vec<Problem> {
     let documents = Documents::read(&[SourceText { name: "mesh.yaml".to_owned(), text: text.to_owned() }], "default");
     assert_eq!(documents.problems, []);

@@ -5,7 +5,7 @@
 //! Out:  responses. Each is created when the transport can send it, so a stream has no queue.
 //!
 //! - A proxy gets the configuration of the namespace and service account in its certificate.
-//! - What a proxy can make a member keep, and how often it can ask, is limited.
+//! - The memory and the request rate of each proxy are limited.
 //! - A slow proxy does not delay others. When it is ready, it gets the newest revision.
 
 mod session;

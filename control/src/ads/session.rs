@@ -6,11 +6,12 @@
 //!
 //! - A resource is never sent before the resources it refers to, and these are removed last ("make before break"). If the
 //!   client rejected listeners or routes, it keeps everything that its old configuration refers to.
-//! - A resource is sent again only when its content changes or the client asks for it, also after a rejection.
-//! - After a changed cluster its endpoints are always sent again. Envoy waits for them, and in delta does not ask.
+//! - A resource is sent again only when its content changes or the client subscribes again, also after a NACK.
+//! - After a changed cluster its endpoints are always sent again. Envoy waits for them while the cluster warms, and
+//!   with delta xDS does not request them.
 //! - In delta, a response says which requested names do not exist. In state-of-the-world they are just missing.
 //! - A slow client does not get every revision, but the newest one as soon as it is ready.
-//! - The roots of the mesh are sent in a response of their own, so that its answer says whether the client has them.
+//! - The roots of the mesh are sent in their own response, so that its ACK shows that the client has them.
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
@@ -24,13 +25,13 @@ use crate::registry::{Progress, Protocol};
 use config::{Encoded, ProxyConfig, ResourceType, Resources, Stage};
 use types::{Revision, names::ROOTS_SECRET};
 
-/// The most unanswered responses of one type. After that, sending waits for an answer.
-const UNANSWERED_MAX: usize = 32;
+/// The most unacknowledged responses of one type. After that, sending waits for an ACK or NACK.
+const UNACKED_MAX: usize = 32;
 /// The most bytes of resources in one delta response. gRPC clients usually accept messages of up to 4 MB.
 const RESPONSE_BYTES_MAX: usize = 2 << 20;
 /// The most names of changed resources that a session remembers. After that, it compares all resources.
 const LEFT_MAX: usize = 1000;
-/// What a session needs for each name that it keeps, beside the name itself. An estimate.
+/// What a session needs for each name that it keeps, besides the name itself. An estimate.
 const BYTES_PER_NAME: usize = 100;
 /// The name that subscribes to all resources of a type.
 const WILDCARD: &str = "*";
@@ -38,7 +39,7 @@ const WILDCARD: &str = "*";
 /// A request of either protocol.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Request {
-    /// The nonce of the response that this request answers.
+    /// The nonce of the response that this request ACKs or NACKs.
     pub(super) nonce: String,
     /// Why the client rejected that response.
     pub(super) error: Option<String>,
@@ -91,8 +92,8 @@ struct Subscription {
     missing_bytes: usize,
     /// Whether the client waits for a response, even an empty one.
     needs_response: bool,
-    /// The nonces and revisions of responses without an answer.
-    unanswered: VecDeque<(String, Revision)>,
+    /// The nonces and revisions of the responses without an ACK or NACK.
+    unacked: VecDeque<(String, Revision)>,
     progress: Progress,
     /// `None` if all resources have to be compared.
     compared: Option<Compared>,
@@ -152,7 +153,7 @@ impl Session {
         }
         let resources = self.config.resources(resource_type);
         let subscription = self.subscriptions.get_mut(&resource_type).expect("every type has a subscription");
-        subscription.handle_answer(&request);
+        subscription.handle_ack(&request);
         let first = !std::mem::replace(&mut subscription.is_open, true);
         match request.names {
             Names::All(names) => subscription.replace(first, resource_type, names),
@@ -280,7 +281,7 @@ impl Session {
     fn references_are_acknowledged(&self) -> bool {
         ResourceType::of_stage(Stage::Referring).all(|resource_type| {
             let subscription = &self.subscriptions[&resource_type];
-            subscription.unanswered.is_empty() && subscription.progress.rejected.is_none()
+            subscription.unacked.is_empty() && subscription.progress.rejected.is_none()
         })
     }
 
@@ -298,7 +299,7 @@ impl Session {
         }
         let subscription = self.subscription(resource_type);
         subscription.needs_response = false;
-        subscription.unanswered.push_back((nonce.clone(), revision));
+        subscription.unacked.push_back((nonce.clone(), revision));
         subscription.progress.sent = Some(revision);
         Response { resource_type, nonce, revision, resources, removed }
     }
@@ -313,7 +314,7 @@ impl Session {
                 continue;
             }
             subscription.compared = Some(Compared { resources: resources.clone(), left: BTreeSet::new() });
-            if subscription.unanswered.is_empty() && subscription.progress.rejected.is_none() {
+            if subscription.unacked.is_empty() && subscription.progress.rejected.is_none() {
                 subscription.progress.sent = Some(config.revision);
                 subscription.progress.acknowledged = Some(config.revision);
             }
@@ -337,12 +338,12 @@ impl Subscription {
         self.is_open && !self.is_full()
     }
 
-    /// Whether the client has to answer before it gets more.
+    /// Whether the client must ACK or NACK before it gets more.
     fn is_full(&self) -> bool {
-        self.unanswered.len() >= UNANSWERED_MAX
+        self.unacked.len() >= UNACKED_MAX
     }
 
-    /// Notes what differs between `resources` and those that were compared last.
+    /// Records what differs between `resources` and those that were compared last.
     fn compare_with(&mut self, resources: &Resources) {
         let Some(compared) = &mut self.compared else { return };
         let Some(changed) = resources.changed_since(&compared.resources) else {
@@ -370,10 +371,10 @@ impl Subscription {
     }
 
     /// Handles the acknowledgement or rejection in a request. An unknown or outdated nonce has no meaning.
-    fn handle_answer(&mut self, request: &Request) {
-        let Some(at) = self.unanswered.iter().position(|(nonce, _)| *nonce == request.nonce) else { return };
-        // An answer also counts for earlier responses, which clients may leave unanswered.
-        let Some((_, revision)) = self.unanswered.drain(..=at).next_back() else { return };
+    fn handle_ack(&mut self, request: &Request) {
+        let Some(at) = self.unacked.iter().position(|(nonce, _)| *nonce == request.nonce) else { return };
+        // An ACK or NACK also covers earlier responses, which clients may leave unacknowledged.
+        let Some((_, revision)) = self.unacked.drain(..=at).next_back() else { return };
         self.progress.rejected = request.error.clone().map(|reason| (revision, reason));
         if request.error.is_none() {
             self.progress.acknowledged = Some(revision);
@@ -413,7 +414,8 @@ impl Subscription {
                 self.names.insert(name);
             }
         }
-        // By this answer, a client that resumes knows that its routes are current, and may drop the clusters of earlier ones.
+        // This response shows a resuming client that its routes are current, so it may drop the clusters of earlier
+        // ones.
         self.needs_response |= first && resource_type == ResourceType::Route;
         if implicit_wildcard {
             self.wildcard = true;
@@ -436,7 +438,7 @@ impl Subscription {
         self.reported_missing.retain(|name| names.contains(name));
         if !wildcard {
             // If the client subscribes again before a response on its way arrives, it will keep the resources in it.
-            let may_arrive = !self.unanswered.is_empty();
+            let may_arrive = !self.unacked.is_empty();
             self.held.retain(|name, held| {
                 let is_wanted = names.contains(name);
                 if !is_wanted {
@@ -497,7 +499,7 @@ impl Subscription {
         }
     }
 
-    /// Notes that the client will have these resources.
+    /// Records that the client will have these resources.
     fn hold(&mut self, resources: &[Arc<Encoded>]) {
         for resource in resources {
             self.resend.remove(&resource.name);

@@ -34,10 +34,10 @@ const REASON_LENGTH_MAX: usize = 1024;
 const NODE_ID_BYTES_MAX: usize = 1024;
 /// The longest name and version of a client that is kept, in characters.
 const CLIENT_VERSION_LENGTH_MAX: usize = 100;
-/// Requests of a stream that are handled at once, and again within a second. A proxy answers each response, and responses
-/// wait for answers.
+/// The burst, and the rate per second, of requests on one stream. A proxy ACKs each response, and responses wait for
+/// ACKs.
 const REQUESTS_MAX: u64 = 200;
-/// What a member needs for a name that a sidecar has asked for on demand and that leads to no host. An estimate.
+/// The estimated memory of one on-demand subscription that matches no host.
 const BYTES_PER_UNKNOWN_NAME: usize = 4096;
 /// Such names of a stream that do not count against the limit of its account. Our sidecar keeps no more.
 const UNKNOWN_NAMES_FREE: usize = 32;

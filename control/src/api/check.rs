@@ -1,4 +1,4 @@
-//! Reads the request of `mesh check`, and asks the compiled configuration.
+//! Serves `mesh check`: parses the request, and evaluates it against the compiled configuration.
 
 use config::{Call, CheckError, Compiled, check_access};
 use http::{HeaderName, HeaderValue, Method, Request, header::HOST};

@@ -76,7 +76,7 @@ fn ranges(GetRequest { kind, namespace, name, .. }: &GetRequest, compiled: &Comp
     Ok(ranges)
 }
 
-/// A resource with its status, but without what nobody may read.
+/// A resource with its status, and with confidential values redacted.
 fn resource(record: &Record, conditions: Option<&Conditions<'_>>) -> mesh::Resource {
     let mut status = conditions.map_or_else(|| json!({}), |conditions| conditions.status(record));
     status["owner"] = record.owner().to_string().into();

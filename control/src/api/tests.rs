@@ -51,19 +51,19 @@ impl Bench {
 
     async fn apply(&self, text: &str, dry_run: bool) -> ApplyResponse {
         let request = ApplyRequest { sources: sources(text), dry_run, ..Default::default() };
-        self.api.apply(by(ADMIN, request)).await.expect("answered").into_inner()
+        self.api.apply(by(ADMIN, request)).await.expect("a response").into_inner()
     }
 
     async fn delete(&self, kind: &str, name: &str) -> DeleteResponse {
         let name = ResourceName { kind: kind.to_owned(), name: name.to_owned(), ..Default::default() };
         let request = DeleteRequest { names: vec![name], ..Default::default() };
-        self.api.delete(by(ADMIN, request)).await.expect("answered").into_inner()
+        self.api.delete(by(ADMIN, request)).await.expect("a response").into_inner()
     }
 
     async fn delete_strictly(&self, kind: &str, name: &str) -> DeleteResponse {
         let name = ResourceName { kind: kind.to_owned(), name: name.to_owned(), ..Default::default() };
         let request = DeleteRequest { names: vec![name], strict: true, ..Default::default() };
-        self.api.delete(by(ADMIN, request)).await.expect("answered").into_inner()
+        self.api.delete(by(ADMIN, request)).await.expect("a response").into_inner()
     }
 
     /// Writes a value past the editor, as another release or a damaged backup would, and waits until it is compiled.
@@ -85,7 +85,7 @@ impl Bench {
             path: path.to_owned(),
             ..CheckRequest::default()
         };
-        let checked = self.api.check(by(ADMIN, request)).await.expect("answered").into_inner();
+        let checked = self.api.check(by(ADMIN, request)).await.expect("a response").into_inner();
         checked.verdicts.iter().all(|verdict| verdict.is_allowed)
     }
 
@@ -93,13 +93,13 @@ impl Bench {
         let kind = kind.to_owned();
         let name = name.to_owned();
         let request = GetRequest { kind, name, namespace: "default".to_owned(), revision: 0 };
-        let found = self.api.get(by(ADMIN, request)).await.expect("answered").into_inner();
+        let found = self.api.get(by(ADMIN, request)).await.expect("a response").into_inner();
         found.resources.iter().map(|resource| serde_json::from_str(&resource.json).expect("JSON")).collect()
     }
 
     async fn get(&self, kind: &str) -> Vec<String> {
         let request = GetRequest { kind: kind.to_owned(), ..Default::default() };
-        let found = self.api.get(by(ADMIN, request)).await.expect("answered").into_inner();
+        let found = self.api.get(by(ADMIN, request)).await.expect("a response").into_inner();
         found.resources.into_iter().map(|resource| format!("{} {}", resource.kind, resource.name)).collect()
     }
 }
@@ -130,7 +130,7 @@ async fn a_class_is_in_every_namespace_and_its_status_can_be_applied() {
     let class = "{apiVersion: gateway.networking.k8s.io/v1, kind: GatewayClass, metadata: {name: x}, spec: {controllerName: a/b}}";
     assert_eq!(bench.apply(class, false).await.warnings.len(), 1);
     let request = GetRequest { namespace: "other".to_owned(), ..Default::default() };
-    let json = bench.api.get(by(ADMIN, request)).await.expect("answered").into_inner().resources.remove(0).json;
+    let json = bench.api.get(by(ADMIN, request)).await.expect("a response").into_inner().resources.remove(0).json;
     assert!(json.contains(r#""reason":"Pending""#), "{json}");
     assert_eq!(actions(&bench.apply(&json, false).await.changes), [Action::Unchanged]);
     assert_eq!(actions(&bench.delete("gc", "x").await.changes), [Action::Deleted]);
@@ -173,7 +173,7 @@ async fn private_keys_are_neither_stored_in_plaintext_nor_shown() {
     assert_eq!(actions(&bench.apply(&text, false).await.changes), [Action::Unchanged]);
 
     let request = GetRequest { kind: "secret".to_owned(), ..Default::default() };
-    let found = bench.api.get(by(ADMIN, request)).await.expect("answered").into_inner();
+    let found = bench.api.get(by(ADMIN, request)).await.expect("a response").into_inner();
     let shown = &found.resources[0].json;
     assert!(shown.contains("BEGIN CERTIFICATE") && !shown.contains("PRIVATE KEY"), "{shown}");
     let again = bench.apply(shown, false).await;
@@ -181,7 +181,7 @@ async fn private_keys_are_neither_stored_in_plaintext_nor_shown() {
 
     let refusing = api(&bench.store, Cipher::default(), 128);
     let request = ApplyRequest { sources: sources(&secret("other", "shop.example")), ..Default::default() };
-    let refused = refusing.apply(by(ADMIN, request)).await.expect("answered").into_inner();
+    let refused = refusing.apply(by(ADMIN, request)).await.expect("a response").into_inner();
     assert_eq!((refused.revision, refused.problems.len()), (0, 1));
 }
 
@@ -240,7 +240,7 @@ async fn a_deletion_warns_of_the_references_that_it_breaks() {
 
     let names = vec![ResourceName { kind: "svc".to_owned(), name: "reviews".to_owned(), ..Default::default() }];
     let request = DeleteRequest { names, ignore_not_found: true, ..Default::default() };
-    assert_eq!(bench.api.delete(by(ADMIN, request)).await.expect("answered").into_inner(), DeleteResponse::default());
+    assert_eq!(bench.api.delete(by(ADMIN, request)).await.expect("a response").into_inner(), DeleteResponse::default());
 }
 
 #[tokio::test]
@@ -263,7 +263,7 @@ async fn resources_apply_and_delete_one_at_a_time_in_any_order() {
         for Id { kind, namespace, name } in resources.iter().map(|resource| resource.id.clone()) {
             let names = vec![ResourceName { kind: kind.name().to_owned(), namespace, name }];
             let deleted = bench.api.delete(by(ADMIN, DeleteRequest { names, ..Default::default() })).await;
-            assert_eq!(deleted.expect("answered").into_inner().problems, []);
+            assert_eq!(deleted.expect("a response").into_inner().problems, []);
         }
     }
 }
@@ -273,7 +273,7 @@ async fn a_missing_subset_is_a_warning_and_a_condition_until_it_comes() {
     let bench = Bench::new();
     let dangling = BOOKINFO.replace("subset: v2", "subset: v9");
     let strict = ApplyRequest { sources: sources(&dangling), strict: true, ..Default::default() };
-    let refused = bench.api.apply(by(ADMIN, strict)).await.expect("answered").into_inner();
+    let refused = bench.api.apply(by(ADMIN, strict)).await.expect("a response").into_inner();
     assert_eq!((refused.revision, refused.problems.len()), (0, 1), "{refused:?}");
     assert_eq!(bench.apply(&dangling, false).await.warnings, refused.problems);
     let route = bench.documents("vs", "reviews").await.remove(0);
@@ -334,7 +334,7 @@ async fn an_unreadable_policy_denies_and_can_be_listed_replaced_and_deleted() {
     assert!(accepted["reason"] == "Unreadable" && accepted["message"].to_string().contains("laterField"), "{shown}");
     let sources = vec![Source { name: "shown.json".to_owned(), text: shown.to_string() }];
     let deleted = bench.api.delete(by(ADMIN, DeleteRequest { sources, dry_run: true, ..Default::default() })).await;
-    assert_eq!(actions(&deleted.expect("answered").into_inner().changes), [Action::Deleted]);
+    assert_eq!(actions(&deleted.expect("a response").into_inner().changes), [Action::Deleted]);
     assert_eq!(actions(&bench.apply(DENY_ADMIN, false).await.changes), [Action::Updated]);
     assert!(bench.allows("details", "/").await);
 
@@ -367,7 +367,7 @@ async fn what_policies_depend_on_denies_too_if_it_is_unreadable() {
         assert_eq!(bench.get("all").await.len(), 16, "{key}");
         let proto::mesh::Resource { kind, namespace, name, .. } = found.get_mut().resources.remove(0);
         let request = DeleteRequest { names: vec![ResourceName { kind, namespace, name }], ..Default::default() };
-        assert_eq!(bench.api.delete(by(ADMIN, request)).await.expect("answered").into_inner().problems, []);
+        assert_eq!(bench.api.delete(by(ADMIN, request)).await.expect("a response").into_inner().problems, []);
         assert!(bench.allows("details", "/").await, "{key}");
     }
 }

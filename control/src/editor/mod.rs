@@ -45,11 +45,12 @@ const READS_AT_ONCE: usize = 64;
 /// What a commit does with invalid changes.
 #[derive(Clone, Debug)]
 pub enum Mode {
-    /// For people: the changes are validated together with the stored configuration, and all or none are stored.
+    /// For administrators: the changes are validated together with the stored configuration, and all or none are
+    /// stored.
     Strict {
         /// Only validates.
         dry_run: bool,
-        /// Refuses a change after which a reference cannot be resolved. Otherwise that is a warning and a condition.
+        /// Rejects a change after which a reference cannot be resolved. Otherwise that is a warning and a condition.
         require_references: bool,
     },
     /// For controllers, whose source has accepted the changes already. Each change is validated by itself. An invalid resource
@@ -74,7 +75,7 @@ pub struct Outcome {
     pub revision: Option<Revision>,
     /// What has happened to each resource without a problem.
     pub changes: Vec<proto::mesh::Change>,
-    /// Why changes are refused. A strict commit with any has stored nothing.
+    /// Why changes are rejected. A strict commit with any has stored nothing.
     pub problems: Vec<Problem>,
     /// What is stored, but has no effect, or another one than it seems.
     pub warnings: Vec<Problem>,

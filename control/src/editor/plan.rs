@@ -104,7 +104,8 @@ impl Planner {
         Ok(())
     }
 
-    /// Stores why a resource is invalid, beside its last valid version. Without one, the invalid version is stored, but not used.
+    /// Stores why a resource is invalid, besides its last valid version. Without one, the invalid version is stored,
+    /// but not used.
     fn mark(
         &self,
         change: &Change,

@@ -52,7 +52,7 @@ pub(super) fn batches(mut writes: &[Write], writes_max: usize) -> Vec<&[Write]> 
     batches
 }
 
-/// What must hold for a transaction, beside the revisions of the values that it replaces.
+/// What must hold for a transaction, besides the revisions of the values that it replaces.
 #[derive(Clone, Copy)]
 pub(super) enum Guard<'a> {
     /// No strict commit has followed this revision.

@@ -60,21 +60,29 @@ pub async fn read_imports(peer: &Peer, editor: &Editor) -> Result<Vec<Import>, C
     Ok(all.iter().filter_map(|record| Import::of(record.content.as_ref().ok()?, peer.name())).collect())
 }
 
+/// Why a service that a peer has sent cannot be imported.
+#[derive(Debug, thiserror::Error)]
+pub enum ImportError {
+    /// Its JSON has this many bytes.
+    #[error("it takes {0} bytes, and the limit is {BYTES_MAX}")]
+    TooLarge(usize),
+    /// It fails the validation of a `ServiceImport`.
+    #[error("{}", .0.message)]
+    Invalid(Box<resources::Issue>),
+}
+
 /// Checks a service that `peer` has sent. Returns its import, and the change that stores it.
-///
-/// # Errors
-/// What is wrong with the service.
-pub fn put_import(peer: &Peer, service: ExportedService) -> Result<(Import, Change), String> {
+pub fn put_import(peer: &Peer, service: ExportedService) -> Result<(Import, Change), ImportError> {
     let ExportedService { namespace, name, digest, service_accounts, ports } = service;
     let import = ServiceImport { digest, service_accounts, ports: ports.into_iter().map(port).collect() };
     let import = Resource::new(ServiceImport::id(&namespace, &name, peer.name()), Spec::ServiceImport(import));
     let json = import.to_json();
     if json.len() > BYTES_MAX {
-        return Err(format!("it takes {} bytes, and the limit is {BYTES_MAX}", json.len()));
+        return Err(ImportError::TooLarge(json.len()));
     }
     let [errors, _] = import.validate();
     if let Some(problem) = errors.into_iter().next() {
-        return Err(problem.message);
+        return Err(ImportError::Invalid(Box::new(problem)));
     }
     Ok((Import::of(&import, peer.name()).expect("its name ends with the peer's"), Change::put(import)))
 }

@@ -22,7 +22,7 @@ use types::Revision;
 
 use crate::editor::Change;
 
-pub use imports::{Import, put_import, read_imports};
+pub use imports::{Import, ImportError, put_import, read_imports};
 
 /// Follows the configuration. Each clone remembers which revision it has seen.
 #[derive(Clone, Debug)]

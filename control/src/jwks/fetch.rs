@@ -1,17 +1,17 @@
-//! Gets an issuer's keys by HTTP.
+//! Fetches one JWKS over HTTP, with OIDC discovery.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, Uri, header};
 use net::{AddressFilter, Connector, HttpClient, HttpError};
-use resources::kinds::request_authentication::public_keys;
+use resources::kinds::request_authentication::{JwksError, public_keys};
 use serde::Deserialize;
 use tokio::time::timeout;
 
 use crate::Limits;
 
-/// Why an issuer's keys are not available.
+/// Why a JWKS could not be fetched.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FetchError {
     #[error("{0:?} is not an http or https URL")]
@@ -26,18 +26,18 @@ pub(super) enum FetchError {
     Http(HttpError),
     #[error(transparent)]
     Tls(#[from] tls::CredentialsError),
-    #[error("{0}")]
-    Keys(String),
+    #[error(transparent)]
+    Jwks(#[from] JwksError),
 }
 
-/// What an issuer says about itself. Source: `OpenID` Connect Discovery.
+/// An issuer's discovery document. Source: OIDC Discovery 1.0.
 #[derive(Deserialize)]
 struct Discovery {
     jwks_uri: String,
 }
 
 impl Discovery {
-    /// The URL of the keys. `source`: that of this document. Keys in plain text would let the network forge JWTs.
+    /// The URL of the keys. `source`: that of this document. Keys in plaintext would let the network forge JWTs.
     fn jwks_url(self, source: &str) -> Result<String, FetchError> {
         let is_https = |url: &str| url.parse::<Uri>().is_ok_and(|url| url.scheme_str() == Some("https"));
         if is_https(source) && !is_https(&self.jwks_uri) {
@@ -62,15 +62,15 @@ impl Fetcher {
         }
     }
 
-    /// The keys at a URL, or those that the description of an issuer at this URL names. Without private parts.
+    /// The JWKS at a URL, or the one that the discovery document at this URL names. Private keys are removed.
     pub(super) async fn keys(&self, url: &str) -> Result<String, FetchError> {
         let found = async {
             let mut text = self.get(url).await?;
             if let Ok(discovery) = serde_json::from_slice::<Discovery>(&text) {
                 text = self.get(&discovery.jwks_url(url)?).await?;
             }
-            let keys = public_keys(&String::from_utf8_lossy(&text)).map_err(FetchError::Keys)?;
-            serde_json::to_string(&keys).map_err(|error| FetchError::Keys(error.to_string()))
+            let keys = public_keys(&String::from_utf8_lossy(&text))?;
+            serde_json::to_string(&keys).map_err(|error| FetchError::Jwks(error.into()))
         };
         timeout(self.timeout, found).await.map_err(|_| FetchError::Timeout(self.timeout))?
     }

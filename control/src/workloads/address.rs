@@ -2,8 +2,9 @@
 //!
 //! - Callers on other hosts connect to the address. So it must not mean something of the caller's own host or network, such
 //!   as its loopback ports or the metadata service of its cloud.
-//! - A loopback address is allowed if the proxy came over loopback itself. Then it is on this member's host, and so are its
-//!   callers, unless the mesh has more hosts. Callers elsewhere demand the workload's certificate and find nobody with it.
+//! - A loopback address is allowed if the proxy connected over loopback itself. Then it is on this member's host, and
+//!   so are its clients, unless the mesh has more hosts. On another host, mTLS fails, since no process there has the
+//!   workload's certificate.
 //! - Callers of a gateway may demand no certificate. So a gateway can register only the address that it connects from.
 
 use std::net::{IpAddr, SocketAddr};

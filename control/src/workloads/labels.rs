@@ -1,4 +1,4 @@
-//! The check of workloads' labels, which the certificate authority knows.
+//! The check of workloads' labels, which the CA knows.
 
 use std::{collections::BTreeMap, fmt, future::ready, pin::Pin, sync::Arc};
 

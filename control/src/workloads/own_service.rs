@@ -1,4 +1,4 @@
-//! The Service that a workload asks for when it registers, on a host without an administrator's credentials.
+//! The Service that a workload requests when it registers, on a host without an administrator's credentials.
 //!
 //! - It has the name of the workload's service account, and selects that `app`. So no account can take another's name.
 //! - An existing Service is never changed.
@@ -12,7 +12,7 @@ use resources::{
 };
 use types::names::CREATE_SERVICE_LABEL;
 
-/// The Service that a workload asks for, if it may have one and it is valid.
+/// The Service that a workload requests, if it may have one and it is valid.
 pub(super) fn wanted(workload: &Resource) -> Option<Resource> {
     let Spec::WorkloadEntry(entry) = &workload.spec else { return None };
     let is_asked_for = entry.labels.contains_key(CREATE_SERVICE_LABEL);

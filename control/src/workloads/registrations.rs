@@ -1,4 +1,4 @@
-//! The identities that proxies may hand out to programs of their hosts.
+//! The identities that proxies may issue to programs of their hosts.
 
 use std::sync::Arc;
 
@@ -10,12 +10,12 @@ use types::SpiffeId;
 use super::{Config, Responses};
 use crate::stream_limiter::OpenStream;
 
-/// Decides which identity a proxy may hand out, by the `RegistrationEntry` and `HostGrant` resources.
+/// Decides which identity a proxy may issue, by the `RegistrationEntry` and `HostGrant` resources.
 #[derive(Clone, Debug)]
 pub struct Registrations(pub(crate) watch::Receiver<Option<Arc<Compiled>>>);
 
 impl Registrations {
-    /// The entry by which `proxy` may hand out `identity` to a program with these selectors: `NAMESPACE/NAME`.
+    /// The entry by which `proxy` may issue `identity` to a program with these selectors: `NAMESPACE/NAME`.
     pub fn allowing(&self, proxy: &SpiffeId, identity: &SpiffeId, selectors: &[String]) -> Option<String> {
         let compiled = self.0.borrow().clone()?;
         let mut entries = registered(&compiled.snapshot, proxy).into_iter();

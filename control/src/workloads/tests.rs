@@ -89,7 +89,7 @@ impl Peer {
         Ok(Self { requests, responses })
     }
 
-    async fn answer(&mut self) -> Result<Option<i64>, Status> {
+    async fn response(&mut self) -> Result<Option<i64>, Status> {
         let next = timeout(PATIENCE, self.responses.message()).await.expect("in time");
         next.map(|response| response.map(|response| response.ttl_seconds))
     }
@@ -97,7 +97,7 @@ impl Peer {
 
 /// The answer to `first` on a new stream.
 async fn outcome(server: &str, first: RegisterRequest) -> Result<Option<i64>, Status> {
-    Peer::open(server, first).await?.answer().await
+    Peer::open(server, first).await?.response().await
 }
 
 const RATINGS: &str = "spiffe://cluster.local/ns/default/sa/ratings";
@@ -109,7 +109,7 @@ async fn a_workload_stays_while_its_proxy_keeps_it_alive() {
     let stop = CancellationToken::new();
     let server = serve(&store, REVIEWS, &stop).await;
     let mut peer = Peer::open(&server, register(workload())).await.expect("opened");
-    assert_eq!(peer.answer().await.expect("registered"), Some(10));
+    assert_eq!(peer.response().await.expect("registered"), Some(10));
     let (json, lease) = store.get(KEY).expect("stored");
     assert!(
         json.contains(r#""security.istio.io/tlsMode":"istio""#) && json.contains(r#""serviceAccount":"reviews""#),
@@ -118,15 +118,15 @@ async fn a_workload_stays_while_its_proxy_keeps_it_alive() {
     assert_eq!(lease, 1);
 
     peer.requests.send(alive()).await.expect("open");
-    assert_eq!(peer.answer().await.expect("renewed"), Some(10));
+    assert_eq!(peer.response().await.expect("renewed"), Some(10));
     store.expire(lease);
     assert_eq!(store.get(KEY), None);
     peer.requests.send(alive()).await.expect("open");
-    assert_eq!(peer.answer().await.expect("put back"), Some(10));
+    assert_eq!(peer.response().await.expect("put back"), Some(10));
     assert_eq!(store.get(KEY).expect("again").1, 2);
 
     peer.requests.send(leave()).await.expect("open");
-    assert_eq!(peer.answer().await.expect("left"), Some(0));
+    assert_eq!(peer.response().await.expect("left"), Some(0));
     assert_eq!(store.get(KEY), None);
 }
 
@@ -136,20 +136,20 @@ async fn a_restarted_server_continues_a_registration() {
     let stop = CancellationToken::new();
     let server = serve(&store, REVIEWS, &stop).await;
     let mut first = Peer::open(&server, register(workload())).await.expect("opened");
-    first.answer().await.expect("registered");
+    first.response().await.expect("registered");
     stop.cancel();
-    assert_eq!(first.answer().await.expect_err("the server stops").code(), Code::Unavailable);
+    assert_eq!(first.response().await.expect_err("the server stops").code(), Code::Unavailable);
     let (before, _) = store.get(KEY).expect("the registration outlives the server");
 
     let server = serve(&store, REVIEWS, &CancellationToken::new()).await;
     let mut second = Peer::open(&server, register(workload())).await.expect("opened");
-    second.answer().await.expect("registered");
+    second.response().await.expect("registered");
     let (after, lease) = store.get(KEY).expect("still there");
     assert_eq!((after, lease), (before, 1), "the same lease goes on");
 
     let moved = Workload { address: "127.0.0.2".to_owned(), ..workload() };
     second.requests.send(register(moved)).await.expect("open");
-    second.answer().await.expect("registered");
+    second.response().await.expect("registered");
     let (after, lease) = store.get(KEY).expect("still there");
     assert!(after.contains("127.0.0.2") && lease == 2, "{after} {lease}");
 }
@@ -160,7 +160,7 @@ async fn a_registration_outlives_its_stream() {
     let stop = CancellationToken::new();
     let server = serve(&store, REVIEWS, &stop).await;
     let mut first = Peer::open(&server, register(workload())).await.expect("opened");
-    first.answer().await.expect("registered");
+    first.response().await.expect("registered");
     let Peer { requests, mut responses } = first;
     drop(requests);
     assert!(timeout(PATIENCE, responses.message()).await.expect("in time").expect("in good order").is_none());
@@ -173,7 +173,7 @@ async fn a_proxy_cannot_register_workloads_of_others() {
     let stop = CancellationToken::new();
     let server = serve(&store, REVIEWS, &stop).await;
     let mut owner = Peer::open(&server, register(workload())).await.expect("opened");
-    owner.answer().await.expect("registered");
+    owner.response().await.expect("registered");
 
     let other = serve(&store, RATINGS, &stop).await;
     let own = Workload { service_account: "ratings".to_owned(), ..workload() };
@@ -264,19 +264,19 @@ async fn a_name_belongs_to_one_workload() {
     let stop = CancellationToken::new();
     let server = serve(&store, REVIEWS, &stop).await;
     let mut owner = Peer::open(&server, register(workload())).await.expect("opened");
-    owner.answer().await.expect("registered");
+    owner.response().await.expect("registered");
     let copy = Workload { instance: "two".to_owned(), address: "127.0.0.2".to_owned(), ..workload() };
     let mut second = Peer::open(&server, register(copy.clone())).await.expect("opened");
-    let refused = second.answer().await.expect_err("the name is taken");
+    let refused = second.response().await.expect_err("the name is taken");
     assert_eq!(refused.code(), Code::AlreadyExists);
     let expected =
         "the name default/reviews-1.reviews belongs to the workload at 127.0.0.1:20001: give this one another --name";
     assert_eq!(refused.message(), expected);
     // Its own workload continues, as after a restart.
     let mut again = Peer::open(&server, register(workload())).await.expect("opened");
-    again.answer().await.expect("registered");
+    again.response().await.expect("registered");
     let (_, lease) = store.get(KEY).expect("registered");
     store.expire(lease);
     let mut second = Peer::open(&server, register(copy)).await.expect("opened");
-    second.answer().await.expect("the name is free");
+    second.response().await.expect("the name is free");
 }

@@ -40,18 +40,18 @@ pub struct HealthCheckConfig {
 pub enum CheckMethod {
     /// Sends a GET request.
     Http(HttpCheck),
-    /// Asks gRPC's standard health service. An empty `service` means the whole server.
+    /// Calls `grpc.health.v1.Health/Check`. An empty `service` means the whole server.
     Grpc {
         /// The call's `:authority`.
         authority: Authority,
-        /// The service to ask for.
+        /// The service name in the request.
         service: String,
     },
-    /// Sends bytes, and waits for an answer that contains others. Both may be empty.
+    /// Sends a payload, and waits for a response that contains another. Both may be empty.
     Tcp {
         /// What is sent first.
         send: Vec<u8>,
-        /// What the answer must contain.
+        /// What the response must contain.
         expect: Vec<u8>,
     },
 }

@@ -1,4 +1,4 @@
-//! Reads what a cluster says about HTTP, and about connections that are not HTTP.
+//! Reads a cluster's HTTP protocol options and TCP proxy options.
 
 use std::{mem, time::Duration};
 
@@ -76,7 +76,7 @@ pub enum Protocol {
 pub struct Http2Options {
     /// Concurrent streams of one connection.
     pub streams_max: Option<u32>,
-    /// The interval between pings, and the time that an answer may take.
+    /// The interval between pings, and the timeout for their acknowledgement.
     pub pings: Option<(Duration, Duration)>,
 }
 
@@ -87,7 +87,7 @@ pub struct TcpOptions {
     pub timeouts: TcpTimeouts,
     /// The key for consistent hashing is the client's address.
     pub hashes_source: bool,
-    /// The endpoints are HTTP proxies, which are asked to connect to this target.
+    /// The endpoints are HTTP proxies; connections are tunnelled through them to this target with CONNECT.
     pub tunnel: Option<Authority>,
 }
 

@@ -1,4 +1,4 @@
-//! What a service learns about a connection or request, in the words of Envoy's `CheckRequest`.
+//! Builds the `AttributeContext` of a check request. Source: Envoy's `envoy.service.auth.v3.CheckRequest`.
 
 use std::{
     collections::HashMap,
@@ -36,7 +36,7 @@ pub struct BufferedBody {
     pub bytes: Bytes,
     /// The number of bytes that the client has sent so far.
     pub received: u64,
-    /// Whether the body goes on.
+    /// Whether the body continues.
     pub is_partial: bool,
 }
 
@@ -75,7 +75,7 @@ pub(super) fn texts(mut list: ListStringMatcher) -> Result<Vec<StringMatcher>, I
     texts
 }
 
-/// What a service learns about a connection. `own`: the proxy's SPIFFE ID.
+/// The attributes of a connection. `own` is the proxy's SPIFFE ID.
 pub(super) fn of_connection(connection: &ConnectionInfo, own: &str) -> AttributeContext {
     let peer = |address, principal: Option<&str>| Peer {
         address: Some(wire_address(address)),
@@ -85,13 +85,13 @@ pub(super) fn of_connection(connection: &ConnectionInfo, own: &str) -> Attribute
     let identity = connection.peer_identity.as_deref();
     AttributeContext {
         source: Some(peer(connection.peer_address, identity)),
-        // The proxy shows its own identity only to those that prove theirs.
+        // The proxy presents its own identity only to those that prove theirs.
         destination: Some(peer(connection.local_address, identity.map(|_| own))),
         ..AttributeContext::default()
     }
 }
 
-/// What a service learns about a request.
+/// The attributes of a request.
 pub(super) fn of_request(
     request: &FilterRequest<'_>,
     own: &str,
@@ -110,7 +110,7 @@ pub(super) fn of_request(
         nanos: i32::try_from(now.subsec_nanos()).unwrap_or_default(),
     };
     attributes.request = Some(Request { time: Some(time), http: Some(http_request(request, shown, body)) });
-    // Envoy has these messages in each question, even if they are empty.
+    // Envoy sends these messages in every check request, even if they are empty.
     attributes.metadata_context = Some(Metadata::default());
     attributes.route_metadata_context = Some(Metadata::default());
     attributes

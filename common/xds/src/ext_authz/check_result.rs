@@ -1,14 +1,14 @@
-//! What a service has decided.
+//! The result of an authorization check: allow with header and query changes, or deny with a response.
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header::HOST, request::Parts};
 use proto::envoy::config::core::v3::{HeaderValueOption, header_value_option::HeaderAppendAction};
 
 use crate::{mutation::Mutations, query::with_parameters, wire::Invalid};
 
-/// A valid answer of a service.
+/// A valid decision of the authorization service.
 #[derive(Debug)]
 pub(super) enum CheckResult {
-    /// The request goes on, after these changes.
+    /// The request continues, after these changes.
     Allowed(Box<Changes>),
     /// The client gets this in place of a response.
     Denied { status: StatusCode, headers: HeaderMap, body: Vec<u8> },
@@ -117,7 +117,7 @@ pub(super) fn header(option: HeaderValueOption) -> Result<Header, Invalid> {
     Ok(Header { name: header.key, value, append, action })
 }
 
-/// Adds a header to a refusal.
+/// Adds a header to a denied response.
 pub(super) fn append(headers: &mut HeaderMap, name: &str, value: &[u8]) -> Result<(), Invalid> {
     let name: HeaderName = name.parse().map_err(|error| Invalid::bad("header name", error))?;
     headers.append(name, header_value(value)?);

@@ -1,4 +1,4 @@
-//! Decisions about connections.
+//! The network filter's side of external authorization: checks a connection.
 
 use std::mem;
 
@@ -41,7 +41,7 @@ impl ConnectionAuthorizer {
         Ok(authorizer)
     }
 
-    /// The question about a connection. `own`: the proxy's SPIFFE ID.
+    /// The check request for a connection. `own` is the proxy's SPIFFE ID.
     pub fn check_request(&self, connection: &ConnectionInfo, own: &str) -> Request<Bytes> {
         let mut attributes = attributes::of_connection(connection, own);
         if let (Some(destination), Some(name)) = (&mut attributes.destination, &connection.server_name) {
@@ -50,7 +50,7 @@ impl ConnectionAuthorizer {
         self.service.check_request(attributes, self.cluster.timeout)
     }
 
-    /// Whether a connection may go on after the service's reply.
+    /// Whether a connection may continue after the service's reply.
     pub fn admits(&self, reply: Result<AuthzResponse, AuthzError>) -> bool {
         let admitted = match reply.and_then(|reply| grpc_service::check_result(&reply)) {
             Ok(result) => matches!(result, CheckResult::Allowed(_)),

@@ -1,4 +1,4 @@
-//! A service that is asked by gRPC: `envoy.service.auth.v3.Authorization`.
+//! The protocol of a gRPC authorization service: `envoy.service.auth.v3.Authorization`.
 
 use std::{mem, time::Duration};
 

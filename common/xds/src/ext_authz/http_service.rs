@@ -1,4 +1,5 @@
-//! A service that is asked by HTTP, with the request's own method and path. Its status 200 allows a request.
+//! The protocol of an HTTP authorization service. The check request has the original method and path, and status 200
+//! allows it. Source: Envoy's `ext_authz` `HttpService`.
 
 use std::mem;
 
@@ -27,7 +28,7 @@ use crate::{
 
 /// Headers of each request that the service gets.
 pub(super) const ALWAYS_SHOWN: [&str; 4] = ["authorization", ":authority", ":method", ":path"];
-/// In an answer: the headers to remove from the request.
+/// Lists, in a check response, the headers to remove from the request.
 const HEADERS_TO_REMOVE: &str = "x-envoy-auth-headers-to-remove";
 
 #[derive(Debug)]
@@ -35,13 +36,13 @@ pub(super) struct HttpService {
     /// Precedes the path of the request.
     path_prefix: String,
     added: Mutations,
-    /// Headers of the answer that replace those of the request.
+    /// Headers of the check response that replace those of the request.
     to_upstream: Vec<StringMatcher>,
-    /// Headers of the answer that the request gets besides its own.
+    /// Headers of the check response that are appended to the request.
     added_upstream: Vec<StringMatcher>,
-    /// Headers of a refusal that the client gets. Empty means all.
+    /// Headers of a denial that are sent to the client. Empty means all.
     to_client: Vec<StringMatcher>,
-    /// Headers of the answer that the client gets with the response to an allowed request.
+    /// Headers of the check response that are added to the response of an allowed request.
     to_client_on_success: Vec<StringMatcher>,
 }
 
@@ -82,7 +83,7 @@ impl HttpService {
         Ok((service, AuthzCluster { name: cluster.into(), timeout }))
     }
 
-    /// `asked`: the request, with the headers that the service may see.
+    /// `asked` is the original request, reduced to the allowed headers.
     pub(super) fn check_request(
         &self,
         asked: &HttpRequest,

@@ -1,11 +1,11 @@
-//! External authorization: another service decides about a request or a connection.
+//! External authorization (`ext_authz`): an authorization service allows or denies a request or connection.
 //!
-//! Owns: what the service is asked, and what its answer means, as Envoy defines both.
+//! Owns: the format of check requests and the meaning of their responses, as Envoy defines both.
 //! In:   the settings of Envoy's `ext_authz` filters, and the service's replies.
-//! Out:  questions, which the proxy sends to the service's cluster, and decisions.
+//! Out:  check requests, which the proxy sends to the service's cluster, and decisions.
 //!
-//! - Without a valid answer, the request or connection is refused, unless the settings say otherwise.
-//! - A service on trial is asked, but its answer changes nothing.
+//! - Without a valid response the check fails closed, unless `failure_mode_allow` is set.
+//! - In shadow mode (a dry run) the service is called, but its decision is not enforced.
 
 mod attributes;
 mod check_result;
@@ -31,7 +31,7 @@ pub use requests::{Authorizer, change_response};
 pub struct AuthzCluster {
     /// The name of the xDS cluster.
     pub name: Arc<str>,
-    /// The time for an answer. `None` means any.
+    /// The timeout of a check request. `None` means no timeout.
     pub timeout: Option<Duration>,
 }
 
@@ -54,7 +54,7 @@ pub enum AuthzError {
     /// The service cannot be reached, or did not decide.
     #[error("{0}")]
     Unavailable(String),
-    /// The service asks for changes that cannot be made.
+    /// The response has changes that cannot be applied.
     #[error("the authorization response is invalid: {0}")]
     Invalid(#[from] Invalid),
 }

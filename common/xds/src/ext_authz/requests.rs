@@ -1,4 +1,4 @@
-//! Decisions about requests.
+//! The HTTP filter's side of external authorization: checks a request, and applies the result.
 
 use std::mem;
 
@@ -22,7 +22,7 @@ use crate::{
     wire::{Invalid, Within, reject_unread_fields},
 };
 
-/// A service that decides, and how it is asked.
+/// An authorization service for requests, with the filter's settings.
 #[derive(Debug)]
 pub struct Authorizer {
     /// The service's cluster.
@@ -31,7 +31,7 @@ pub struct Authorizer {
     pub body: Option<BodyRules>,
     service: Service,
     shown: AllowedHeaders,
-    /// The status for the client if there is no answer. `None` allows the request.
+    /// The status for the client if the check fails. `None` fails open.
     on_failure: Option<StatusCode>,
     /// Whether the route is chosen again if the service changes the request.
     routes_again: bool,
@@ -49,12 +49,12 @@ enum Service {
 pub struct BodyRules {
     /// Most bytes that the service gets.
     pub bytes_max: usize,
-    /// Whether the service gets the beginning of a longer body. Otherwise such a request is refused.
+    /// Whether the service gets the beginning of a longer body. Otherwise such a request gets status 413.
     pub allow_partial: bool,
     as_bytes: bool,
 }
 
-/// Left in a request's extensions: the changes to the response for which services have asked.
+/// Stored in a request's extensions: the response header changes from authorization services.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ResponseChanges(pub(crate) Mutations);
 
@@ -91,7 +91,7 @@ impl Authorizer {
         Ok(authorizer)
     }
 
-    /// The question about a request. `own`: the proxy's SPIFFE ID.
+    /// The check request for a request. `own` is the proxy's SPIFFE ID.
     ///
     /// # Errors
     /// The request cannot be put into words that HTTP allows.
@@ -121,8 +121,8 @@ impl Authorizer {
         }
     }
 
-    /// Applies the service's reply. Returns whether the route has to be matched again, or the refusal. `rule`: the rule because
-    /// of which the service was asked.
+    /// Applies the check response. Returns whether the route must be matched again, or the local reply that denies the
+    /// request. `rule` is the shadow rule that triggered the check.
     pub(crate) fn decide(
         &self,
         request: &mut FilterRequest<'_>,
@@ -134,7 +134,7 @@ impl Authorizer {
             Service::Grpc(_) => grpc_service::check_result(&reply),
             Service::Http(service) => service.check_result(reply),
         });
-        let refusal = match result {
+        let denial = match result {
             Ok(CheckResult::Allowed(_)) if self.is_dry_run => return Ok(false),
             Ok(CheckResult::Allowed(changes)) => match changes.apply(request.head) {
                 Ok(is_changed) => {
@@ -145,28 +145,28 @@ impl Authorizer {
                 Err(error) => self.failure(rule, &error.into()),
             },
             Ok(CheckResult::Denied { status, headers, body }) => {
-                Some(LocalReply { headers, ..refusal(status, body.into(), format!("ext_authz_denied[{rule}]")) })
+                Some(LocalReply { headers, ..denial(status, body.into(), format!("ext_authz_denied[{rule}]")) })
             }
             Err(failed) => self.failure(rule, &failed),
         };
-        match refusal {
-            Some(refusal) if self.is_dry_run => {
-                let details = refusal.details.as_deref().unwrap_or_default().to_owned();
+        match denial {
+            Some(denial) if self.is_dry_run => {
+                let details = denial.details.as_deref().unwrap_or_default().to_owned();
                 request.head.extensions.insert(DryRun(details));
                 Ok(false)
             }
-            Some(refusal) => Err(Box::new(refusal)),
+            Some(denial) => Err(Box::new(denial)),
             None => Ok(false),
         }
     }
 
-    /// The refusal without a decision. `None` if the request may go on.
+    /// The local reply for a failed check. `None` if the filter fails open.
     fn failure(&self, rule: &str, failed: &AuthzError) -> Option<LocalReply> {
         let (status, kind) = match failed {
             AuthzError::Unavailable(_) => (self.on_failure?, "error"),
             AuthzError::Invalid(_) => (StatusCode::INTERNAL_SERVER_ERROR, "invalid"),
         };
-        Some(refusal(status, Bytes::new(), format!("ext_authz_{kind}[{rule}]: {failed}")))
+        Some(denial(status, Bytes::new(), format!("ext_authz_{kind}[{rule}]: {failed}")))
     }
 }
 
@@ -183,12 +183,12 @@ fn status_on_error(wire: Option<HttpStatus>) -> Result<StatusCode, Invalid> {
     status.ok_or_else(|| Invalid::bad("status_on_error", code))
 }
 
-fn refusal(status: StatusCode, body: Bytes, details: String) -> LocalReply {
+fn denial(status: StatusCode, body: Bytes, details: String) -> LocalReply {
     let details = Some(details.into());
     LocalReply { body, flags: Flags::UNAUTHORIZED, details, ..LocalReply::new(status, "") }
 }
 
-/// The changes to a response for which services have asked.
+/// Applies the response header changes from authorization services.
 pub fn change_response(notes: &Extensions, headers: &mut HeaderMap) {
     if let Some(ResponseChanges(changes)) = notes.get() {
         changes.apply(headers);

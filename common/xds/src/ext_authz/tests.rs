@@ -85,7 +85,8 @@ fn a_grpc_service_receives_the_peer_and_the_request() {
     let settings = BufferSettings { max_request_bytes: 4, allow_partial_message: true, pack_as_bytes: false };
     let authorizer = by_grpc(ExtAuthz { with_request_body: Some(settings), ..ExtAuthz::default() });
     let body = Some(BufferedBody { bytes: b"a\xff".as_slice().into(), received: 7, is_partial: true });
-    let (check_request, _) = with_request(|request| authorizer.check_request(request, OWN, body).expect("a question"));
+    let (check_request, _) =
+        with_request(|request| authorizer.check_request(request, OWN, body).expect("a check request"));
     assert_eq!(check_request.uri(), "/envoy.service.auth.v3.Authorization/Check");
     let asked: CheckRequest = grpc::message(check_request.body()).expect("a message");
     let attributes = asked.attributes.expect("attributes");
@@ -113,7 +114,8 @@ fn a_grpc_service_receives_the_peer_and_the_request() {
 #[test]
 fn an_http_service_gets_the_listed_headers() {
     let authorizer = by_http("/verify", AuthorizationResponse::default());
-    let (check_request, _) = with_request(|request| authorizer.check_request(request, OWN, None).expect("a question"));
+    let (check_request, _) =
+        with_request(|request| authorizer.check_request(request, OWN, None).expect("a check request"));
     assert_eq!(
         (check_request.method().as_str(), check_request.uri().to_string()),
         ("POST", "/verify/a/b?c=1&d=2".to_owned())
@@ -189,21 +191,21 @@ fn a_service_changes_the_request_that_it_allows() {
     }
 }
 
-/// Status, body and details of a refusal; `None` for a request that goes on.
-fn refusal(authorizer: &Authorizer, reply: Result<AuthzResponse, AuthzError>) -> Option<(u16, String, String)> {
+/// Status, body and details of a refusal; `None` for a request that continues.
+fn denial(authorizer: &Authorizer, reply: Result<AuthzResponse, AuthzError>) -> Option<(u16, String, String)> {
     let (decision, _) = with_request(|request| authorizer.decide(request, Some("rule"), reply));
     match decision {
         Ok(false) => None,
-        Err(answer) => {
-            let details = answer.details.as_deref().unwrap_or_default().to_owned();
-            Some((answer.status.as_u16(), String::from_utf8_lossy(&answer.body).into_owned(), details))
+        Err(local_reply) => {
+            let details = local_reply.details.as_deref().unwrap_or_default().to_owned();
+            Some((local_reply.status.as_u16(), String::from_utf8_lossy(&local_reply.body).into_owned(), details))
         }
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
-fn only_a_valid_answer_that_allows_it_lets_a_request_pass() {
+fn only_a_valid_allow_lets_a_request_pass() {
     let denied = |code| {
         let denied =
             DeniedHttpResponse { status: Some(HttpStatus { code }), body: "no".to_owned(), ..Default::default() };
@@ -218,7 +220,7 @@ fn only_a_valid_answer_that_allows_it_lets_a_request_pass() {
         let response = OkHttpResponse { headers: vec![option("a b", "1", None)], ..Default::default() };
         reply(&CheckResponse { http_response: Some(HttpResponse::OkResponse(response)), ..Default::default() })
     };
-    let no_answer = || Err(AuthzError::Unavailable("it is away".to_owned()));
+    let unavailable = || Err(AuthzError::Unavailable("it is away".to_owned()));
     let malformed = || AuthzResponse { body: b"x".as_slice().into(), ..reply(&CheckResponse::default()) };
     let unavailable = || {
         let mut reply = reply(&CheckResponse::default());
@@ -227,19 +229,19 @@ fn only_a_valid_answer_that_allows_it_lets_a_request_pass() {
     };
     let strict = by_grpc(ExtAuthz { status_on_error: Some(HttpStatus { code: 503 }), ..ExtAuthz::default() });
     let open = by_grpc(ExtAuthz { failure_mode_allow: true, ..ExtAuthz::default() });
-    let trial = by_grpc(ExtAuthz { shadow_mode: true, ..ExtAuthz::default() });
+    let dry_run = by_grpc(ExtAuthz { shadow_mode: true, ..ExtAuthz::default() });
     let expected = |status, body: &str, details: &str| Some((status, body.to_owned(), details.to_owned()));
-    assert_eq!(refusal(&strict, Ok(reply(&CheckResponse::default()))), None);
-    assert_eq!(refusal(&strict, Ok(denied(0))), expected(403, "no", "ext_authz_denied[rule]"));
-    assert_eq!(refusal(&strict, Ok(denied(401))), expected(401, "no", "ext_authz_denied[rule]"));
-    assert_eq!(refusal(&strict, no_answer()), expected(503, "", "ext_authz_error[rule]: it is away"));
-    assert_eq!(refusal(&strict, Ok(malformed())).map(|(status, ..)| status), Some(503));
-    assert_eq!(refusal(&strict, Ok(unavailable())).map(|(status, ..)| status), Some(503));
-    assert_eq!(refusal(&strict, Ok(invalid())).map(|(status, ..)| status), Some(500));
-    assert_eq!(refusal(&open, no_answer()), None);
-    assert_eq!(refusal(&open, Ok(denied(0))).map(|(status, ..)| status), Some(403));
-    assert_eq!(refusal(&open, Ok(invalid())).map(|(status, ..)| status), Some(500));
-    assert_eq!(refusal(&trial, Ok(denied(0))), None);
+    assert_eq!(denial(&strict, Ok(reply(&CheckResponse::default()))), None);
+    assert_eq!(denial(&strict, Ok(denied(0))), expected(403, "no", "ext_authz_denied[rule]"));
+    assert_eq!(denial(&strict, Ok(denied(401))), expected(401, "no", "ext_authz_denied[rule]"));
+    assert_eq!(denial(&strict, unavailable()), expected(503, "", "ext_authz_error[rule]: it is away"));
+    assert_eq!(denial(&strict, Ok(malformed())).map(|(status, ..)| status), Some(503));
+    assert_eq!(denial(&strict, Ok(unavailable())).map(|(status, ..)| status), Some(503));
+    assert_eq!(denial(&strict, Ok(invalid())).map(|(status, ..)| status), Some(500));
+    assert_eq!(denial(&open, unavailable()), None);
+    assert_eq!(denial(&open, Ok(denied(0))).map(|(status, ..)| status), Some(403));
+    assert_eq!(denial(&open, Ok(invalid())).map(|(status, ..)| status), Some(500));
+    assert_eq!(denial(&dry_run, Ok(denied(0))), None);
 }
 
 #[test]
@@ -272,9 +274,12 @@ fn the_status_of_an_http_service_decides() {
     assert_eq!(values(&changed_response(&head.extensions), "x-left"), ["9"]);
     for status in [202, 302, 401] {
         let (decision, _) = with_request(|request| authorizer.decide(request, None, Ok(reply(status))));
-        let Err(answer) = decision else { panic!("{decision:?}") };
-        assert_eq!((answer.status.as_u16(), values(&answer.headers, "set-cookie")), (status, vec!["a=1", "b=2"]));
-        assert_eq!((values(&answer.headers, "location"), answer.headers.len()), (vec!["/login"], 3));
+        let Err(local_reply) = decision else { panic!("{decision:?}") };
+        assert_eq!(
+            (local_reply.status.as_u16(), values(&local_reply.headers, "set-cookie")),
+            (status, vec!["a=1", "b=2"])
+        );
+        assert_eq!((values(&local_reply.headers, "location"), local_reply.headers.len()), (vec!["/login"], 3));
     }
-    assert_eq!(refusal(&authorizer, Ok(reply(500))).map(|(status, ..)| status), Some(403));
+    assert_eq!(denial(&authorizer, Ok(reply(500))).map(|(status, ..)| status), Some(403));
 }

@@ -1,6 +1,6 @@
 //! Envoy's format language for logs and headers: text with command operators such as `%RESPONSE_CODE%`.
 //!
-//! - An unknown operator is refused by name. A value that is missing is written as `-`, or as `null` in JSON.
+//! - An unknown operator is rejected by name. A value that is missing is written as `-`, or as `null` in JSON.
 
 mod operators;
 mod time;

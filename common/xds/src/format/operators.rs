@@ -1,4 +1,4 @@
-//! The command operators.
+//! The command operators of access logs and header values. Source: Envoy's substitution formatter.
 
 use std::{net::SocketAddr, sync::LazyLock, time::Duration};
 
@@ -58,7 +58,7 @@ const FIELDS: &[Field] = &[
     ("UPSTREAM_REMOTE_ADDRESS", |record| address(record.upstream)),
     ("UPSTREAM_REMOTE_ADDRESS_WITHOUT_PORT", |record| ip(record.upstream)),
     ("UPSTREAM_REMOTE_PORT", |record| port(record.upstream)),
-    // Connections to endpoints are shared, and nobody asks for their own addresses.
+    // Upstream connections are pooled, and the proxy does not record their local addresses.
     ("UPSTREAM_LOCAL_ADDRESS", |_| OperatorValue::Missing),
     ("UPSTREAM_CLUSTER", |record| record.cluster.as_str().into()),
     ("UPSTREAM_CLUSTER_RAW", |record| record.cluster.as_str().into()),

@@ -1,6 +1,7 @@
-//! Cross-origin resource sharing (CORS): answers preflight requests, and lets pages of allowed origins read responses.
+//! The CORS filter: responds to preflight requests, and adds CORS headers to responses for allowed origins. Source:
+//! Envoy's `envoy.filters.http.cors`.
 //!
-//! - The filter refuses no request. Without its headers, it is the browser that keeps a response from the page.
+//! - The filter rejects no request. Without its headers, it is the browser that keeps a response from the page.
 //! - The policy belongs to a route. The listener's filter only gives it its place among the others.
 
 use std::{mem, sync::Arc};
@@ -61,7 +62,7 @@ pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, Invalid> {
     Ok(Arc::new(policy))
 }
 
-/// Whether a browser asks by this request if it may send another one.
+/// Whether this is a CORS preflight request.
 pub(super) fn is_preflight(head: &Parts) -> bool {
     let has = |name| head.headers.get(name).is_some_and(|value| !value.is_empty());
     head.method == Method::OPTIONS && has(ORIGIN) && has(ACCESS_CONTROL_REQUEST_METHOD)
@@ -111,9 +112,9 @@ impl Policy {
         self.origins.iter().any(|allowed| allowed.matches(origin.as_bytes()) || allowed.matches(b"*"))
     }
 
-    /// The headers that only the answer to a preflight request has.
+    /// The headers that only a preflight response has.
     fn permissions(&self, request: &HeaderMap) -> HeaderMap {
-        // Browsers take `*` literally in requests with credentials, so the answer repeats what they asked for.
+        // Browsers take `*` literally in requests with credentials, so the response echoes the requested values.
         let granted = |allowed: &Option<HeaderValue>, asked| match allowed {
             Some(all) if all == "*" => request.get(asked).cloned(),
             listed => listed.clone(),

@@ -1,4 +1,4 @@
-//! External authorization: another service decides about requests. `crate::ext_authz` says how it is asked.
+//! The `ext_authz` HTTP filter: selects the requests to check. `crate::ext_authz` has the protocol.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::{
     wire::{Invalid, Within, unpack},
 };
 
-/// The filter whose rules mark the requests about which a service decides.
+/// The filter whose shadow rules select the requests to check.
 const RBAC_FILTER: &str = "envoy.filters.http.rbac";
 
 #[derive(Debug)]

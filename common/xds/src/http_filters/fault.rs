@@ -1,4 +1,5 @@
-//! Fault injection: delays a share of the requests, and answers a share with an error.
+//! The fault injection filter: delays or aborts a percentage of the requests. Source: Envoy's
+//! `envoy.filters.http.fault`.
 
 use std::{mem, sync::Arc, time::Duration};
 
@@ -66,7 +67,7 @@ impl HttpFilter for Fault {
             return Decision::Continue;
         }
         let abort = self.abort.as_ref().filter(|(share, _)| share.draw());
-        let next = abort.map_or(Decision::Continue, |(_, answer)| Decision::LocalReply(answer.clone()));
+        let next = abort.map_or(Decision::Continue, |(_, reply)| Decision::LocalReply(reply.clone()));
         match self.delay.filter(|(share, _)| share.draw()) {
             Some((_, delay)) => Decision::Delay(delay, Box::new(next)),
             None => next,

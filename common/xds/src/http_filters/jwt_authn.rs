@@ -1,7 +1,8 @@
-//! Tokens of users (JWT): verifies them, and passes their claims to later filters and to the workload.
+//! The JWT authentication filter: verifies JWTs, and passes their claims to later filters and to the application.
+//! Source: Envoy's `envoy.filters.http.jwt_authn`.
 //!
-//! - Each token has to be valid that is at a place where an issuer's tokens are expected. A request without one passes, if
-//!   the listener says so.
+//! - Every JWT in a configured location must be valid. A request without one passes if the requirement has
+//!   `allow_missing`.
 //! - A client cannot set the headers in which the workload gets claims.
 
 use std::{
@@ -36,14 +37,14 @@ use crate::{
     wire::{Invalid, Within, inline, reject_unread_fields, unpack},
 };
 
-/// Left in the extensions of a refused request: what the client has to send.
+/// Stored in the extensions of a rejected request: what the client has to send.
 #[derive(Clone, Debug)]
 struct Challenge(HeaderValue);
 
 #[derive(Debug)]
 struct JwtAuthn {
     issuers: Vec<Provider>,
-    /// Where tokens are, with those issuers whose tokens are expected there. Headers come first.
+    /// The locations of JWTs, each with the providers that expect one there. Headers come first.
     locations: BTreeMap<JwtLocation, Vec<usize>>,
     /// The headers that only this filter sets.
     own_headers: BTreeSet<String>,
@@ -67,7 +68,7 @@ struct Provider {
     payload_header: Option<HeaderName>,
     /// Each with the path to its claim.
     claim_headers: Vec<(HeaderName, Vec<String>)>,
-    /// Claims that hold several texts between spaces.
+    /// Claims that are split at spaces into lists.
     space_delimited: Vec<String>,
     /// Whether routes depend on claims.
     routes_again: bool,
@@ -81,7 +82,7 @@ struct Key {
     validation: Validation,
 }
 
-/// Why a token is refused, in Envoy's words.
+/// Why a JWT is rejected. The texts are Envoy's, since clients see them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum JwtError {
     Missing,
@@ -134,7 +135,7 @@ pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, Invalid> {
     Ok(Arc::new(tokens))
 }
 
-/// The providers of which one has to accept the token. `None` stands for a missing token.
+/// The providers of which one must accept the JWT. `None` stands for `allow_missing`.
 fn requirement(wire: &mut JwtAuthentication) -> Result<Vec<Option<String>>, Invalid> {
     let unsupported = || Invalid::Unsupported("rules other than one for all requests that requires any".to_owned());
     let [rule] = <[_; 1]>::try_from(mem::take(&mut wire.rules)).map_err(|_| unsupported())?;
@@ -164,7 +165,7 @@ impl JwtAuthn {
         Ok(())
     }
 
-    /// Verifies all tokens of a request. The first one gives the claims. Returns whether they may change the route.
+    /// Verifies all JWTs of a request. The first one provides the claims. Returns whether they may change the route.
     fn verify(&self, head: &mut Parts) -> Result<bool, JwtError> {
         let mut accepted = Vec::new();
         for (location, issuers) in &self.locations {
@@ -186,7 +187,7 @@ impl JwtAuthn {
         Ok(routes_again)
     }
 
-    /// The issuer of a token, and its claims.
+    /// The provider that accepts a JWT, and its claims.
     fn accept(&self, token: &str, expected: &[usize]) -> Result<(&Provider, Value), JwtError> {
         let claims: Value = insecure_decode_claims(token).map_err(|_| JwtError::Malformed)?;
         let name = claims.get("iss").and_then(Value::as_str);
@@ -267,7 +268,7 @@ impl JwtLocation {
         }
     }
 
-    /// Removes the token, so that the workload does not get it. As in Envoy, cookies stay.
+    /// Removes the JWT, so that the application does not receive it. As in Envoy, cookies stay.
     fn remove(&self, head: &mut Parts) {
         match self {
             Self::Header { name, .. } => {
@@ -321,7 +322,7 @@ impl Provider {
         Ok(issuer)
     }
 
-    /// The claims of a valid token.
+    /// The claims of a valid JWT.
     fn verify(&self, token: &str) -> Result<Value, JwtError> {
         let header = decode_header(token).map_err(|_| JwtError::Malformed)?;
         let fits = |key: &&Key| {
@@ -334,7 +335,7 @@ impl Provider {
                 Ok(token) => return Ok(self.with_lists(token.claims)),
                 Err(error) => failure = reason(error.kind()),
             }
-            // Another key would not change what the token says.
+            // The signature is valid, so another key would fail on the same claims.
             if failure != JwtError::Signature {
                 break;
             }
@@ -342,7 +343,7 @@ impl Provider {
         Err(failure)
     }
 
-    /// Divides the claims that hold several texts.
+    /// Splits the space-delimited claims.
     fn with_lists(&self, mut claims: Value) -> Value {
         for name in &self.space_delimited {
             if let Some(claim) = claims.get_mut(name)
@@ -391,7 +392,7 @@ fn reason(error: &ErrorKind) -> JwtError {
 }
 
 impl Key {
-    /// `None` if no token can be verified with the key.
+    /// `None` if the key cannot verify signatures.
     fn new(wire: &jsonwebtoken::jwk::Jwk, audiences: &[String], leeway: u32) -> Option<Self> {
         let material = DecodingKey::from_jwk(wire).ok()?;
         let algorithms = match wire.common.key_algorithm {

@@ -1,7 +1,7 @@
 //! HTTP filters: each request passes them after its route was matched and before the proxy acts on that route.
 //!
-//! - Filters run in the order of the listener's `http_filters`. Every request passes them, whether its route forwards
-//!   it, redirects it or answers it, and also when no route matches.
+//! - Filters run in the order of the listener's `http_filters`. They see every request, whatever its route's action,
+//!   and also when no route matches.
 //! - A route's `typed_per_filter_config` replaces the listener's configuration of the filter with the same name.
 //! - A filter decides and does no I/O. The proxy carries the decision out.
 //!
@@ -65,7 +65,7 @@ pub trait HttpFilter: Debug + Send + Sync {
     /// reverse order. `notes` is what the filters left in the request's extensions.
     fn response(&self, _notes: &Extensions, _headers: &mut HeaderMap) {}
 
-    /// The cluster that it asks.
+    /// The cluster that it calls.
     fn cluster(&self) -> Option<&Arc<str>> {
         None
     }
@@ -76,7 +76,7 @@ pub trait HttpFilter: Debug + Send + Sync {
 pub enum Decision {
     /// The next filter sees the request.
     Continue,
-    /// The client gets this answer. Neither later filters nor an endpoint see the request.
+    /// The client gets this local reply. Neither later filters nor an endpoint see the request.
     LocalReply(LocalReply),
     /// The request waits, flagged `DI`; then the next decision applies.
     Delay(Duration, Box<Decision>),
@@ -86,12 +86,12 @@ pub enum Decision {
     RouteAgain,
 }
 
-/// Who decides about a request.
+/// A pending external authorization check.
 #[derive(Clone, Debug)]
 pub struct ExtAuthzCheck {
     /// The service.
     pub authorizer: Arc<Authorizer>,
-    /// The rule because of which the service is asked.
+    /// The shadow rule that triggered the check.
     pub(crate) rule: Option<Arc<str>>,
 }
 
@@ -150,7 +150,7 @@ impl HttpFilters {
         self.filters.iter().map(move |(name, filter)| &**route.and_then(|route| route.0.get(name)).unwrap_or(filter))
     }
 
-    /// The clusters that filters ask.
+    /// The clusters that filters call.
     pub fn clusters(&self) -> impl Iterator<Item = &Arc<str>> {
         self.filters.iter().filter_map(|(_, filter)| filter.cluster())
     }
@@ -215,7 +215,7 @@ mod tests {
         any(&HttpFault { abort: Some(abort), ..HttpFault::default() })
     }
 
-    /// The statuses with which the filters would answer.
+    /// The statuses of the filters' local replies.
     fn statuses<'a>(filters: impl Iterator<Item = &'a dyn HttpFilter>) -> Vec<u16> {
         let (mut head, ()) = http::Request::new(()).into_parts();
         let address = ([127, 0, 0, 1], 1).into();
@@ -229,7 +229,7 @@ mod tests {
         };
         let mut request = FilterRequest { head: &mut head, connection: &connection, client: |_| None };
         let status = |filter: &dyn HttpFilter| match filter.request(&mut request) {
-            Decision::LocalReply(answer) => answer.status.as_u16(),
+            Decision::LocalReply(reply) => reply.status.as_u16(),
             other => panic!("{other:?}"),
         };
         filters.map(status).collect()

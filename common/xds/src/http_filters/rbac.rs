@@ -1,4 +1,4 @@
-//! Authorization: refuses requests that policies do not admit.
+//! The RBAC HTTP filter: denies the requests that authorization policies do not allow.
 
 use std::{mem, sync::Arc};
 
@@ -12,7 +12,7 @@ use crate::{
     wire::{Invalid, reject_unread_fields, unpack},
 };
 
-/// Left in a request's extensions: the `LOG` rules that it matches.
+/// Stored in a request's extensions: the `LOG` rules that it matches.
 #[derive(Clone, Debug, Default)]
 pub struct AuditedRules(pub Vec<Arc<str>>);
 

@@ -24,7 +24,7 @@ pub enum Level {
     Info,
     /// Something has no effect, or another one than it seems.
     Warning,
-    /// The files are refused, or traffic will fail.
+    /// The files are rejected, or traffic will fail.
     Error,
 }
 
@@ -56,7 +56,7 @@ pub fn analyze(sources: Vec<mesh::Source>, default_namespace: &str) -> Vec<Messa
     all.into_iter().map(|(level, problem)| message(level, problem)).collect()
 }
 
-/// The resources that the files declare, without their content. Documents that cannot be read are left out.
+/// The resources that the files declare, without their content. Documents that cannot be read are omitted.
 #[must_use]
 pub fn declared_resources(sources: Vec<mesh::Source>, default_namespace: &str) -> Vec<mesh::Resource> {
     let Documents { parsed, deleted, .. } = Documents::read(&wire::sources(sources), default_namespace);

@@ -1,4 +1,4 @@
-//! Mistakes with their codes and levels.
+//! Errors with their codes and levels.
 
 use super::*;
 use crate::testing::istio;

@@ -1,5 +1,5 @@
-//! The filters that enforce a workload's authorization policies: Envoy's RBAC for HTTP requests and for connections. On HTTP
-//! ports, the filter that verifies tokens precedes them.
+//! Compiles a workload's authorization policies to Envoy's RBAC filters, for HTTP and for TCP. On HTTP ports the JWT
+//! filter precedes them. Source: Istio's `pilot/pkg/security/authz`.
 
 mod condition;
 mod rule;
@@ -52,11 +52,11 @@ const NETWORK: &str = "envoy.filters.network.rbac";
 /// As in Istio, so that its dashboards find the results of dry runs.
 const DRY_RUN_PREFIX: &str = "istio_dry_run_";
 
-/// The policies that hold for a proxy.
+/// The policies that apply to a proxy.
 pub(crate) struct Authorization {
     policies: Vec<AppliedPolicy>,
     providers: Providers,
-    /// Verifies the tokens of users.
+    /// Verifies the JWTs.
     jwt: Option<HttpFilter>,
     /// The names of the mesh's trust domain.
     trust_domains: Vec<String>,
@@ -173,8 +173,8 @@ impl Authorization {
         custom.chain(self.rules(port).map(filter)).collect()
     }
 
-    /// The filter that refuses a certificate of the peer with this trust domain if it names another known one, too. Our proxy
-    /// accepts one identity only. Envoy accepts several, and a policy would match any of them.
+    /// The filter that denies a certificate of this federated trust domain if it also has a SPIFFE ID of another known
+    /// one. Our proxy accepts only one URI SAN. Envoy accepts several, and a policy would match any of them.
     pub(super) fn sole_identity(&self, peer: &TrustDomain) -> Filter {
         let others = self.trust_domains.iter().chain(&self.federated).filter(|other| *other != peer.as_str());
         let claims =
@@ -186,7 +186,7 @@ impl Authorization {
         network_filter(NETWORK, any(&NetworkRbac { rules, stat_prefix: "peer.".to_owned(), ..NetworkRbac::default() }))
     }
 
-    /// In Istio's order: an audited request may still be refused, and those that refuse precede those that allow.
+    /// In Istio's order: `AUDIT`, `DENY`, `ALLOW`. So a request is audited even if it is then denied.
     fn rules(&self, port: Port<'_>) -> impl Iterator<Item = Rules> {
         let actions = [
             ("audit_", Action::Audit, rbac::Action::Log),
@@ -210,7 +210,7 @@ impl Authorization {
 }
 
 impl Rules {
-    /// Rules that refuse what they match.
+    /// Rules that deny what they match.
     fn denying(rules: Rbac) -> Self {
         Self { name: "deny_", enforced: Some(rules), dry_run: None }
     }

@@ -1,4 +1,4 @@
-//! Clusters. Each port of a host has one, and one more for each subset.
+//! Compiles clusters (CDS). Each port of a host has one, and one more for each subset.
 
 mod balancing;
 mod health_check;
@@ -115,7 +115,7 @@ pub(super) fn outbound(destination: &Destination<'_>) -> Cluster {
     cluster
 }
 
-/// The cluster by which a gateway passes on the mutual TLS of callers. It has the server name that they ask for.
+/// The cluster through which an `AUTO_PASSTHROUGH` gateway forwards mTLS. It is named after the SNI that sidecars send.
 pub(super) fn by_server_name(destination: &Destination<'_>) -> Cluster {
     let Destination { host, port, policy, snapshot, .. } = destination;
     let name = names::server_name(port, destination.subset_name(), &host.name);
@@ -233,7 +233,7 @@ fn set_discovery(cluster: &mut Cluster, destination: &Destination<'_>) {
     if passes_through || (host.endpoints().is_empty() && !selects_workloads(host)) {
         assignment.endpoints = single_endpoint(host.alias_of().unwrap_or(&host.name), target(port));
     }
-    // Envoy refuses a logical DNS cluster without an endpoint, but accepts a strict one.
+    // Envoy rejects a logical DNS cluster without an endpoint, but accepts a strict one.
     let logical = host.resolution == Resolution::DnsRoundRobin && !assignment.endpoints.is_empty();
     let kind = if logical { DiscoveryType::LogicalDns } else { DiscoveryType::StrictDns };
     cluster.cluster_discovery_type = Some(ClusterDiscoveryType::Type(kind.into()));

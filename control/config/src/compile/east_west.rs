@@ -1,7 +1,7 @@
-//! The way in for the callers of other clusters: east-west gateways, and the ports of exported workloads.
+//! Inbound traffic from federated clusters: east-west gateways, and the ports of exported workloads.
 //!
-//! - A gateway forwards by the TLS server name, `[SUBSET.]PORT.SERVICE.NAMESPACE.PEER.peer`, and cannot see who calls. So it
-//!   forwards only to proxies that end mutual TLS, and never to another cluster.
+//! - A gateway routes by the SNI `[SUBSET.]PORT.SERVICE.NAMESPACE.PEER.peer`, and cannot authenticate the client. So it
+//!   forwards only to proxies that terminate mutual TLS, and never to another cluster.
 //! - An exported port has filter chains for each peer. They trust that peer's roots, and accept only its trust domain. All other
 //!   chains trust our own roots alone.
 
@@ -32,7 +32,8 @@ use crate::{
 
 /// The callers of a gateway try again when it closes their connection. So it gives a silent workload up soon.
 const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
-/// The server name, and the missing cluster, of a gateway without exports. Envoy refuses a listener without filter chains.
+/// The server name, and the missing cluster, of a gateway without exports. Envoy rejects a listener without filter
+/// chains.
 const NOTHING: &str = "nothing.invalid";
 
 /// The workloads of a subset behind one port of an exported service.
@@ -98,7 +99,7 @@ fn targets<'a>(compiled: &Compiled, host: &'a Host, port: &'a Port) -> Vec<Targe
     once(Target { host, port, subset: String::new(), workloads: guarded.clone() }).chain(subsets).collect()
 }
 
-/// What `peer` learns of the services that it may call. It learns no address of a workload.
+/// The services that are exported to `peer`. They include no workload addresses.
 pub fn exports(compiled: &Compiled, peer: &Peer) -> Vec<ExportedService> {
     let subset = |target: Target<'_>| ExportedSubset {
         server_name: target.server_name(peer),
@@ -198,7 +199,7 @@ pub(super) fn admit_peers<'a>(
     listener
 }
 
-/// A copy of a chain for the callers of `peer`. `None` unless the chain ends mutual TLS.
+/// A copy of a chain for the callers of `peer`. `None` unless the chain terminates mutual TLS.
 fn chain_for(peer: &Peer, own: &FilterChain, authorization: &Authorization) -> Option<FilterChain> {
     let transport_socket = Some(tls::downstream_for(peer, own.transport_socket.clone()?));
     let mut chain = FilterChain { name: format!("{}-{}", own.name, domain(peer)), transport_socket, ..own.clone() };

@@ -1,4 +1,4 @@
-//! Endpoints: the addresses of a host's workloads.
+//! Compiles load assignments (EDS): the addresses of a host's workloads, by locality and priority.
 //!
 //! - Every group of endpoints has a locality and a weight. gRPC ignores groups without them.
 //! - Endpoints are ordered by priority, locality and address, so that equal sets of workloads give equal bytes.
@@ -35,7 +35,7 @@ pub const TLS_MODE_LABEL: &str = "security.istio.io/tlsMode";
 pub(super) const TLS_MODE: &str = "istio";
 /// The metadata of an endpoint that selects its transport socket.
 pub(super) const SOCKET_MATCH: &str = "envoy.transport_socket_match";
-/// The weight of a locality that gets one percent of the requests. It leaves room to divide a share.
+/// The weight of a locality that gets one percent of the requests. It is above 1 so that a share can be divided.
 const PERCENT_WEIGHT: u64 = 100;
 
 /// The endpoints of a destination, in the priorities and with the weights that they have for its caller.
@@ -66,7 +66,7 @@ pub(super) fn assignment(destination: &Destination<'_>) -> ClusterLoadAssignment
     ClusterLoadAssignment { cluster_name: destination.name(), endpoints, ..Default::default() }
 }
 
-/// The workloads that serve a destination. Of several with the same address, the first counts.
+/// The workloads that serve a destination. Of several with the same address, the first wins.
 fn by_address<'a>(destination: &Destination<'a>) -> BTreeMap<String, (&'a WorkloadEntry, LbEndpoint)> {
     let Destination { host, port, subset, peer_authentications: policies, .. } = *destination;
     let mut found = BTreeMap::new();
@@ -81,8 +81,8 @@ fn by_address<'a>(destination: &Destination<'a>) -> BTreeMap<String, (&'a Worklo
     found
 }
 
-/// The weight of a locality is that of its endpoints. With `shares`, the localities of each pattern divide its share by these
-/// weights, and all others are left out.
+/// The weight of a locality is that of its endpoints. With `shares`, the localities of each pattern divide its share by
+/// these weights, and all others are omitted.
 fn locality_weights<'a>(
     localities: &BTreeMap<Locality<'a>, Vec<LbEndpoint>>,
     shares: Option<&BTreeMap<String, u32>>,
@@ -100,7 +100,7 @@ fn locality_weights<'a>(
     weights
 }
 
-/// Whether a proxy ends mutual TLS on the port `number` of a workload.
+/// Whether a proxy terminates mutual TLS on the port `number` of a workload.
 pub(super) fn terminates_mtls(policies: &Policies, port: &Port, workload: &WorkloadEntry, number: u16) -> bool {
     supports_mtls(workload)
         && mode(policies, &workload.labels, &policy_ports(port, workload, number)) != MutualTlsMode::Disable

@@ -1,8 +1,8 @@
-//! The filters by which a provider decides about requests and connections, for policies with the action `CUSTOM`.
+//! Compiles policies with the action `CUSTOM` to `ext_authz` filters.
 //!
-//! - As in Istio, rules without effect mark what they match, and the provider decides about what is marked.
-//! - If the provider cannot be asked, or policies name several, everything that their rules match is refused.
-//! - For a policy on trial, the provider is asked too, but its answer changes nothing.
+//! - As in Istio, RBAC shadow rules set dynamic metadata for what they match, and that enables the `ext_authz` filter.
+//! - If the provider is unavailable, or policies name several, everything that their rules match is denied.
+//! - For a dry-run policy the provider is called too, but its decision is not enforced.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -44,34 +44,34 @@ pub(super) const HTTP: &str = "envoy.filters.http.ext_authz";
 pub(super) const NETWORK: &str = "envoy.filters.network.ext_authz";
 /// What precedes the provider in the name of a rule. As in Istio.
 const RULES: &str = "istio-ext-authz-";
-/// What ends the name of a rule whose provider cannot be asked. As in Istio.
+/// The suffix of a rule's name if its provider is unavailable. Source: Istio.
 const DENY_SUFFIX: &str = "-deny-due-to-bad-CUSTOM-action";
 /// As [`EXT_AUTHZ_PREFIX`], for policies in a dry run.
 const DRY_RUN_SHADOW_PREFIX: &str = "istio_ext_authz_dry_run_";
 
-/// The providers that policies name. `None`: it cannot be asked.
+/// The providers that policies name. `None`: the provider or its service does not exist.
 pub(super) struct Providers(BTreeMap<String, Option<Provider>>);
 
-/// The filters that ask a provider about everything.
+/// A provider's `ext_authz` filters, before they are limited to the matching requests.
 struct Provider {
     http: ExtAuthz,
-    /// Providers that are asked by HTTP decide about requests only.
+    /// `None` for an HTTP provider, which checks only requests.
     tcp: Option<NetworkExtAuthz>,
 }
 
 /// The rules of all policies that name one provider.
 pub(super) struct CustomRules<'a> {
     pub(super) rules: Rbac,
-    /// `None`: what the rules match is refused.
+    /// `None`: what the rules match is denied.
     pub(super) provider: Option<GatedProvider<'a>>,
 }
 
-/// A provider, and the marks of the requests about which it is asked.
+/// A provider, with the dynamic metadata that enables its filter.
 pub(super) struct GatedProvider<'a> {
     provider: &'a Provider,
     /// Precedes the names of the rules.
     rules: String,
-    /// The prefix under which the filter with the rules tells the one that matched.
+    /// The RBAC filter's `shadow_rules_stat_prefix`, which prefixes its key in dynamic metadata.
     pub(super) shadow_prefix: &'static str,
 }
 

@@ -2,8 +2,8 @@
 //! `VirtualService`s, and of the listeners and routes of the Gateway API.
 //!
 //! - HTTP servers with the same address and port share a listener and a route table.
-//! - If several virtual services route the same host, their routes are joined. Those of the oldest come first.
-//!   As in Istio, routes that fit every request come last, so that they hide none of a younger virtual service.
+//! - If several virtual services route the same host, their routes are joined. Those of the oldest come first. As in
+//!   Istio, routes that match every request come last, so that they hide none of a younger virtual service.
 
 mod auto_passthrough;
 mod listeners;
@@ -87,7 +87,7 @@ impl<'a> Gateways<'a> {
         auto_passthrough::clusters(self, &self.ports().into_iter().flat_map(|(_, servers, ..)| servers).collect())
     }
 
-    /// The certificates that the gateways name, with their private keys, and the authorities of clients.
+    /// The certificates that the gateways name, with their private keys, and the CA certificates that verify clients.
     pub(super) fn secrets(self) -> Vec<Secret> {
         let ports = self.ports();
         let settings = ports.iter().flat_map(|(_, servers, _)| servers).filter_map(|(_, server)| server.tls());
@@ -223,7 +223,7 @@ impl GatewayPort<'_> {
         }
     }
 
-    /// `redirects`: whether a host answers plain text requests with a redirect to HTTPS.
+    /// `redirects` says whether a host redirects plaintext requests to HTTPS.
     fn table(self, name: String, hosts: Hosts, redirects: impl Fn(&str) -> bool) -> RouteConfiguration {
         let mut hosts: Vec<_> = hosts.into_iter().collect();
         hosts.sort_by(|(left, _), (right, _)| more_specific(left, right).then_with(|| left.cmp(right)));

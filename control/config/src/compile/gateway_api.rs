@@ -54,7 +54,7 @@ impl<'a> Resolver<'a> {
         let by_host = self.by_host(listener, port).into_iter();
         let mut hosts: BTreeMap<_, _> =
             by_host.map(|(host, routes)| (host.to_owned(), self.compile(&routes, arrival))).collect();
-        // A proxy looks at one host only. Requests that its routes do not take go on to those of the wildcards.
+        // A proxy looks at one host only. Requests that its routes do not take continue to those of the wildcards.
         let mut wildcards: Vec<_> = hosts
             .iter()
             .filter(|(host, _)| host.starts_with('*'))

@@ -19,7 +19,7 @@ use super::{cluster::dns_cache, listener::Side, wire::any};
 
 /// The filter that delays or aborts requests. Routes carry its settings.
 pub(crate) const FAULT: &str = "envoy.filters.http.fault";
-/// The filter that answers the preflight requests of browsers. Routes carry its settings.
+/// The CORS filter. Routes carry its settings.
 pub(crate) const CORS: &str = "envoy.filters.http.cors";
 const GRPC_WEB: &str = "envoy.filters.http.grpc_web";
 /// The filter that looks up hosts that the mesh does not know. It has an effect only on requests to their cluster.
@@ -40,7 +40,7 @@ const FILTERS: &[(&str, Configure)] = &[
     (FORWARD, |side| side.routes().then(|| any(&forward()))),
 ];
 
-/// The filters of a connection manager. `authorization`: those that refuse requests, which come first.
+/// The filters of a connection manager. The `authorization` filters come first, so that a denied request has no effect.
 pub(super) fn http_filters(side: Side, authorization: Vec<HttpFilter>, mesh: &MeshConfig) -> Vec<HttpFilter> {
     let suppress_envoy_headers = mesh.proxy_headers().envoy_debug_headers.is_some_and(|headers| headers.disabled);
     let router = filter(ROUTER, any(&Router { suppress_envoy_headers, ..Default::default() }));

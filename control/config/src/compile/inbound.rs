@@ -166,8 +166,8 @@ pub(super) fn services(catalog: &Catalog, proxy: &Proxy, inbound: &Inbound) -> V
 fn accepts(mode: MutualTlsMode, protocol: Protocol) -> AcceptedTransports {
     match mode {
         MutualTlsMode::Strict => AcceptedTransports::Tls,
-        // Callers learn the mode a moment later or earlier than this proxy. Meanwhile their connections by TLS succeed, too.
-        // On a TCP port, TLS may be the workload's own.
+        // Clients receive the new mode slightly before or after this proxy, so their mTLS connections must still
+        // succeed. On a TCP port that is not possible: the TLS may be the application's own.
         MutualTlsMode::Disable if protocol.is_http() && protocol != Protocol::Unknown => AcceptedTransports::Both,
         MutualTlsMode::Disable => AcceptedTransports::Plain,
         MutualTlsMode::Permissive | MutualTlsMode::Unset => AcceptedTransports::Both,

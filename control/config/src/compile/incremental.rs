@@ -1,4 +1,4 @@
-//! Proof that following changes gives the same as checking and compiling everything anew.
+//! Property tests: incremental validation and compilation give the same results as starting from scratch.
 
 mod on_demand;
 

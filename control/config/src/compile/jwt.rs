@@ -1,4 +1,4 @@
-//! The filter that verifies the tokens of users: Envoy's JWT authentication.
+//! Compiles `RequestAuthentication` policies to Envoy's `jwt_authn` filter.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -40,10 +40,10 @@ const CLAIMS: &str = "payload";
 /// the SHA-256 of "meshstore: no JWKS".
 const PLACEHOLDER_JWKS: &str = r#"{"keys":[{"kty":"EC","alg":"ES256","crv":"P-256","x":"YA5Gi-yuHHwduqZfzc5s_aQO0lf-a2ifokT7uWxPSDM",
 "y":"fiyh6WfzWMZkrmFwncnfV9ueaRnAt2rsHuNMestul5g"}]}"#;
-/// Claims with several texts between spaces. As in Istio.
+/// The claims that are always split at spaces. Source: Istio.
 const SPACE_DELIMITED: [&str; 2] = ["scope", "permission"];
 
-/// `None` if no policy holds for a workload of `namespace` with these labels.
+/// `None` if no policy applies to a workload of `namespace` with these labels.
 pub(super) fn filter(
     snapshot: &Snapshot,
     namespace: &str,
@@ -56,7 +56,7 @@ pub(super) fn filter(
     if providers.is_empty() {
         return None;
     }
-    // A request may have no token. If it has one, then one of the issuers must have signed it.
+    // As in Istio, a request without a JWT passes. If it has one, one of the issuers must have signed it.
     let requirement = |requires| JwtRequirement { requires_type: Some(requires) };
     let issuers = providers.keys().map(|name| requirement(RequiresType::ProviderName(name.clone())));
     let requirements = issuers.chain([requirement(RequiresType::AllowMissing(Empty {}))]).collect();
@@ -69,7 +69,7 @@ pub(super) fn filter(
     let config = JwtAuthentication {
         providers: HashMap::from_iter(providers),
         rules: vec![rule],
-        // Browsers never add a token to a preflight request.
+        // Browsers never send credentials with a preflight request.
         bypass_cors_preflight: true,
         ..Default::default()
     };
@@ -77,7 +77,7 @@ pub(super) fn filter(
 }
 
 fn provider(rule: &JwtRule, snapshot: &Snapshot, is_gateway: bool) -> JwtProvider {
-    // Written again, the set has no private keys. People copy them into it by mistake.
+    // Serializing the JWKS again drops private keys, which users sometimes paste into it.
     let written = || public_keys(&rule.jwks).ok().and_then(|keys| serde_json::to_string(&keys).ok());
     let keys = match rule.jwks_url() {
         None => written(),

@@ -33,10 +33,11 @@ use super::{
 };
 use crate::mesh::Snapshot;
 
-/// How long a listener waits for the first bytes of a client, which tell whether it uses TLS.
+/// How long the TLS inspector waits for a client's first bytes.
 const INSPECTION: Duration = Duration { seconds: 15, nanos: 0 };
 
-/// By these headers, our proxies tell each other which workload calls. Neither clients nor applications have a part in that.
+/// The headers of metadata exchange, which identify the calling workload between proxies. They are removed so that
+/// clients cannot spoof them and applications do not see them.
 const PEER_METADATA: [&str; 2] = ["x-envoy-peer-metadata", "x-envoy-peer-metadata-id"];
 
 /// Where the routes of a connection manager come from.
@@ -53,7 +54,7 @@ pub(super) enum Side {
     Outbound,
     /// From other workloads of the mesh.
     Inbound { grpc_web: bool },
-    /// From outside the mesh, through a number of proxies that tell the client's address.
+    /// From outside the mesh, through a number of trusted proxies that set `x-forwarded-for`.
     Gateway { trusted_proxies: u32, grpc_web: bool },
 }
 
@@ -76,7 +77,7 @@ pub(super) fn listener(bind: IpAddr, port: u16, direction: TrafficDirection, fil
     }
 }
 
-/// A listener that chooses a filter chain by the server name that a client asks for.
+/// A listener that chooses a filter chain by SNI.
 pub(super) fn by_server_name(bind: IpAddr, port: u16, filter_chains: Vec<FilterChain>) -> Listener {
     Listener {
         filter_chains,
@@ -201,7 +202,7 @@ pub(super) fn route_table(name: String, virtual_hosts: Vec<VirtualHost>) -> Rout
     }
 }
 
-/// Lets each attempt of a request carry its number, if the mesh's settings ask for that.
+/// Adds `x-envoy-attempt-count` to each attempt, if the `MeshConfig` enables it.
 pub(super) fn with_attempt_count(mut table: RouteConfiguration, snapshot: &Snapshot) -> RouteConfiguration {
     if snapshot.settings.counts_attempts() {
         table.virtual_hosts.iter_mut().for_each(|host| host.include_request_attempt_count = true);

@@ -118,7 +118,7 @@ impl ProxyConfig {
         }
     }
 
-    /// The number of names that the proxy has asked for on demand and that lead to no host.
+    /// The number of on-demand subscriptions that match no host.
     pub fn unknown_names(&self) -> usize {
         if let Coverage::OnDemand(used) = &self.coverage { used.unknown_names() } else { 0 }
     }
@@ -143,9 +143,12 @@ impl Provenance {
         Self { reads, at: changes.now(), confirmed: Arc::new(changes.now().into()) }
     }
 
-    /// Whether compiling it in this state gives the same. A slow stream may ask about a state before its own.
+    /// Whether compiling it in this state gives the same result. A slow stream may pass a state that is older than the
+    /// result.
     fn is_current(&self, changes: &Changes) -> bool {
         let now = changes.now();
+        // Many proxies share one result. The first to see a new state pays for comparing the reads, and the others only
+        // load this number. Relaxed ordering is enough, since a stale value only repeats the comparison.
         if now > self.confirmed.load(Relaxed) && changes.are_current(&self.reads, self.at) {
             self.confirmed.fetch_max(now, Relaxed);
         }
@@ -168,7 +171,7 @@ pub struct Compiled {
     views: Mutex<BTreeMap<Caller, Arc<View>>>,
     table_pool: Arc<WeakMap<(RoutePart, RouteKey), Tables>>,
     bundle_pool: Arc<WeakMap<(RoutePart, RouteKey, Caller), Bundle>>,
-    /// The labels of clients that some rule asks for. Routes depend on them.
+    /// The client labels that some rule matches on. Only these distinguish the route tables of sidecars.
     source_labels: Vec<String>,
 }
 
@@ -184,6 +187,7 @@ impl Compiled {
     /// Prepares a snapshot. What did not change is taken from `earlier`. Clusters and endpoints that proxies use are compiled
     /// at once. Revisions share what they compile, so each may be the `earlier` of only one other.
     pub fn new(snapshot: Snapshot, trust_domain: &TrustDomain, earlier: Option<&Self>) -> Self {
+        // An unrelated change must keep the previous mTLS policies, or it would cut their grace period short.
         let before = earlier.map(|earlier| &earlier.peer_authentications);
         let unchanged = earlier.is_some_and(|old| old.snapshot.shares(&snapshot, [Kind::PeerAuthentication]));
         let policies = match before.filter(|_| unchanged) {
@@ -220,6 +224,8 @@ impl Compiled {
             bundle_pool: earlier.map(|earlier| earlier.bundle_pool.clone()).unwrap_or_default(),
             views: Mutex::default(),
         };
+        // A view is updated from its predecessor, which only `earlier` has. So views in use are carried over now: left
+        // until a proxy needs them, they would be compiled from scratch. The lock is released before compiling.
         if let Some(earlier) = earlier {
             let in_use: Vec<_> = earlier
                 .views
@@ -245,7 +251,7 @@ impl Compiled {
         &self.trust_domain
     }
 
-    /// The last revisions, in order. They tell how far behind a proxy is.
+    /// The last revisions, in order, for measuring how far behind a proxy is.
     pub fn recent(&self) -> &[Revision] {
         &self.recent
     }
@@ -253,6 +259,8 @@ impl Compiled {
     /// Compiles the configuration of `proxy`. Resources that did not change are taken from `last`, its last configuration.
     pub fn for_proxy(&self, proxy: &Proxy, last: Option<&ProxyConfig>) -> ProxyConfig {
         let proxy = &*complete_proxy(&self.snapshot, proxy);
+        // Labels are an input that dependency tracking does not see, and a `WorkloadGroup` can change them while the
+        // stream stays open. With other labels, no earlier result is known to be current.
         let same_proxy = last.filter(|last| *last.labels == proxy.labels);
         let labels = same_proxy.map_or_else(|| Arc::new(proxy.labels.clone()), |last| last.labels.clone());
         let (own, origin) = match same_proxy.filter(|last| last.own.is_current(&self.changes)) {
@@ -261,6 +269,8 @@ impl Compiled {
             }
             None => self.compile(|| self.own(proxy, last)),
         };
+        // This comes after the listeners: with on-demand xDS, the hosts that they read decide which clusters the proxy
+        // needs.
         let coverage = self.coverage(proxy, &origin, same_proxy.map(|last| &last.coverage));
         let [clusters, endpoints, routes] = match &coverage {
             Coverage::Whole(tables, view) => [&view.clusters, &view.endpoints, &tables.named],
@@ -282,6 +292,8 @@ impl Compiled {
     fn coverage(&self, proxy: &Proxy, own: &Provenance, last: Option<&Coverage>) -> Coverage {
         let whole =
             |last| Coverage::Whole(self.tables(proxy, &RoutePart::Whole, last), self.view(&self.caller(proxy), None));
+        // A small mesh is sent whole even to a proxy that supports on-demand xDS, which saves its first requests a
+        // round trip.
         match (proxy.demand.as_ref().filter(|demand| self.host_count > demand.preloaded_max), last) {
             (None, Some(Coverage::Whole(last, _))) => whole(Some(last)),
             (None, _) => whole(None),
@@ -294,7 +306,7 @@ impl Compiled {
         }
     }
 
-    /// Compiles something, and notes what it was compiled from.
+    /// Compiles something, and records what it was compiled from.
     fn compile<T>(&self, compile: impl FnOnce() -> T) -> (T, Provenance) {
         let (compiled, reads) = recording(compile);
         (compiled, Provenance::new(reads, &self.changes))
@@ -367,6 +379,8 @@ impl Compiled {
         if let Some(view) = self.views.lock().get(caller) {
             return view.clone();
         }
+        // Compiled without the lock, so that one slow view does not block the others. Two streams may then compile the
+        // same view, which is harmless: the results are equal.
         let view = Arc::new(View::new(caller, self.inputs(), &self.pool, earlier));
         let mut views = self.views.lock();
         if earlier.is_none() {

@@ -1,8 +1,8 @@
-//! The routes, clusters and endpoints of a proxy that loads hosts on demand.
+//! The routes, clusters and endpoints of a proxy that uses on-demand xDS.
 //!
-//! The sidecar's table `http_proxy` then has only the routes of wildcards and of hosts outside of the mesh. Its metadata
-//! lists the domains of the mesh. Before the sidecar routes a request for one of these, it subscribes to `http_proxy/HOST`.
-//! If that table has no virtual host for the request, `http_proxy` decides.
+//! The sidecar's table `http_proxy` then has only the routes of wildcards and of hosts outside the mesh. Its metadata
+//! lists the domains of the mesh. Before the sidecar routes a request for one of these, it subscribes to
+//! `http_proxy/HOST`. If that table has no virtual host for the request, `http_proxy` decides.
 //!
 //! - Both tables together route a request as the whole table does: the same code compiles them from fewer hosts.
 //! - A proxy gets the clusters of the hosts that its listeners and route tables were compiled from. So does a gateway.
@@ -27,7 +27,7 @@ use crate::{
     proxy::{Demand, Proxy},
 };
 
-/// The metadata of a route table that lists the domains for which a sidecar has to ask.
+/// The key of the route table metadata that lists the domains to load on demand.
 const METADATA: &str = "meshstore.on_demand";
 
 /// The table `http_proxy`.
@@ -75,7 +75,7 @@ pub(super) struct Bundle {
 }
 
 impl OnDemandResources {
-    /// The number of names that the proxy has asked for and that lead to no host.
+    /// The number of on-demand subscriptions that match no host.
     pub(super) fn unknown_names(&self) -> usize {
         self.bundles.iter().filter(|bundle| matches!(bundle.part, RoutePart::Host(_)) && bundle.tables.is_empty).count()
     }
@@ -94,11 +94,14 @@ impl Compiled {
         let targets = own.reads.hosts().map(|name| RoutePart::Target(name.into()));
         let mut earlier = last.bundles.iter().peekable();
         let bundles = [RoutePart::Base].into_iter().chain(called).chain(targets).map(|part| {
+            // Both lists are sorted by part, so one pass pairs each part with its previous bundle.
             while earlier.next_if(|bundle| bundle.part < part).is_some() {}
             self.bundle(proxy, &part, earlier.next_if(|bundle| bundle.part == part))
         });
         let bundles: Vec<_> = bundles.collect();
         let resources = std::array::from_fn(|at| {
+            // Unchanged bundles keep their allocations. Reusing the merged map lets the session skip this type by one
+            // pointer comparison.
             let identity = |bundle: &Arc<Bundle>| Arc::as_ptr(&bundle.resources[at]);
             if bundles.iter().map(identity).eq(last.bundles.iter().map(identity)) {
                 return last.resources[at].clone();

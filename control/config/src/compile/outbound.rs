@@ -41,7 +41,7 @@ pub(super) fn http_proxy_routes(mesh: &Mesh, proxy: &Proxy, selection: &Selectio
     for host in &hosts {
         router.add_host(&mut table, host);
     }
-    // A Service gets no requests for other ports, and they are not sent outside of the mesh either.
+    // A Service gets no requests for other ports, and they are not sent outside the mesh either.
     let services_seen = hosts.iter().filter(|host| host.is_service());
     let other_ports = services_seen.flat_map(|host| names_of(host, &proxy.namespace)).map(|name| format!("{name}:*"));
     table.add("other_ports".to_owned(), other_ports.collect(), block());
@@ -239,7 +239,7 @@ impl<'a> Router<'a> {
         if self.scope.mode == OutboundTrafficMode::RegistryOnly {
             return block();
         }
-        // The names of Services are never looked up outside of the mesh.
+        // The names of Services are never looked up outside the mesh.
         let services =
             wire::short_regex(&format!(r".*\.svc\.{}(:[0-9]+)?", host_regex(self.mesh.snapshot.domain.as_str())));
         let mut routes = only_for(services, block());

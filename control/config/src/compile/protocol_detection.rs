@@ -1,6 +1,6 @@
-//! Inbound listeners, which choose a filter chain by what a client sends first.
+//! Protocol detection: inbound listeners choose a filter chain by a client's first bytes.
 //!
-//! - Within mutual TLS, the caller's proxy names HTTP by ALPN. In plain text, the request line shows it.
+//! - Within mutual TLS, the caller's proxy names HTTP by ALPN. In plaintext, the request line shows it.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -76,7 +76,7 @@ pub(super) fn inbound(
         listener_filters: inspects.then(tls_inspector).into_iter().chain(is_undeclared.then(http_inspector)).collect(),
         listener_filters_timeout: inspects
             .then(|| duration(timeout.unwrap_or(if may_greet { SERVER_FIRST } else { CLIENT_FIRST }))),
-        // After the timeout, a silent connection continues as plain text.
+        // After the timeout, a silent connection continues as plaintext.
         continue_on_listener_filters_timeout: inspects,
         ..listener(bind, port, TrafficDirection::Inbound, Vec::new())
     }

@@ -28,7 +28,7 @@ pub(super) fn manager(side: Side, settings: &MeshConfig) -> HttpConnectionManage
         server_name,
         server_header_transformation: server.into(),
         generate_request_id: headers.request_id.and_then(|id| boolean(!id.disabled)),
-        // The port of an outbound listener means nothing to anybody else.
+        // The port of an outbound listener means nothing to the destination.
         append_x_forwarded_port: headers.x_forwarded_port.is_some_and(|port| port.enabled)
             && !matches!(side, Side::Outbound),
         forward_client_cert_details: mode.into(),

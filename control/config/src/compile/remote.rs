@@ -1,7 +1,7 @@
 //! The endpoints of a destination in other clusters: the east-west gateways of peers.
 //!
 //! - They follow all local endpoints in priority: first the reachable ones, and among those the nearest.
-//! - Only this cluster's own `ServiceExport` merges a service with those of peers. No peer can ask for that.
+//! - Only this cluster's own `ServiceExport` merges a service with those of peers. A peer cannot cause that.
 //! - The caller's TLS ends at the peer's workload, which has to prove an identity of that peer and of the service's namespace.
 
 use std::{
@@ -39,7 +39,7 @@ const WEIGHT_MAX: u32 = 1000;
 /// Divides a peer's share among its gateways.
 const WEIGHT_SCALE: u32 = 32;
 
-/// The services of peers that answer for `host`.
+/// The imported services that serve `host`.
 pub(crate) fn imports<'a>(snapshot: &'a Snapshot, host: &'a Host) -> Vec<(Peer, &'a ServiceImport)> {
     let id = host.stored.id();
     if let Some((_, peer)) = ServiceImport::service_and_peer(id) {
@@ -115,7 +115,8 @@ pub(super) fn add_endpoints(local: &mut Vec<LocalityLbEndpoints>, destination: &
 
 fn endpoint_of(peer: &Peer, address: SocketAddr, subset: &ImportedSubset) -> LbEndpoint {
     let gateways = u32::try_from(peer.gateways().len()).unwrap_or(u32::MAX);
-    // When a peer is removed, its TLS settings go before its endpoints. With `tlsMode`, nothing leaves in plain text meanwhile.
+    // When a peer is removed, its TLS settings go before its endpoints. With `tlsMode`, nothing leaves in plaintext
+    // meanwhile.
     let labels = fields([(PEER_LABEL, text(peer.name())), ("tlsMode", text(TLS_MODE))]);
     let weight = subset.endpoints.min(WEIGHT_MAX) * WEIGHT_SCALE / gateways;
     let plain = endpoint::plain(ip_socket(address.ip(), address.port()), weight);

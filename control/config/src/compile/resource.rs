@@ -177,10 +177,12 @@ pub(crate) fn replaced(earlier: &Arc<Named>, some: Vec<(String, Option<Arc<Encod
 
 /// The resources that follow `earlier`, of which those with these names differ.
 fn changed(all: OrderedMap<String, Arc<Encoded>>, names: Vec<String>, earlier: &Arc<Named>) -> Arc<Named> {
+    // Sessions compare pointers, so the same allocation means that there is nothing to push.
     if names.is_empty() {
         return earlier.clone();
     }
     let mut changes = Vec::new();
+    // After a large change the history is dropped: comparing all resources then costs a session about the same.
     if names.len() <= CHANGED_NAMES_MAX {
         changes.extend(earlier.changes.iter().skip((earlier.changes.len() + 1).saturating_sub(CHANGES_MAX)).cloned());
         changes.push((Arc::downgrade(earlier), names.into()));

@@ -80,7 +80,7 @@ pub(crate) struct Context<'a> {
     pub(crate) labels: &'a BTreeMap<String, String>,
 }
 
-/// The routes of a virtual service. Entries after the first one that fits every request are left out.
+/// The routes of a virtual service. Entries after the first one that matches every request are omitted.
 pub(crate) fn http_routes(entries: &[HttpRoute], context: Context<'_>) -> Vec<Route> {
     let mut routes = Vec::new();
     for entry in entries {
@@ -100,7 +100,7 @@ pub(crate) fn http_routes(entries: &[HttpRoute], context: Context<'_>) -> Vec<Ro
     routes
 }
 
-/// Whether a route fits every request.
+/// Whether a route matches every request.
 pub(crate) fn is_catch_all(route: &Route) -> bool {
     let Some(matched) = &route.r#match else { return false };
     let has_every_path = match &matched.path_specifier {
@@ -181,7 +181,8 @@ fn http_route(entry: &HttpRoute, matched: Option<&HttpMatch>, context: Context<'
     }
 }
 
-/// Names the resource of a route as Istio does. A proxy that refuses the route names it in its error message.
+/// Names the source resource of a route, in Istio's format. A proxy that rejects the route puts it into its error
+/// message.
 fn source_metadata(service: &Id) -> Metadata {
     let Id { kind, namespace, name } = service;
     let path = match kind {
@@ -206,7 +207,7 @@ fn route_match(matched: &HttpMatch) -> RouteMatch {
         Some(StringMatch { regex: Some(text), .. }) => PathSpecifier::SafeRegex(regex(text)),
         _ => PathSpecifier::Prefix("/".to_owned()),
     };
-    // Envoy refuses `case_sensitive` for regular expressions. The expression itself can ignore case.
+    // Envoy rejects `case_sensitive` for regular expressions. The expression itself can ignore case.
     let path = match path {
         PathSpecifier::SafeRegex(_) if matched.ignore_uri_case => {
             let text = matched.uri.as_ref().and_then(|uri| uri.regex.as_deref()).unwrap_or_default();
@@ -279,7 +280,7 @@ fn route_action(entry: &HttpRoute, context: Context<'_>) -> RouteAction {
     }
 }
 
-/// A single destination, or several with their weights. Destinations with weight 0 are left out.
+/// A single destination, or several with their weights. Destinations with weight 0 are omitted.
 fn cluster_specifier(destinations: &[HttpDestination], context: Context<'_>) -> ClusterSpecifier {
     let plain = |to: &HttpDestination| to.headers.is_none();
     if let [only] = destinations
@@ -427,7 +428,7 @@ pub(super) fn weighted_clusters(route: &[TcpDestination], context: Context<'_>) 
     weighted.map(|to| (destination_cluster(to.destination.as_ref(), context), to.weight.max(1))).collect()
 }
 
-/// The mirrors of an entry in Envoy's form. Those that get no requests are left out.
+/// The mirrors of an entry in Envoy's form. Those that get no requests are omitted.
 pub(super) fn mirror_policies(entry: &HttpRoute, context: Context<'_>) -> Vec<RequestMirrorPolicy> {
     let value = |percentage: &Option<Percent>| percentage.as_ref().map(|percentage| percentage.value);
     let single = (&entry.mirror, value(&entry.mirror_percentage).or(entry.mirror_percent.map(f64::from)));
@@ -454,7 +455,7 @@ pub(super) fn claim_matchers(matched: &HttpMatch) -> Vec<MetadataMatcher> {
     with.chain(matched.without_headers.iter().filter_map(|one| condition(one, true))).collect()
 }
 
-/// Answers every request with a status.
+/// A route that responds to every request with a status.
 pub(super) fn direct_response(name: &str, status: u32) -> Route {
     let everything = RouteMatch { path_specifier: Some(PathSpecifier::Prefix("/".to_owned())), ..Default::default() };
     let response = DirectResponseAction { status, ..Default::default() };

@@ -15,11 +15,11 @@ use crate::{
 pub(super) enum RoutePart {
     /// All routes.
     Whole,
-    /// The routes that a proxy which loads hosts on demand always has.
+    /// The routes that a proxy which uses on-demand xDS always has.
     Base,
     /// The routes of requests for a host, by the name that the workload calls.
     Host(Arc<str>),
-    /// No routes, but a host to which a listener sends connections or questions, by its full name.
+    /// No routes, only the clusters of a host that a listener or its `ext_authz` filter refers to, by full name.
     Target(Arc<str>),
 }
 
@@ -37,7 +37,7 @@ pub(super) struct Tables {
 pub(super) struct RouteKey {
     role: Role,
     namespace: String,
-    /// For a sidecar: only the labels that some rule asks for.
+    /// For a sidecar, only the labels that some rule matches on.
     labels: BTreeMap<String, String>,
 }
 
@@ -58,6 +58,7 @@ impl Compiled {
     fn route_tables(&self, proxy: &Proxy, part: &RoutePart) -> Vec<RouteConfiguration> {
         match (proxy.role, part) {
             (_, RoutePart::Target(name)) => {
+                // The read is the whole result: a bundle gets the clusters of every host that its tables have read.
                 note(|| Read::Host(name.to_string()));
                 Vec::new()
             }
@@ -70,6 +71,7 @@ impl Compiled {
 
     pub(super) fn route_key(&self, proxy: &Proxy) -> RouteKey {
         let mut labels = proxy.labels.clone();
+        // Labels that no rule matches on would only keep equivalent sidecars from sharing their tables.
         if proxy.role == Role::Sidecar {
             labels.retain(|label, _| self.source_labels.contains(label));
         }

@@ -1,6 +1,6 @@
 //! What a proxy reports: traces, access logs, and the labels of its metrics, by `Telemetry` resources.
 //!
-//! - Traces and logs for back ends go to the members, over the cluster that the proxy also gets its configuration from.
+//! - Traces and logs for backends go to the members, over the cluster that the proxy also gets its configuration from.
 //! - An Envoy also logs everything for the dashboard. Our proxy counts by itself.
 //! - What no Envoy can do, the metrics, is in the metadata of listeners. An Envoy ignores it.
 
@@ -69,7 +69,7 @@ use crate::{
 
 /// The cluster of the members in the bootstrap of an Envoy.
 const MEMBERS: &str = "mesh";
-/// Tells a member which back ends get the spans of a call, separated by commas.
+/// Tells a member which backends get the spans of a call, separated by commas.
 const BACKENDS: &str = "x-meshstore-backend";
 /// The key of the metadata that only our proxy reads.
 const METADATA: &str = "meshstore";
@@ -98,7 +98,7 @@ pub(super) fn add(
 /// What the listeners of one side report.
 struct Reports {
     tracing: Option<Tracing>,
-    /// An Envoy has to be told the names of spans.
+    /// Envoy needs span names in its configuration; our proxy derives them.
     names_spans: bool,
     /// How an Envoy makes IDs of requests, if not in its usual way.
     request_ids: Option<RequestIdExtension>,
@@ -175,7 +175,7 @@ impl Reports {
     }
 }
 
-/// `None` if no back end takes the traces.
+/// `None` if no backend takes the traces.
 fn tracing(traces: Traces, proxy: &Proxy, snapshot: &Snapshot, mesh: &TrustDomain) -> Option<Tracing> {
     let Traces { mut providers, sampling, custom_tags, istio_tags, passed_on, by_request_id: _ } = traces;
     let known = taking(snapshot, Signal::Traces);

@@ -40,7 +40,7 @@ pub(crate) use server::{downstream, edge, istio_mutual};
 
 /// The secret with the proxy's certificate and key.
 const CERTIFICATE: &str = "default";
-/// The authorities that a host trusts, on most Linux distributions. Our proxy reads it as the host's own, wherever they are.
+/// The system trust store on most Linux distributions. Our proxy maps this path to its host's store, wherever that is.
 const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 /// The servers that a client accepts.
@@ -75,7 +75,7 @@ pub(super) struct Credential {
     pub(super) certificate: Option<String>,
 }
 
-/// The TLS settings of a client towards `host`, which is outside of the mesh.
+/// The TLS settings of a client towards `host`, which is outside the mesh.
 pub(super) fn web(settings: &ClientTls, credential: Credential, host: &str, protocol: Protocol) -> TransportSocket {
     // A certificate for all names of a wildcard is valid for this one.
     let concrete = |name: &str| name.replacen('*', "any", 1);
@@ -136,7 +136,7 @@ fn file_source(path: &str) -> Option<DataSource> {
     Some(DataSource { specifier: Some(data_source::Specifier::Filename(path.to_owned())), ..Default::default() })
 }
 
-/// The name under which a proxy asks for the certificate of a `Secret`, as in Istio.
+/// The SDS name of a `Secret`'s certificate. Source: Istio.
 fn certificate_name(secret: &str) -> String {
     format!("kubernetes://{secret}")
 }
@@ -152,7 +152,7 @@ pub(super) fn certificate_secret(secret: &str, chain: Vec<u8>, key: Vec<u8>) -> 
     Secret { name: certificate_name(secret), r#type: Some(secret::Type::TlsCertificate(certificate)) }
 }
 
-/// The roots of the mesh and the revocation lists of its authorities, PEM.
+/// The roots of the mesh and the revocation lists of its CAs, PEM.
 pub fn roots_secret(roots: &str, revocations: &str) -> Secret {
     let has_lists = !revocations.is_empty();
     let context = CertificateValidationContext {
@@ -193,7 +193,7 @@ pub(super) fn downstream_for(peer: &Peer, mut socket: TransportSocket) -> Transp
     with_roots_of(peer, socket)
 }
 
-/// The authorities of clients and their revocation lists, PEM.
+/// The CA certificates that verify clients and their revocation lists, PEM.
 pub(super) fn ca_secret(secret: &str, ca_certificates: Vec<u8>, revocations: Option<Vec<u8>>) -> Secret {
     let context = CertificateValidationContext {
         trusted_ca: inline(ca_certificates),
@@ -238,7 +238,7 @@ fn versions() -> TlsParameters {
     }
 }
 
-/// The same resource for an Envoy that reads its secrets from files in `folder`. It notices when they are replaced.
+/// The same resource for an Envoy that reads its secrets from files in `directory`. It notices when they are replaced.
 pub fn with_secrets_from(directory: &str, resource: &Encoded) -> Encoded {
     let mut body = resource.body.clone();
     edit(&mut body, |cluster: &mut Cluster| {

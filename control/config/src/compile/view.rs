@@ -1,4 +1,4 @@
-//! The clusters and endpoints for equal callers.
+//! Compiles clusters and endpoints once for each group of equivalent proxies, and updates them incrementally.
 //!
 //! - A host is compiled once for all callers that follow the same destination rules for it, unless those tell them apart.
 //! - It is compiled again only if its resource, its rules, its workloads or something else that it was compiled from changed.
@@ -35,7 +35,7 @@ pub(super) struct View {
     pub(super) clusters: Arc<Named>,
     pub(super) endpoints: Arc<Named>,
     hosts: OrderedMap<String, Arc<CompiledHost>>,
-    /// What hosts were compiled from, beside themselves. If it changes, all are looked at.
+    /// What hosts were compiled from, besides themselves. If it changes, all are looked at.
     common: Arc<BTreeSet<Read>>,
     /// The state that the view belongs to.
     changes: Arc<Changes>,
@@ -60,7 +60,7 @@ pub(super) struct CompiledHost {
     /// The destination rules, and the policies for mutual TLS.
     rules: [Vec<Arc<Stored>>; 3],
     workloads: Vec<Arc<Stored>>,
-    /// What the rules ask of a caller.
+    /// The properties of a client that the rules depend on.
     caller: Caller,
     /// Everything else.
     origin: Provenance,
@@ -101,6 +101,8 @@ impl HostCache {
         };
         let known = self.0.lock().hosts.get(&host.name).and_then(|all| all.iter().filter_map(Weak::upgrade).find(fits));
         if let Some(compiled) = known {
+            // A cache hit reads nothing, but the enclosing computation still depends on everything that the cached
+            // result read.
             compiled.origin.reads.note();
             return compiled;
         }
@@ -118,6 +120,7 @@ impl Compilations {
     fn forget_unused(&mut self) {
         if self.hosts.len() > self.names_max {
             self.hosts.retain(|_, compiled| compiled.iter().any(|compiled| compiled.strong_count() > 0));
+            // Doubling the threshold keeps the cost of sweeping constant for each insertion.
             self.names_max = 2 * self.hosts.len() + 100;
         }
     }
@@ -134,9 +137,10 @@ pub(super) fn host(
         let Mesh { snapshot, catalog, destination_rules, .. } = inputs.mesh;
         let host = catalog.find(name, &caller.namespace)?;
         let rules = destination_rules.followed(&host.name, host.namespace(), caller);
+        // Reducing the client to what these rules depend on lets most hosts be compiled once for all proxies.
         let mut relevant = MergedRules(&rules).relevant(caller, &snapshot.settings);
         relevant.is_gateway = caller.is_gateway && host.ports.iter().any(|port| port.protocol == Protocol::Unknown);
-        // A Gateway may show a certificate of its own to a backend with TLS.
+        // A Gateway may present a certificate of its own to a backend with TLS.
         let has_policy =
             || snapshot.attached_to_host(host).iter().any(|stored| stored.id().kind == Kind::BackendTlsPolicy);
         if let Some(gateway) = caller.labels.get(GATEWAY_LABEL).filter(|_| has_policy()) {
@@ -176,12 +180,15 @@ impl View {
 
     /// Whether a proxy has this view, or one that it follows.
     pub(super) fn is_used(self: &Arc<Self>) -> bool {
+        // The map of views holds one reference. A slow proxy may hold only a predecessor, which `series` reveals.
         Arc::strong_count(self) > 1 || Arc::strong_count(&self.series) > 1
     }
 
     /// The names of the hosts that may differ now. `None` if all may.
     fn changed_hosts(&self, history: &Changes) -> Option<BTreeSet<String>> {
         let changed = history.since(&self.changes)?;
+        // A wildcard rule or a shared input can affect any host. Then all are visited, and the cache spares those whose
+        // inputs are the same.
         let is_common = !changed.patterns.is_empty() || changed.parts.iter().any(|part| self.common.contains(part));
         let name = |part| if let Read::Host(name) | Read::Workloads(name) = part { Some(name) } else { None };
         (!is_common).then(|| changed.parts.into_iter().filter_map(name).collect())
@@ -224,7 +231,7 @@ impl View {
     }
 }
 
-/// Adds what a host was compiled from, beside itself.
+/// Adds what a host was compiled from, besides itself.
 fn add_common(common: &mut BTreeSet<Read>, host: &str, reads: &Reads) {
     let is_own = |read: &&Read| matches!(read, Read::Host(name) | Read::Workloads(name) if name == host);
     for read in reads.iter().filter(|read| !is_own(read)) {

@@ -112,7 +112,7 @@ pub(crate) fn regex(regex: &str) -> RegexMatcher {
     RegexMatcher { engine_type: Some(regex_matcher::EngineType::GoogleRe2(any_size)), ..short_regex(regex) }
 }
 
-/// The same for a short expression, which no Envoy refuses.
+/// The same for a short expression, which no Envoy rejects.
 pub(crate) fn short_regex(regex: &str) -> RegexMatcher {
     RegexMatcher { regex: regex.to_owned(), ..Default::default() }
 }

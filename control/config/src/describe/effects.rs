@@ -249,7 +249,7 @@ impl<'a> DescribedService<'a> {
         is_for.then(|| format!("SLO: {}.{}", objective.goal(), rollback.unwrap_or_default()))
     }
 
-    /// Whether a policy holds for one of the workloads.
+    /// Whether a policy applies to one of the workloads.
     fn holds(&self, policy: &Stored, scope: Scope<'_>) -> bool {
         self.labels
             .iter()

@@ -1,8 +1,8 @@
-//! What the configuration says about the services of the mesh, for people.
+//! Describes services, their routes and the resources that apply to them, for the dashboard.
 //!
 //! Owns: the description of a service, its routes, its endpoints and the resources that apply to it.
 //! In:   the compiled configuration of this member.
-//! Out:  [`MeshDescription`], which the dashboard asks.
+//! Out:  [`MeshDescription`], which the dashboard queries.
 //!
 //! - The list of services is made once for each revision. Everything else is made for one service at a time.
 //! - Descriptions show no secrets.
@@ -27,7 +27,7 @@ use effects::{DescribedService, services_at};
 #[derive(Clone)]
 pub struct MeshDescription {
     newest: Arc<dyn Fn() -> Option<Arc<Compiled>> + Send + Sync>,
-    /// The services of the last revision that was asked for.
+    /// The cached services of the last revision that was queried.
     services: Arc<Mutex<Option<(Revision, Services)>>>,
 }
 
@@ -71,7 +71,7 @@ pub struct EndpointDescription {
     pub addresses: Vec<String>,
 }
 
-/// A route to a service, with the shares that its rule asks for.
+/// A route to a service, with its traffic split.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SplitDescription {
     /// The kind of the resource with the rule, for example `VirtualService` or `HTTPRoute`.
@@ -184,7 +184,8 @@ impl MeshDescription {
         let Some(compiled) = self.compiled() else { return Vec::new() };
         let found = compiled.snapshot.iter().filter(|stored| stored.id().name.contains(text)).take(max);
         let service = |stored: &Arc<Stored>| {
-            // A gateway is for the services of its first virtual service. To ask it about each host would take long.
+            // Uses a gateway's first virtual service instead, since testing the gateway against every host would be
+            // slow.
             let mut bound = services_at(&compiled, stored.id());
             let stored = bound.next().map_or(stored, |(service, _)| service);
             let affected =

@@ -45,7 +45,7 @@ fn keys(stored: &Stored) -> impl Iterator<Item = Key> {
     parents(stored).into_iter().map(|parent| (parent, Some(stored.id().clone())))
 }
 
-/// Notes which parents, and which of their hosts, have other attachments now.
+/// Records which parents, and which of their hosts, have other attachments now.
 pub(super) fn note_changes(snapshot: &Snapshot, changed: &[ChangedResource], history: &mut Changes) {
     let states = changed.iter().flat_map(|change| change.before.iter().chain(&change.after));
     for parent in states.flat_map(|stored| parents(stored)) {

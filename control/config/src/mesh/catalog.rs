@@ -304,7 +304,7 @@ impl Catalog {
         self.hosts.insert(name.to_owned(), replaced);
     }
 
-    /// Notes what differs from the catalog `before`.
+    /// Records what differs from the catalog `before`.
     pub(super) fn note_changes(&self, before: &Self, changes: &mut Changes) {
         let is_same = |left: &Vec<Arc<Host>>, right: &Vec<Arc<Host>>| {
             left.len() == right.len() && left.iter().zip(right).all(|(left, right)| Arc::ptr_eq(left, right))

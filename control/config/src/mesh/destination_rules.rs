@@ -34,7 +34,7 @@ pub(crate) use policy::{MergedRules, Policy, is_checked};
 pub(crate) struct DestinationRules {
     rules: ByHost,
     health_checks: ByHost,
-    /// The labels of callers that rules ask for, and how often.
+    /// The client labels that rules depend on, with reference counts.
     labels: OrderedMap<String, usize>,
     /// The rules that name a secret with a client certificate.
     with_certificates: OrderedMap<Id, Arc<Stored>>,
@@ -76,7 +76,7 @@ impl DestinationRules {
         }
     }
 
-    /// Of a proxy, what any rule asks for.
+    /// The properties of a proxy that any rule depends on.
     pub(crate) fn caller(&self, proxy: &Proxy, mesh: &MeshConfig) -> Caller {
         let of_mesh = || mesh.locality_lb_setting.iter().flat_map(LocalityLbSetting::caller_labels);
         let is_asked = |name: &String| {

@@ -72,7 +72,7 @@ fn permit(snapshot: &Snapshot, user: &Id, target: &Id) -> Result<(), ConditionEr
     Err(ConditionError::new("RefNotPermitted", message))
 }
 
-/// The resource `id`. If it is missing, the fault has `reason`.
+/// The resource `id`. If it is missing, the error has `reason`.
 fn existing<'a>(snapshot: &'a Snapshot, id: &Id, reason: &'static str) -> Result<&'a Arc<Stored>, ConditionError> {
     snapshot.get(id).ok_or_else(|| ConditionError::new(reason, format!("there is no {id}")))
 }

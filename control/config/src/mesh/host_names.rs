@@ -1,4 +1,4 @@
-//! The names by which workloads call the hosts of the mesh. Sidecars that load hosts on demand ask by these.
+//! Indexes the names by which workloads call the hosts of the mesh. On-demand xDS subscriptions use these names.
 
 use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
 

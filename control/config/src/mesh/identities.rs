@@ -18,7 +18,7 @@ pub fn granting(snapshot: &Snapshot, host: &SpiffeId, identity: &SpiffeId) -> Op
     is_covered.then(|| format!("{namespace}/{name}"))
 }
 
-/// An entry as proxies and the certificate authority need it.
+/// An entry as proxies and the CA need it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Registered {
     /// `NAMESPACE/NAME` of the entry.
@@ -29,7 +29,7 @@ pub struct Registered {
     pub selectors: Vec<String>,
 }
 
-/// The entries whose identities this proxy may hand out, the oldest first.
+/// The entries whose identities this proxy may issue, the oldest first.
 pub fn registered(snapshot: &Snapshot, proxy: &SpiffeId) -> Vec<Registered> {
     let entries = snapshot.oldest_first::<RegistrationEntry>().into_iter().filter(|(_, entry)| entry.is_for(proxy));
     let read = entries.filter_map(|(stored, entry)| {

@@ -36,6 +36,8 @@ impl Mesh {
             host_names: Arc::default(),
             changes: earlier.map(|earlier| earlier.changes.clone()).unwrap_or_default(),
         };
+        // The indexes hold resources with their effective `exportTo`. If visibility has changed, unchanged resources
+        // are stale there too, so indexing starts from scratch.
         let earlier = earlier.filter(|earlier| !snapshot.has_other_visibility(&earlier.snapshot));
         let before = earlier.unwrap_or(&nothing);
         let mut changed = snapshot.differences(&before.snapshot);
@@ -43,6 +45,8 @@ impl Mesh {
         let mut mesh = Self { snapshot, ..before.clone() };
         let history = Arc::make_mut(&mut mesh.changes);
         *history = history.next();
+        // The `MeshConfig` and the JWKS are read as plain fields, which is not tracked. They change rarely, so a change
+        // of them invalidates everything.
         if earlier.is_none() || mesh.snapshot.has_other_settings(&before.snapshot) {
             history.change_all();
         }
@@ -50,6 +54,7 @@ impl Mesh {
             return mesh;
         }
         for change in &changed {
+            // A computation may have read the resource by name, or listed its namespace or its kind.
             history.change(Read::Kind(change.key.kind));
             history.change(Read::KindIn(change.key.kind, change.key.namespace.clone()));
             history.change(Read::Resource(change.key.clone()));
@@ -66,7 +71,7 @@ impl Mesh {
         mesh
     }
 
-    /// A proxy, as far as destination rules tell proxies apart.
+    /// A proxy, reduced to the properties that destination rules depend on.
     pub(crate) fn caller(&self, proxy: &Proxy) -> Caller {
         self.destination_rules.caller(proxy, &self.snapshot.settings)
     }

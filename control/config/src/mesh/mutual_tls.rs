@@ -35,7 +35,7 @@ impl PeerAuthentications {
         self.before.is_some().then(|| Self { now: self.now.clone(), before: None })
     }
 
-    /// The policies that can hold for workloads of `namespace`: its own, and those of the mesh.
+    /// The policies that can apply to workloads of `namespace`: its own, and those of the mesh.
     pub(crate) fn of(&self, namespace: &str) -> Policies {
         note(|| Read::Kind(Kind::PeerAuthentication));
         let mesh = (namespace != ROOT_NAMESPACE).then_some(ROOT_NAMESPACE);
@@ -46,13 +46,13 @@ impl PeerAuthentications {
     }
 }
 
-/// The policies that can hold for workloads of one namespace: the current ones, and those that held until a moment ago.
+/// The policies that can apply to workloads of one namespace: the current ones, and those that held until a moment ago.
 pub(crate) type Policies = [Vec<Arc<Stored>>; 2];
 
 /// The mode of one port of a workload, which has these labels. `ports` are the numbers by which a policy may name the port.
 ///
-/// Clients and the workload's proxy do not learn a new mode at the same time. Between `DISABLE` and `STRICT` the port is
-/// permissive for a moment, so that no connection fails.
+/// Clients and the workload's proxy do not receive a new mode at the same time. Between `DISABLE` and `STRICT` the port
+/// is permissive for a moment, so that no connection fails.
 pub(crate) fn mode(policies: &Policies, labels: &BTreeMap<String, String>, ports: &[u16]) -> MutualTlsMode {
     use MutualTlsMode::{Disable, Permissive, Strict};
     match policies.each_ref().map(|policies| mode_of(policies, labels, ports)) {
@@ -61,8 +61,8 @@ pub(crate) fn mode(policies: &Policies, labels: &BTreeMap<String, String>, ports
     }
 }
 
-/// The first policy that sets a mode counts: that of the port, the workload, the namespace, the mesh. Of several policies
-/// for the same scope, the oldest counts. The default is permissive.
+/// The first policy that sets a mode counts: that of the port, the workload, the namespace, the mesh. Of several
+/// policies for the same scope, the oldest wins. The default is permissive.
 fn mode_of(policies: &[Arc<Stored>], labels: &BTreeMap<String, String>, ports: &[u16]) -> MutualTlsMode {
     let oldest = |of_mesh: bool, fits: &dyn Fn(&PeerAuthentication) -> bool| {
         let policies = policies.iter().filter(|stored| of_mesh == (stored.id().namespace == ROOT_NAMESPACE));

@@ -24,7 +24,7 @@ pub struct Peer {
     trust_domain: TrustDomain,
 }
 
-/// What this cluster has learned from a peer, beside its services.
+/// What this cluster has learned from a peer, besides its services.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Learned {
     /// Before the first contact: the roots of the `ClusterPeer`, without a digest.
@@ -57,7 +57,7 @@ impl Peer {
         &self.declared.id().name
     }
 
-    /// The only trust domain that its roots vouch for.
+    /// The only trust domain for which its roots are trusted.
     pub fn trust_domain(&self) -> &TrustDomain {
         &self.trust_domain
     }

@@ -20,7 +20,7 @@ use resources::{
 
 use super::{Snapshot, gateway_api::gateway_of};
 
-/// Whether `policy` holds for a workload of `namespace` with these labels.
+/// Whether `policy` applies to a workload of `namespace` with these labels.
 pub(crate) fn applies_to(
     scope: Scope<'_>,
     policy: &Stored,
@@ -45,9 +45,9 @@ pub(crate) fn service_selector<'a>(snapshot: &'a Snapshot, service: &Id) -> Opti
     Some(&snapshot.get(service)?.spec::<Service>()?.selector).filter(|selector| !selector.is_empty())
 }
 
-/// Whether a policy with this selector holds for a workload of `namespace` with these labels.
+/// Whether a policy with this selector applies to a workload of `namespace` with these labels.
 ///
-/// Policies of the root namespace hold for all namespaces.
+/// Policies of the root namespace apply to all namespaces.
 pub(crate) fn selector_applies_to(
     policy: &Stored,
     selector: Option<&MatchLabels>,
@@ -59,7 +59,7 @@ pub(crate) fn selector_applies_to(
         && selector.is_none_or(|selector| selects(&selector.match_labels, labels))
 }
 
-/// A policy that holds for a proxy.
+/// A policy that applies to a proxy.
 pub(crate) struct AppliedPolicy {
     stored: Arc<Stored>,
     pub(crate) is_dry_run: bool,

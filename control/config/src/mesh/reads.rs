@@ -1,11 +1,12 @@
-//! What a computation reads of the configuration, and whether that has changed since.
+//! Dependency tracking for incremental compilation and validation: records what a computation reads of the
+//! configuration, and whether that has changed since.
 //!
 //! Owns: the record of the running computation, one for each thread.
 //! In:   [`note`], which all lookups of [`Snapshot`](super::Snapshot), [`Catalog`](super::Catalog) and the other indexes call.
 //! Out:  [`recording`], which returns a result together with its [`Reads`]; [`Changes`], which tells whether it still holds.
 //!
-//! - By that, nothing has to declare what it depends on, and no dependency can be forgotten.
-//! - A name that does not exist counts as read, too. So the result ends when somebody creates it.
+//! - That way, nothing has to declare what it depends on, and no dependency can be forgotten.
+//! - Looking up a name that does not exist is a read too, so creating that name invalidates the result.
 
 use std::{
     cell::RefCell,
@@ -55,7 +56,7 @@ thread_local! {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Reads(Arc<BTreeSet<Read>>);
 
-/// Notes that the running computation reads something.
+/// Records that the running computation reads something.
 pub(crate) fn note(read: impl FnOnce() -> Read) {
     RECORD.with_borrow_mut(|record| {
         if let Some(record) = record {
@@ -82,7 +83,7 @@ pub(crate) fn recording<T>(compute: impl FnOnce() -> T) -> (T, Reads) {
 }
 
 impl Reads {
-    /// Notes that the running computation uses a result that was made of this.
+    /// Records that the running computation uses a result that was made of this.
     pub(crate) fn note(&self) {
         RECORD.with_borrow_mut(|record| {
             if let Some(record) = record {
@@ -121,6 +122,7 @@ impl Changes {
     /// The next state, in which nothing has changed yet.
     pub(super) fn next(&self) -> Self {
         let mut next = Self { now: self.now + 1, ..self.clone() };
+        // Deleted names stay in the history, so it grows with churn. Starting over costs one full compilation.
         if next.parts.len() + next.patterns.len() > NAMES_MAX {
             next.change_all();
         }
@@ -131,7 +133,7 @@ impl Changes {
         self.parts.insert(read, self.now);
     }
 
-    /// Notes a change of a host, or of all hosts that a pattern covers.
+    /// Records a change of a host, or of all hosts that a pattern covers.
     pub(crate) fn change_hosts(&mut self, pattern: &str) {
         if pattern.starts_with('*') {
             self.patterns.insert(pattern.to_owned(), self.now);
@@ -152,6 +154,7 @@ impl Changes {
     fn last(&self, read: &Read) -> u64 {
         let own = self.parts.get(read).copied().unwrap_or_default();
         let Read::Host(host) = read else { return own };
+        // A wildcard rule changes hosts that it does not name, including hosts that did not exist at the time.
         let covering = self.patterns.iter().filter(|(pattern, _)| covers(pattern, host));
         covering.map(|(_, at)| *at).fold(own, u64::max)
     }

@@ -37,7 +37,7 @@ pub struct Snapshot {
     pub revision: Revision,
     kinds: BTreeMap<Kind, Arc<OfKind>>,
     attachments: Attachments,
-    /// The keys of issuers of tokens, by the URLs that policies name.
+    /// The fetched JWKS of each issuer, by the URL that policies name.
     pub jwks: Arc<BTreeMap<String, String>>,
     /// The DNS domain of Services, from the settings.
     pub domain: ClusterDomain,
@@ -45,7 +45,7 @@ pub struct Snapshot {
     unreadable: Arc<BTreeMap<Key, Unreadable>>,
     /// What members of earlier releases cannot read, by their IDs.
     pub schema_gaps: Arc<BTreeMap<String, SchemaGap>>,
-    /// The settings of the mesh, from one of its resources.
+    /// The mesh-wide settings, from one of its resources.
     pub settings: Arc<MeshConfig>,
 }
 
@@ -73,7 +73,7 @@ impl Snapshot {
             Err(ref unreadable) => unreadable.to_string(),
         };
         self.delete(&record.key);
-        // Of resources that conflict, the oldest counts.
+        // Of resources that conflict, the oldest wins.
         let substitute = record.substitute().map(|resource| Arc::new(Stored::new(resource, Revision::FIRST, modified)));
         if substitute.is_some() && record.key.id().is_some_and(|id| config_map::has_settings(&id)) {
             let closed = OutboundTrafficPolicy { mode: OutboundTrafficMode::RegistryOnly, egress_proxy: None };
@@ -233,8 +233,8 @@ impl Snapshot {
         from_first.map(|(_, stored)| stored).take_while(move |stored| stored.id().namespace == namespace)
     }
 
-    /// The resources of one kind that can hold for workloads of `namespace`: its own, and those of the root namespace. Ordered by
-    /// namespace and name.
+    /// The resources of one kind that can apply to workloads of `namespace`: its own, and those of the root namespace.
+    /// Ordered by namespace and name.
     pub(crate) fn policies<'a, T: Typed + 'static>(
         &'a self,
         namespace: &str,
@@ -255,7 +255,7 @@ impl Snapshot {
         changed.collect()
     }
 
-    /// Whether the settings of the mesh or the keys of issuers differ. Everything may depend on them.
+    /// Whether the `MeshConfig` or any JWKS differs. Everything may depend on them.
     pub(super) fn has_other_settings(&self, before: &Self) -> bool {
         !Arc::ptr_eq(&self.settings, &before.settings) || !Arc::ptr_eq(&self.jwks, &before.jwks)
     }

@@ -18,7 +18,7 @@ pub use settings::TelemetrySettings;
 /// The share of requests that get a trace, in percent, if neither a resource nor the mesh has one. Istio's default.
 const SAMPLING: f64 = 1.0;
 
-/// The resources that hold for a workload, the widest first.
+/// The resources that apply to a workload, the widest first.
 pub(crate) struct AppliedTelemetry<'a> {
     resources: Vec<&'a Telemetry>,
     snapshot: &'a Snapshot,
@@ -62,7 +62,7 @@ pub(crate) struct Traces {
     pub(crate) istio_tags: bool,
     /// Whether an Envoy chooses requests by their `x-request-id`.
     pub(crate) by_request_id: bool,
-    /// Whether the called service learns of the trace.
+    /// Whether the trace context is propagated upstream.
     pub(crate) passed_on: bool,
 }
 

@@ -18,7 +18,7 @@ pub(crate) use delegates::{delegated_entries, merged_entries};
 pub(crate) struct VirtualServices {
     /// By full host, which may be a pattern. The oldest first.
     services: OrderedMap<String, Vec<Arc<Stored>>>,
-    /// The labels of clients that rules ask for, with the number of times.
+    /// The `sourceLabels` that routes match on, with reference counts.
     source_labels: BTreeMap<String, usize>,
 }
 
@@ -52,7 +52,7 @@ impl VirtualServices {
         self.source_labels.retain(|_, count| *count > 0);
     }
 
-    /// All labels of clients that some rule asks for.
+    /// All `sourceLabels` that some route matches on.
     pub(crate) fn source_labels(&self) -> impl Iterator<Item = &String> {
         self.source_labels.keys()
     }

@@ -1,7 +1,8 @@
-//! The settings of the mesh that decide who sees hosts, virtual services and destination rules.
+//! Applies `discoverySelectors` and the default `exportTo` of the `MeshConfig` to hosts, virtual services and
+//! destination rules.
 //!
 //! - The indexes hold resources as these settings make them, so no lookup has to know the settings.
-//! - Security policies hold in every namespace. A mistake in `discoverySelectors` never opens a workload.
+//! - Security policies hold in every namespace. An error in `discoverySelectors` never opens a workload.
 
 use std::{collections::BTreeMap, sync::Arc};
 

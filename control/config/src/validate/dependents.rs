@@ -43,6 +43,7 @@ impl Dependents {
             return CheckTarget::all(&self.mesh).chain(CheckTarget::all(later)).collect();
         };
         let mut affected = BTreeSet::new();
+        // A wildcard has no entry of its own in `readers`, so this scans them. Such changes are rare.
         for pattern in &changed.patterns {
             let covered =
                 self.readers.iter().filter(|(read, _)| matches!(read, Read::Host(host) if covers(pattern, host)));
@@ -50,6 +51,7 @@ impl Dependents {
         }
         for part in changed.parts {
             affected.extend(self.readers.get(&part).into_iter().flatten().cloned());
+            // A new resource has no recorded reads yet, so a changed resource is always checked itself.
             if let Read::Resource(id) = part {
                 affected.insert(CheckTarget::Resource(id));
             }
@@ -59,6 +61,7 @@ impl Dependents {
 
     fn record(&mut self, targets: BTreeSet<CheckTarget>) {
         for target in targets {
+            // A check may read other things than last time, so its old dependencies are dropped first.
             self.forget(&target);
             let (_, reads) = recording(|| References::default().check(&self.mesh, &self.trust_domain, [&target]));
             // A changed resource is always checked. So most resources need no entry.

@@ -1,8 +1,8 @@
 //! Validates a change of the configuration before it is stored, and says the conditions of stored resources.
 //!
 //! - Each changed resource is checked by itself. Then all references are checked that the change can affect.
-//! - A change is refused only for the mistakes and conflicts that it causes. A missing reference is reported, and refuses
-//!   nothing: Helm, Argo CD and Flux apply and delete resources in any order.
+//! - A change is rejected only for the errors and conflicts that it causes. A missing reference is reported, and
+//!   rejects nothing: Helm, Argo CD and Flux apply and delete resources in any order.
 //! - A valid configuration compiles to resources that Envoy accepts.
 
 mod conditions;
@@ -25,7 +25,7 @@ pub use dependents::Dependents;
 /// The result of validating a change.
 #[derive(Debug, Default)]
 pub struct Verdict {
-    /// Why the change is refused.
+    /// Why the change is rejected.
     pub problems: Vec<Problem>,
     /// The references of the changed resources that cannot be resolved, and those of others that the change breaks. Also the resources
     /// that an older one shadows.
@@ -55,18 +55,24 @@ fn verdict(
     trust_domain: &TrustDomain,
 ) -> Verdict {
     let origins: BTreeMap<&Id, &Origin> = changed.iter().map(|parsed| (&parsed.resource.id, &parsed.origin)).collect();
+    // The checks run on both configurations, because a mesh may already be broken: a change is blamed only for what it
+    // adds. Suggestions search the whole mesh, so only the run that users see computes them.
     let earlier = References::default().check(before, trust_domain, targets);
     let now = References::with_suggestions().check(after, trust_domain, targets);
     // A field that was broken before stays the old problem, even if its message now names another resource.
     let caused = |now: Vec<Issue>, earlier: &[Issue]| {
         let known: BTreeSet<_> = earlier.iter().map(|issue| (&issue.id, &issue.field)).collect();
         let is_caused = |issue: &Issue| origins.contains_key(&issue.id) || !known.contains(&(&issue.id, &issue.field));
+        // Several checks can find the same problem.
         let mut seen = BTreeSet::new();
         let problems = now.into_iter().filter(is_caused).map(|issue| located(issue, &origins));
         problems.filter(|problem| seen.insert(problem.clone())).collect::<Vec<_>>()
     };
+    // Warnings about other resources would repeat on every apply. Their authors saw them when they applied those.
     let own_warnings = now.warnings.into_iter().filter(|warning| origins.contains_key(&warning.id));
     let mut verdict = Verdict {
+        // Only conflicts reject a change. A missing or shadowed resource is normal while a tool applies files one by
+        // one.
         problems: caused(now.conflicts, &earlier.conflicts),
         unresolved: [caused(now.unresolved, &earlier.unresolved), caused(now.shadowed, &earlier.shadowed)].concat(),
         warnings: own_warnings.map(|warning| located(warning, &origins)).collect(),

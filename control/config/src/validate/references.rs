@@ -20,7 +20,7 @@ use crate::mesh::{
     Catalog, Host, Mesh, Snapshot, destination_rules::DestinationRules, virtual_services::VirtualServices,
 };
 
-/// The most mistakes of one change for which the whole mesh is searched for a similar name.
+/// The most errors of one change for which the whole mesh is searched for a similar name.
 const SUGGESTIONS_MAX: usize = 100;
 
 /// What one check of references is about.
@@ -101,7 +101,7 @@ fn check_kind(kind: Kind, mesh: &MeshIndex<'_>, references: &mut References) {
 /// What is wrong between resources.
 #[derive(Default)]
 pub(crate) struct References {
-    /// Resources that contradict each other. No later resource can repair that, so a strict commit is refused.
+    /// Resources that contradict each other. No later resource can repair that, so a strict commit is rejected.
     pub(super) conflicts: Vec<Issue>,
     /// Resources without effect while an older one has their host or port. A renamed resource is in this state until the tool
     /// that has applied it deletes the old one, so they count as unresolved.
@@ -113,7 +113,7 @@ pub(crate) struct References {
 }
 
 impl References {
-    /// For mistakes that a person will read.
+    /// For errors that a person will read.
     pub(super) fn with_suggestions() -> Self {
         Self { suggestions_left: SUGGESTIONS_MAX, ..Self::default() }
     }
@@ -140,14 +140,15 @@ impl References {
         self
     }
 
-    /// A suggestion that takes a search of the whole mesh. Empty if nobody will read it, or after too many.
+    /// A suggestion that needs a search of the whole mesh. Empty if the result is not shown to a user, or after too
+    /// many searches.
     fn suggest(&mut self, search: impl FnOnce() -> String) -> String {
         let Some(left) = self.suggestions_left.checked_sub(1) else { return String::new() };
         self.suggestions_left = left;
         search()
     }
 
-    /// Notes that `field` of resource `id` contradicts another resource. `code`: Istio's, if it has one.
+    /// Records that `field` of resource `id` contradicts another resource. `code`: Istio's, if it has one.
     fn conflict(
         &mut self,
         code: Option<Code>,
@@ -159,13 +160,13 @@ impl References {
         self.conflicts.push(Issue { code, ..Issue::new(id, field, message, suggestion) });
     }
 
-    /// Notes that an older resource takes precedence over `field` of resource `id`. `code`: Istio's, if it has one.
+    /// Records that an older resource takes precedence over `field` of resource `id`. `code`: Istio's, if it has one.
     fn shadowed(&mut self, code: Option<Code>, id: &Id, field: impl Display, message: &str, suggestion: &str) {
         let message = format!("{message}, and the older resource wins");
         self.shadowed.push(Issue { code, ..Issue::new(id, field, message, suggestion) });
     }
 
-    /// Notes that `field` of resource `id` cannot be resolved. `code`: Istio's, if it has one.
+    /// Records that `field` of resource `id` cannot be resolved. `code`: Istio's, if it has one.
     fn unresolved(
         &mut self,
         code: Option<Code>,
@@ -177,12 +178,12 @@ impl References {
         self.unresolved.push(Issue { code, ..Issue::new(id, field, message, suggestion) });
     }
 
-    /// Notes that `field` of resource `id` names a host, port, subset or resource that does not exist.
+    /// Records that `field` of resource `id` names a host, port, subset or resource that does not exist.
     fn missing(&mut self, id: &Id, field: impl Display, message: String, suggestion: impl Into<String>) {
         self.unresolved(Some(Code::NotFound), id, field, message, suggestion);
     }
 
-    /// Notes that `field` of resource `id` is accepted, but has no effect, or another one than it seems.
+    /// Records that `field` of resource `id` is accepted, but has no effect, or another one than it seems.
     fn warn(&mut self, id: &Id, field: impl Display, message: impl Into<String>, suggestion: impl Into<String>) {
         self.warnings.push(Issue::new(id, field, message, suggestion));
     }

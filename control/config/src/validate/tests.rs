@@ -1,4 +1,4 @@
-//! Tables of mistakes with their lines and fields.
+//! Tables of errors with their lines and fields.
 
 use resources::{Id, Kind};
 use types::Revision;

@@ -172,7 +172,7 @@ impl Receiver<'_> {
         if !self.imports.contains_key(name) && self.imports.len() >= self.link.config.limits.peer_services_max {
             return Err("it exceeds the limit peer-services-max".to_owned());
         }
-        let (import, put) = put_import(self.link.peer, service)?;
+        let (import, put) = put_import(self.link.peer, service).map_err(|error| error.to_string())?;
         self.imports.insert(import.service.clone(), import);
         Ok(put)
     }

@@ -1,6 +1,6 @@
 //! The codes by which `istioctl analyze` names its messages.
 
-/// A class of mistakes. The value is Istio's number.
+/// A class of errors. The value is Istio's number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Code {
     /// `ReferencedResourceNotFound`.

@@ -18,7 +18,7 @@ use super::{
     unsupported::Unsupported,
 };
 
-/// A mistake in a document.
+/// An error in a document.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Finding {
     pub(crate) line: u32,
@@ -34,7 +34,7 @@ pub(crate) struct Finding {
 pub(crate) struct Schema {
     /// Whether field names may also be written in `snake_case`.
     pub(crate) allows_snake_case: bool,
-    /// Fields and values that are refused or have no effect.
+    /// Fields and values that are rejected or have no effect.
     pub(crate) unsupported: [&'static [Unsupported]; 2],
     /// Fields that a server fills in. They are dropped, so that the output of `kubectl get` can be applied.
     pub(crate) ignored: [&'static [Ignored]; 2],
@@ -60,7 +60,7 @@ impl Schema {
     }
 }
 
-/// Reads `node` as a `T` and adds the mistakes to `findings`. Returns `None` if a value could not be read.
+/// Reads `node` as a `T` and adds the errors to `findings`. Returns `None` if a value could not be read.
 pub(crate) fn decode<T: DeserializeOwned>(node: &Node, schema: Schema, findings: &mut Vec<Finding>) -> Option<T> {
     let mut wrong = Vec::<Finding>::new();
     loop {
@@ -105,7 +105,7 @@ pub(crate) fn camel_case(name: &str) -> Cow<'_, str> {
 struct State<'a> {
     schema: Schema,
     findings: RefCell<Vec<Finding>>,
-    /// Values of a wrong type, which are left out.
+    /// Values of a wrong type, which are omitted.
     wrong: &'a [Finding],
 }
 

@@ -9,8 +9,8 @@ use super::{
     unsupported::Unsupported,
 };
 
-/// Reads the document in `text`. Returns its value, unless a part of it has the wrong type, and all mistakes. An empty text
-/// has the default value.
+/// Reads the document in `text`. Returns its value, unless a part of it has the wrong type, and all errors. An empty
+/// text has the default value.
 pub(crate) fn decode_text<T: DeserializeOwned + Default>(
     text: &str,
     unsupported: &'static [Unsupported],

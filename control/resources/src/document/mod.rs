@@ -2,7 +2,7 @@
 //!
 //! Owns: the tree of a document with its lines, strict decoding, and the field types that many kinds share.
 //!
-//! - Text from outside never causes a panic. Each mistake becomes a [`Problem`] with source, line and field.
+//! - Text from outside never causes a panic. Each error becomes a [`Problem`] with source, line and field.
 
 mod code;
 mod decode;

@@ -1,7 +1,7 @@
 //! A YAML document as a tree with line numbers. JSON is valid YAML, and read in the same way.
 //!
 //! - Size, depth, anchors and aliases of a source are limited.
-//! - The parser refuses a key that appears twice in a map.
+//! - The parser rejects a key that appears twice in a map.
 
 use std::fmt;
 
@@ -80,7 +80,7 @@ impl SyntaxError {
 }
 
 impl Node {
-    /// Reads the documents of a source. Empty documents are left out.
+    /// Reads the documents of a source. Empty documents are omitted.
     pub(crate) fn documents(text: &str) -> Result<Vec<Self>, SyntaxError> {
         if text.len() > SOURCE_BYTES_MAX {
             return Err(SyntaxError::too_large(SOURCE_BYTES_MAX >> 20, "MiB"));

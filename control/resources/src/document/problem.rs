@@ -1,8 +1,8 @@
-//! Mistakes in a configuration, as users see them.
+//! Errors in a configuration, as users see them.
 
 use super::Code;
 
-/// A mistake: its place, a message, and a suggestion.
+/// An error: its place, a message, and a suggestion.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Problem {
     /// The name of the source; empty for a resource that is already stored.

@@ -9,7 +9,7 @@
 //!
 //! The error or warning shows the reason, and so does the kind's page in `docs/reference/kinds/`.
 
-/// Fields of a struct, or values of an enum, that are left out of the Rust type for one reason.
+/// Fields of a struct, or values of an enum, that are omitted of the Rust type for one reason.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Unsupported {
     /// The name of the Rust type.
@@ -23,7 +23,7 @@ pub(crate) struct Unsupported {
 }
 
 impl Unsupported {
-    /// A resource with one of `names` is refused.
+    /// A resource with one of `names` is rejected.
     pub(crate) const fn rejected(of: &'static str, names: &'static [&'static str], reason: &'static str) -> Self {
         Self { of, names, reason, is_ignored: false }
     }

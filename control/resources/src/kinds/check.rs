@@ -21,7 +21,7 @@ const LABEL_BYTES_MAX: usize = 63;
 /// The longest duration. No timeout or interval needs more than a day.
 const SPAN_MAX: std::time::Duration = std::time::Duration::from_hours(24);
 
-/// Checks one resource and collects its mistakes.
+/// Checks one resource and collects its errors.
 pub struct Check {
     id: Id,
     issues: Vec<Issue>,
@@ -33,7 +33,7 @@ impl Check {
         Self { id: id.clone(), issues: Vec::new(), warnings: Vec::new() }
     }
 
-    /// The mistakes, and the warnings.
+    /// The errors, and the warnings.
     pub(super) fn into_issues(self) -> [Vec<Issue>; 2] {
         [self.issues, self.warnings]
     }
@@ -43,12 +43,12 @@ impl Check {
         &self.id
     }
 
-    /// Notes a mistake in `field`. The suggestion says what to do; it may be empty.
+    /// Notes an error in `field`. The suggestion says what to do; it may be empty.
     pub(crate) fn issue(&mut self, field: impl Display, message: impl Into<String>, suggestion: impl Into<String>) {
         self.issues.push(Issue::new(&self.id, field, message, suggestion));
     }
 
-    /// Notes that `field` is accepted, but has no effect, or another one than it seems.
+    /// Records that `field` is accepted, but has no effect, or another one than it seems.
     pub(crate) fn warn(&mut self, field: impl Display, message: impl Into<String>, suggestion: impl Into<String>) {
         self.warnings.push(Issue::new(&self.id, field, message, suggestion));
     }
@@ -292,7 +292,7 @@ fn valid_name(name: &str) -> String {
     if is_dns_name(&lower) { format!("use {lower:?}") } else { String::new() }
 }
 
-/// A mistake in a resource, without the line of its source.
+/// An error in a resource, without the line of its source.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Issue {
     /// The resource.

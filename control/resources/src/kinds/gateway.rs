@@ -1,4 +1,4 @@
-//! Istio's `Gateway`.
+//! Istio's `Gateway`. Source: `networking/v1alpha3/gateway.proto` in istio/api.
 
 mod tls;
 
@@ -99,7 +99,7 @@ impl Server {
         self.tls.as_ref().filter(|_| is_tls)
     }
 
-    /// Whether it answers plain HTTP with a redirect to HTTPS.
+    /// Whether it redirects plaintext HTTP to HTTPS.
     pub fn redirects_to_https(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.https_redirect)
     }

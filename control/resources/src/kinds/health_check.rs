@@ -1,6 +1,7 @@
 //! Our `HealthCheck`: each caller checks each endpoint of a host, and sends requests only to those that pass.
 //!
-//! - Callers find the checks of a host as they find its destination rules. For each port, the oldest one that fits counts.
+//! - Callers find the checks of a host as they find its destination rules. For each port, the oldest one that matches
+//!   wins.
 
 use std::{collections::BTreeMap, time::Duration};
 

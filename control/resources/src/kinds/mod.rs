@@ -6,7 +6,8 @@
 //!
 //! # Adding a kind
 //!
-//! 1. Create `kinds/NAME.rs`, or a folder if it gets long. Declare the fields of `spec` with `message!` and `choice!`.
+//! 1. Create `kinds/NAME.rs`, or a directory if it gets long. Declare the fields of `spec` with `message!` and
+//!    `choice!`.
 //! 2. Implement `ConfigKind` for the outermost struct: names, `UNSUPPORTED`, `validate`. A kind whose fields are not in
 //!    `spec`, such as `Secret`, has `FIELDS_AT_TOP`.
 //! 3. In this file, add its `mod` line and its line in the table, and delete it from `other_kinds.rs`.
@@ -65,10 +66,10 @@ pub use resource::{CipherError, Id, KEY_PREFIX, Metadata, Resource, Stored, Unre
 pub(crate) trait ConfigKind: Typed + Default + Serialize + DeserializeOwned {
     const NAMES: Names;
 
-    /// Published fields and values that are refused or have no effect, with the reasons.
+    /// Published fields and values that are rejected or have no effect, with the reasons.
     const UNSUPPORTED: &'static [Unsupported] = &[];
 
-    /// Fields that a server fills in if people leave them out. They are dropped.
+    /// Fields that a Kubernetes API server fills in. They are dropped.
     const FILLED_IN: &'static [Ignored] = &[];
 
     /// Whether the kind's fields are beside `metadata`, not in `spec`.
@@ -87,7 +88,7 @@ pub(crate) trait ConfigKind: Typed + Default + Serialize + DeserializeOwned {
     /// Whether the kind's resources come from other clusters. The mesh API does not change them, and `all` does not list them.
     const IS_LEARNED: bool = false;
 
-    /// Replaces what nobody may read.
+    /// Redacts confidential values.
     fn hide_secrets(&mut self) {}
 
     /// Checks one resource by itself.

@@ -1,7 +1,7 @@
-//! `Objective`: how well a service has to answer.
+//! `Objective`: a service level objective (SLO).
 //!
-//! Members compare it with the traffic that they see. A rollout may be bound to it: if a change of a `VirtualService` spends
-//! the error budget, the members set it back.
+//! Members compare it with the traffic that they see. A rollout may be bound to it: if a change of a `VirtualService`
+//! spends the error budget, the members roll it back.
 
 use std::time::Duration;
 
@@ -186,15 +186,16 @@ pub struct ObjectiveSettings {
     pub target: f64,
     /// The time in which the target holds.
     pub window: Duration,
-    /// Namespace and name of a `VirtualService` that is set back to its earlier state if a change of it burns the error budget.
+    /// Namespace and name of a `VirtualService` that is rolled back to its earlier state if a change of it burns the
+    /// error budget.
     pub rollback: Option<(String, String)>,
 }
 
-/// Which requests an objective counts as good.
+/// Which requests an SLO counts as good.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Goal {
     /// Those with a response below 500, and by gRPC with the status OK.
     Availability,
-    /// Those that are answered within this time.
+    /// Those that complete within this time.
     Latency(Duration),
 }

@@ -1,8 +1,8 @@
-//! Kinds that people have in their files, and that the mesh does not store.
+//! Kinds that commonly appear in users' manifests, but that the mesh does not store.
 //!
-//! - A kind of another system is passed over with a warning.
-//! - A kind of a mesh API is refused if traffic would be less protected, or go elsewhere, without it.
-//! - An unknown name in a group of the mesh is refused: it is probably misspelled.
+//! - A kind of another system is skipped with a warning.
+//! - A kind of a mesh API is rejected if traffic would be less protected, or go elsewhere, without it.
+//! - An unknown name in a group of the mesh is rejected: it is probably misspelled.
 
 use super::Kind;
 use crate::document::Unsupported;

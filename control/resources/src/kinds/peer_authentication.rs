@@ -1,4 +1,4 @@
-//! Istio's `PeerAuthentication`.
+//! Istio's `PeerAuthentication`. Source: `security/v1beta1/peer_authentication.proto` in istio/api.
 
 use std::collections::BTreeMap;
 
@@ -77,7 +77,7 @@ impl ConfigKind for PeerAuthentication {
 }
 
 impl PeerAuthentication {
-    /// The labels that it selects workloads by. `None` if it holds for a whole namespace or mesh.
+    /// The labels that it selects workloads by. `None` if it applies to a whole namespace or mesh.
     pub fn labels(&self) -> Option<&BTreeMap<String, String>> {
         self.selector.as_ref().map(|selector| &selector.match_labels).filter(|labels| !labels.is_empty())
     }

@@ -1,4 +1,4 @@
-//! The workloads that a policy holds for: those of its `selector`, or those of its `targetRefs`.
+//! The workloads that a policy applies to: those of its `selector`, or those of its `targetRefs`.
 //!
 //! - A Gateway stands for its proxies, a `GatewayClass` for the proxies of all its Gateways.
 //! - A Service stands for the workloads that it selects. Istio enforces such a policy at a waypoint, and here their sidecars do.

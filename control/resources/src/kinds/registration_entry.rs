@@ -1,6 +1,6 @@
-//! `RegistrationEntry`: which programs beside a proxy get an identity of their own. The term is SPIRE's.
+//! `RegistrationEntry`: which processes on a proxy's host get their own SPIFFE identity. The term is SPIRE's.
 //!
-//! - An entry names the proxies that may hand out the identity. No other proxy can.
+//! - An entry names the proxies that may issue the identity. No other proxy can.
 //! - The identity is a service account of the entry's namespace.
 
 use types::{Namespace, SYSTEM_NAMESPACE, ServiceAccount, SpiffeId};
@@ -79,7 +79,7 @@ impl RegistrationEntry {
         }
     }
 
-    /// Whether proxies of this account may hand out the identity.
+    /// Whether proxies of this account may issue the identity.
     pub fn is_for(&self, proxy: &SpiffeId) -> bool {
         self.proxies.iter().filter_map(|name| account(name)).any(|(namespace, name)| proxy.has_account(namespace, name))
     }
@@ -97,7 +97,7 @@ fn is_valid(selector: &str) -> bool {
     };
     selector.len() <= SELECTOR_BYTES_MAX
         && match kind {
-            // In one spelling only, since selectors are compared as texts.
+            // Only the canonical spelling, since selectors are compared as strings.
             "uid" | "gid" => value.parse::<u32>().is_ok_and(|id| id.to_string() == value),
             "user" | "group" => !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_graphic() && byte != b':'),
             "path" => value.starts_with('/') && !value.ends_with('/'),

@@ -1,6 +1,6 @@
-//! Istio's `RequestAuthentication`: which tokens of users workloads accept.
+//! Istio's `RequestAuthentication`. Source: `security/v1beta1/request_authentication.proto` in istio/api.
 //!
-//! - The rules of all policies that hold for a workload are united. A request without a token passes.
+//! - The rules of all policies that apply to a workload are combined. A request without a JWT passes.
 //! - `compile/jwt.rs` turns them into Envoy's filter.
 
 use jsonwebtoken::{DecodingKey, jwk::JwkSet};
@@ -118,7 +118,7 @@ impl ConfigKind for RequestAuthentication {
 }
 
 impl JwtRule {
-    /// The URL at which the keys are, or a description of the issuer that says where they are. `None` if the rule has them.
+    /// The URL of the JWKS, or of the issuer's OIDC discovery document. `None` if the rule has an inline JWKS.
     pub fn jwks_url(&self) -> Option<String> {
         if !self.jwks.is_empty() {
             return None;
@@ -136,8 +136,8 @@ impl JwtRule {
                 check.issue(format_args!("{field}.jwksUri"), "a rule has either jwks or jwksUri", "remove one of them");
             }
             None => {
-                if let Err(reason) = public_keys(&self.jwks) {
-                    check.issue(format_args!("{field}.jwks"), reason, "");
+                if let Err(error) = public_keys(&self.jwks) {
+                    check.issue(format_args!("{field}.jwks"), error.to_string(), "");
                 }
             }
             Some(url) if is_web_url(&url) => {}
@@ -184,11 +184,22 @@ fn is_web_url(url: &str) -> bool {
     uri.is_some_and(|uri| uri.host().is_some() && matches!(uri.scheme_str(), Some("http" | "https")))
 }
 
+/// Why a JWKS is unusable.
+#[derive(Debug, thiserror::Error)]
+pub enum JwksError {
+    /// It is not the JSON of a key set.
+    #[error("this is not a JSON Web Key Set: {0}")]
+    Malformed(#[from] serde_json::Error),
+    /// None of its keys can verify a signature.
+    #[error("the JWKS has no key that can verify a JWT")]
+    NoUsableKey,
+}
+
 /// The public parts of the keys in a JSON Web Key Set.
-pub fn public_keys(jwks: &str) -> Result<JwkSet, String> {
-    let keys: JwkSet = serde_json::from_str(jwks).map_err(|error| format!("this is no JSON Web Key Set: {error}"))?;
+pub fn public_keys(jwks: &str) -> Result<JwkSet, JwksError> {
+    let keys: JwkSet = serde_json::from_str(jwks)?;
     let usable = keys.keys.iter().any(|key| DecodingKey::from_jwk(key).is_ok());
-    if usable { Ok(keys) } else { Err("the set has no key that verifies tokens".to_owned()) }
+    if usable { Ok(keys) } else { Err(JwksError::NoUsableKey) }
 }
 
 #[cfg(test)]
@@ -204,7 +215,7 @@ mod tests {
             ("{issuer: a}".to_owned(), "jwksUri", "keys are missing"),
             ("{issuer: a, jwksUri: 'ftp://a/b'}".to_owned(), "jwksUri", "not the URL"),
             (format!("{{issuer: a, jwks: '{keys}', jwksUri: 'https://a'}}"), "jwksUri", "either"),
-            ("{issuer: a, jwks: '{'}".to_owned(), "jwks", "no JSON Web Key Set"),
+            ("{issuer: a, jwks: '{'}".to_owned(), "jwks", "not a JSON Web Key Set"),
             ("{issuer: a, jwks: '{\"keys\":[]}'}".to_owned(), "jwks", "has no key"),
             (format!("{{issuer: a, jwks: '{keys}', audiences: ['']}}"), "audiences[0]", "empty"),
             (format!("{{issuer: a, jwks: '{keys}', fromHeaders: [{{name: a b}}]}}"), "fromHeaders[0].name", "header"),

@@ -80,7 +80,7 @@ pub enum UnreadableResource {
     /// A controller has only sent invalid versions of it.
     #[error("it has never been valid: {0}")]
     NeverValid(String),
-    /// A policy that this release would refuse, and so cannot enforce as it is meant.
+    /// A policy that this release would reject, and so cannot enforce as it is meant.
     #[error("it is not valid: {0}")]
     Invalid(String),
 }
@@ -157,7 +157,7 @@ const WRITTEN_BY_SERVERS: &[Ignored] = &[
     ("Metadata", "uid", &[]),
 ];
 
-/// Reads a document that a person wrote. Mistakes are added to `findings`.
+/// Reads a document that a person wrote. Errors are added to `findings`.
 pub(crate) fn decode_document<S: ConfigKind>(
     node: &Node,
     findings: &mut Vec<Finding>,
@@ -229,7 +229,7 @@ impl Resource {
         Self { id, labels: BTreeMap::new(), annotations: BTreeMap::new(), spec }
     }
 
-    /// Reads a document of `kind`. Mistakes are added to `findings`.
+    /// Reads a document of `kind`. Errors are added to `findings`.
     pub(crate) fn decode(
         kind: Kind,
         node: &Node,
@@ -252,7 +252,7 @@ impl Resource {
         Ok(Self { id: named, labels: metadata.labels, annotations: metadata.annotations, spec })
     }
 
-    /// Validates it by itself. Returns the mistakes, and the warnings.
+    /// Validates it by itself. Returns the errors, and the warnings.
     pub fn validate(&self) -> [Vec<super::Issue>; 2] {
         let mut check = super::Check::new(&self.id);
         check.metadata(self);
@@ -260,7 +260,7 @@ impl Resource {
         check.into_issues()
     }
 
-    /// Replaces what nobody may read, for the mesh API.
+    /// Redacts confidential values, for the mesh API.
     pub fn hide_secrets(&mut self) {
         self.spec.hide_secrets();
         self.annotations.remove(LAST_APPLIED);

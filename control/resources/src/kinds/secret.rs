@@ -72,9 +72,9 @@ impl Confidential {
 
 /// The names of a certificate chain and of its key, in the order in which Istio looks for them.
 const CERTIFICATES: [(&str, &str); 2] = [("cert", "key"), ("tls.crt", "tls.key")];
-/// The names of the authorities that issue the certificates of clients.
+/// The names of the CA certificates that issue the certificates of clients.
 const CA_CERTIFICATES: [&str; 2] = ["cacert", "ca.crt"];
-/// The names of the lists of certificates that those authorities have revoked.
+/// The names of the lists of certificates that those CA certificates have revoked.
 const REVOCATIONS: [&str; 2] = ["crl", "ca.crl"];
 /// The names of an OCSP response.
 const STAPLES: [&str; 2] = ["ocsp", "tls.ocsp-staple"];
@@ -152,26 +152,25 @@ pub struct Certificate {
 }
 
 impl Secret {
-    /// The value under this name. An empty one counts as missing, since some tools write it for a certificate without
-    /// authority.
+    /// The value of this key. An empty one counts as missing, since some tools write an empty `ca.crt`.
     fn get(&self, name: &str) -> Option<Vec<u8>> {
         let plain = self.string_data.get(name).map(|Confidential(text)| text.clone().into_bytes());
         let value = plain.or_else(|| STANDARD.decode(&self.data.get(name)?.0).ok())?;
         Some(value).filter(|value| !value.is_empty())
     }
 
-    /// The certificate that a gateway shows.
+    /// The certificate that a gateway presents.
     pub fn certificate(&self) -> Option<Certificate> {
         let found = |(name, key)| Some(Certificate { chain: self.get(name)?, key: self.get(key)?, name });
         CERTIFICATES.into_iter().find_map(found)
     }
 
-    /// The authorities that issue the certificates of clients, PEM.
+    /// The CA certificates, PEM.
     pub fn ca_certificates(&self) -> Option<Vec<u8>> {
         CA_CERTIFICATES.iter().find_map(|name| self.get(name))
     }
 
-    /// The revocation lists of those authorities, PEM.
+    /// The revocation lists of those CA certificates, PEM.
     pub fn revocations(&self) -> Option<Vec<u8>> {
         REVOCATIONS.iter().find_map(|name| self.get(name))
     }

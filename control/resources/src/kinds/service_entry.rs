@@ -1,4 +1,4 @@
-//! Istio's `ServiceEntry`.
+//! Istio's `ServiceEntry`. Source: `networking/v1alpha3/service_entry.proto` in istio/api.
 
 use std::collections::BTreeMap;
 
@@ -134,7 +134,7 @@ impl ServiceEntry {
             Resolution::None if self.workload_selector.is_some() => host::Resolution::Static,
             Resolution::None if !self.addresses.is_empty() => host::Resolution::Requested,
             Resolution::None | Resolution::DynamicDns if host.starts_with('*') => host::Resolution::Requested,
-            // Clients leave the lookup to the proxy, and an exact host is known before they ask.
+            // Clients leave DNS resolution to the proxy, which can resolve an exact host in advance.
             Resolution::None | Resolution::DynamicDns | Resolution::Dns => host::Resolution::Dns,
             Resolution::DnsRoundRobin => host::Resolution::DnsRoundRobin,
         }

@@ -1,9 +1,9 @@
 //! `TelemetryBackend`: where members send traces, metrics and access logs.
 //!
-//! - `Telemetry` resources name a back end by its name, which is unique in the mesh.
+//! - `Telemetry` resources name a backend by its name, which is unique in the mesh.
 //! - Headers may hold tokens. They are encrypted in the store, and the mesh API does not show them.
-//! - A file lies below the folder `telemetry` in the data directory of each member. So an administrator of the mesh cannot
-//!   write to other files of the servers.
+//! - A file lies below the directory `telemetry` in the data directory of each member. So an administrator of the mesh
+//!   cannot write to other files of the servers.
 
 use std::{
     collections::BTreeMap,
@@ -100,7 +100,7 @@ impl Signal {
     }
 }
 
-/// Envoys log under this name for the dashboard, so no back end can have it.
+/// Envoys log under this name for the dashboard, so no backend can have it.
 pub const DASHBOARD: &str = "meshstore";
 
 const METRICS_INTERVAL: Duration = Duration::from_secs(15);
@@ -238,7 +238,7 @@ fn headers(field: &str, headers: &BTreeMap<String, Confidential>, check: &mut Ch
     }
 }
 
-/// A path that stays below its folder.
+/// A path that stays below its directory.
 fn file(field: impl Display, path: &str, check: &mut Check) {
     let mut parts = Path::new(path).components();
     if path.is_empty() || path.ends_with('/') || !parts.all(|part| matches!(part, Component::Normal(_))) {
@@ -266,7 +266,7 @@ pub struct BackendSettings {
     pub metrics_interval: Duration,
 }
 
-/// Where a back end is.
+/// Where a backend is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BackendTarget {
     /// OTLP by gRPC.
@@ -285,7 +285,7 @@ pub enum BackendTarget {
     },
     /// A file on each member, with one JSON object in a line.
     File {
-        /// Its path below the member's folder for telemetry.
+        /// Its path below the member's directory for telemetry.
         path: PathBuf,
     },
 }

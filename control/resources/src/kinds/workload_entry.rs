@@ -1,4 +1,4 @@
-//! Istio's `WorkloadEntry`.
+//! Istio's `WorkloadEntry`. Source: `networking/v1alpha3/workload_entry.proto` in istio/api.
 
 use std::{collections::BTreeMap, net::IpAddr};
 

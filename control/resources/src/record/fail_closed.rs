@@ -1,7 +1,7 @@
 //! What takes the place of a stored resource that cannot be read.
 //!
-//! - Dropping it would fail open: a DENY policy would allow, a route that blocks a path would pass it, TLS origination would
-//!   become plain text. So a substitute refuses all traffic that the resource may have applied to.
+//! - Dropping it would fail open: a DENY policy would allow, a route that blocks a path would pass it, TLS origination
+//!   would become plaintext. So a substitute denies all traffic that the resource may have applied to.
 //! - The substitute keeps the fields that say where the resource applies, if they can be read by themselves. If not, a policy
 //!   denies all requests of its namespace.
 //! - Other kinds only make something available, such as a Gateway or a Secret. Their absence is closed already.

@@ -106,7 +106,7 @@ impl Client {
             2 => self.inbox.extend(self.session.next()),
             3 => self.read(None),
             4 => self.read(Some("no")),
-            5 => self.answer(resource_type, "0", Some("late")),
+            5 => self.acknowledge(resource_type, "0", Some("late")),
             6 if self.config + 1 < CONFIGS.len() => {
                 self.config = (self.config + 1 + usize::from(which % 3)).min(CONFIGS.len() - 1);
                 self.session.set_config(CONFIGS[self.config].clone());
@@ -149,7 +149,7 @@ impl Client {
     }
 
     /// Accepts or rejects a response, without changing the subscription.
-    fn answer(&mut self, resource_type: ResourceType, nonce: &str, error: Option<&str>) {
+    fn acknowledge(&mut self, resource_type: ResourceType, nonce: &str, error: Option<&str>) {
         let have = &self.have[&resource_type];
         if !have.is_open {
             return;
@@ -175,7 +175,7 @@ impl Client {
             }
         }
         response.removed.iter().for_each(|name| drop(have.held.remove(name)));
-        self.answer(response.resource_type, &response.nonce, error);
+        self.acknowledge(response.resource_type, &response.nonce, error);
     }
 
     /// Opens another stream with the same subscriptions. In delta, the client also sends the versions that it has.

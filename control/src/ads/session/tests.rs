@@ -58,7 +58,7 @@ impl Bench {
         self.session.request(resource_type, Request { names, ..Request::default() });
     }
 
-    fn answer(&mut self, response: &Response, error: Option<&str>) {
+    fn acknowledge(&mut self, response: &Response, error: Option<&str>) {
         let names = match self.session.protocol {
             Protocol::Delta => Names::default(),
             Protocol::StateOfTheWorld => {
@@ -74,7 +74,7 @@ impl Bench {
     fn accept_all(&mut self) -> Vec<(ResourceType, Vec<String>, Vec<String>)> {
         let mut sent = Vec::new();
         while let Some(response) = self.session.next() {
-            self.answer(&response, None);
+            self.acknowledge(&response, None);
             let names = response.resources.iter().map(|resource| resource.name.clone());
             let names = names.filter(|name| name != types::names::PASSTHROUGH_CLUSTER).collect();
             sent.push((response.resource_type, names, response.removed));
@@ -156,8 +156,8 @@ fn endpoints_do_not_wait_for_the_acknowledgement_of_their_cluster() {
     assert_eq!(cluster.resource_type, ResourceType::Cluster);
     let endpoints = bench.session.next().expect("Envoy answers the cluster only after these");
     assert_eq!((endpoints.resource_type, endpoints.resources[0].name.as_str()), (ResourceType::Endpoints, A));
-    bench.answer(&endpoints, None);
-    bench.answer(&cluster, None);
+    bench.acknowledge(&endpoints, None);
+    bench.acknowledge(&cluster, None);
     assert!(bench.session.next().is_none());
 }
 
@@ -188,7 +188,7 @@ fn clusters_are_removed_after_the_routes_to_them() {
     let route = bench.session.next().expect("the route table lost a host");
     assert_eq!(route.resource_type, ResourceType::Route);
     assert!(bench.session.next().is_none(), "the cluster stays until the routes are in force");
-    bench.answer(&route, None);
+    bench.acknowledge(&route, None);
     let sent = bench.accept_all();
     assert!(sent.contains(&(ResourceType::Cluster, vec![], names(&[B]))), "{sent:?}");
     assert!(sent.contains(&(ResourceType::Endpoints, vec![], names(&[B]))), "{sent:?}");
@@ -213,7 +213,7 @@ fn after_a_rejection_the_client_keeps_the_clusters_of_its_old_routes() {
         let good = bench.snapshot.revision;
         bench.apply(ROUTE);
         let response = bench.session.next().expect("a route");
-        bench.answer(&response, Some("no"));
+        bench.acknowledge(&response, Some("no"));
         assert!(bench.session.next().is_none());
         let progress = bench.progress(ResourceType::Route);
         assert_eq!(
@@ -223,7 +223,7 @@ fn after_a_rejection_the_client_keeps_the_clusters_of_its_old_routes() {
         bench.delete("b");
         let next = bench.session.next().expect("the next content");
         assert_eq!(next.resource_type, ResourceType::Route);
-        bench.answer(&next, Some("still no"));
+        bench.acknowledge(&next, Some("still no"));
         assert!(bench.session.next().is_none(), "the routes in force may still point at b");
         bench.apply("apiVersion: v1\nkind: Service\nmetadata: {name: c}\nspec: {ports: [{name: http, port: 80}]}\n");
         let sent = bench.accept_all();
@@ -280,7 +280,7 @@ fn an_old_nonce_is_ignored_but_its_names_count() {
         let mut bench = Bench::new(protocol);
         bench.subscribe(ResourceType::Endpoints, &[A]);
         let first = bench.session.next().expect("A");
-        bench.answer(&first, None);
+        bench.acknowledge(&first, None);
         let acknowledged = bench.progress(ResourceType::Endpoints).acknowledged;
         bench.apply(WORKLOAD);
         bench.session.next().expect("A again");
@@ -351,7 +351,7 @@ fn a_deleted_resource_on_its_way_to_the_client_is_removed() {
         for names in requests {
             bench.session.request(ResourceType::Cluster, Request { names, ..Request::default() });
         }
-        bench.answer(&first, None);
+        bench.acknowledge(&first, None);
         assert_eq!(bench.accept_all().pop(), Some((ResourceType::Cluster, resources, removed)), "{protocol:?}");
         assert!(bench.accept_all().is_empty());
     }
@@ -392,8 +392,8 @@ fn a_slow_client_skips_revisions() {
         bench.apply(&ROUTE.replace("host: b}", &format!("host: b}}, weight: {weight}")));
         sent += usize::from(bench.session.next().is_some());
     }
-    assert!(sent <= UNANSWERED_MAX, "{sent}");
-    let last = bench.session.subscriptions[&ResourceType::Route].unanswered.back().cloned();
+    assert!(sent <= UNACKED_MAX, "{sent}");
+    let last = bench.session.subscriptions[&ResourceType::Route].unacked.back().cloned();
     if let Some((nonce, _)) = last {
         bench.session.request(ResourceType::Route, Request { nonce, ..Request::default() });
     }
@@ -417,7 +417,7 @@ fn the_roots_of_the_mesh_have_a_version_of_their_own() {
         assert_eq!(bench.session.roots(), Revision::new(7));
         publish(&mut bench, 9, "two");
         let response = bench.session.next().expect("the new roots");
-        bench.answer(&response, Some("no PEM"));
+        bench.acknowledge(&response, Some("no PEM"));
         assert_eq!(bench.session.roots(), Revision::new(7));
         publish(&mut bench, 12, "three");
         bench.accept_all();

@@ -51,7 +51,7 @@ fn token(key: &str, claims: &Value) -> String {
     encode(&header, claims, &EncodingKey::from_secret(key.as_bytes()).expect("a key")).expect("a token")
 }
 
-/// The request after the filter, or why it is refused.
+/// The request after the filter, or why it is rejected.
 fn pass(filter: &dyn HttpFilter, request: http::request::Builder) -> Result<Parts, (u16, bytes::Bytes)> {
     let (mut head, ()) = request.body(()).expect("a request").into_parts();
     let address = ([127, 0, 0, 1], 1).into();

@@ -25,7 +25,7 @@ pub(crate) enum PrincipalTest {
     PeerIp(CidrRange),
     /// The address of the client, which proxies may have forwarded.
     ClientIp(CidrRange),
-    /// A claim of the user's token: a text, or a list of texts.
+    /// A JWT claim: a string, or a list of strings.
     Claim { path: Vec<String>, value: StringMatcher },
 }
 
@@ -37,7 +37,7 @@ pub(crate) enum PermissionTest {
     Path(StringMatcher),
     /// The address to which the caller connected.
     LocalIp(CidrRange),
-    /// The name that the client asked for in its TLS handshake.
+    /// The SNI.
     ServerName(StringMatcher),
 }
 

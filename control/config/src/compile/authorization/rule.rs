@@ -1,4 +1,4 @@
-//! Turns a rule into conditions.
+//! Compiles one rule of an authorization policy to conditions on the principal and the request.
 
 use futures_util::future::Either;
 use proto::envoy::{
@@ -39,8 +39,8 @@ struct Names<'a> {
 
 /// The conditions of a rule, without those on HTTP if the port does not carry it. `None`: the rule never matches there.
 ///
-/// Without HTTP, an `ALLOW` rule with such conditions matches no connection, and any other rule matches more. So a mistake
-/// refuses connections and never opens a port.
+/// As in Istio, on a TCP port an `ALLOW` rule with HTTP conditions matches no connection, and any other rule matches
+/// more. So a misplaced rule fails closed.
 pub(crate) fn rule_conditions(rule: &Rule, namespace: &str, port: Port<'_>, allows: bool) -> Option<RuleConditions> {
     let names = Names { namespace, port };
     let sources = rule.from.iter().flatten().filter_map(|from| from.source.as_ref());
@@ -60,7 +60,7 @@ pub(crate) fn rule_conditions(rule: &Rule, namespace: &str, port: Port<'_>, allo
         match names.condition(when) {
             Some(Either::Left(caller)) => callers.push(vec![names.confine(caller, &sources, rule, allows)]),
             Some(Either::Right(request)) => requests.push(vec![request]),
-            // Validation refuses such a key.
+            // Validation rejects such a key.
             None => return None,
         }
     }
@@ -148,8 +148,8 @@ impl Names<'_> {
         })
     }
 
-    /// Keeps the callers of other clusters from gaining by conditions that were written for our own: they are not allowed by
-    /// them, and not excepted from a refusal.
+    /// Keeps conditions that were written for the local cluster from benefiting clients of federated ones: such a
+    /// condition neither allows them nor exempts them from a denial.
     fn confine(
         self,
         mut fields: Vec<Condition<PrincipalTest>>,
@@ -163,7 +163,7 @@ impl Names<'_> {
             return fields;
         }
         let narrow = |field: Condition<PrincipalTest>| match field {
-            // A user's token means the same from every cluster.
+            // A JWT means the same from every cluster.
             Condition::Not(excepted) if !excepted.is_http() => {
                 Condition::Not(Box::new(Condition::All(vec![*excepted, intended.clone()])))
             }
@@ -217,7 +217,7 @@ impl Names<'_> {
         identity(whole_text(&format!("spiffe://{name}/.*")))
     }
 
-    /// `NAMESPACE/NAME`, or `NAME`. The ID in a certificate may go on after the account's name.
+    /// `NAMESPACE/NAME`, or `NAME`. The ID in a certificate may continue after the account's name.
     fn service_account(self, name: &str) -> Condition<PrincipalTest> {
         let (namespace, name) = name.split_once('/').unwrap_or((self.namespace, name));
         let namespace = regex::escape(namespace);
@@ -236,7 +236,8 @@ fn identity(matcher: StringMatcher) -> Condition<PrincipalTest> {
     Condition::Test(PrincipalTest::Identity(matcher))
 }
 
-/// The issuer and the subject of a token, as `ISSUER/SUBJECT`. `*` may stand at one end, and for either of them.
+/// Matches the issuer and subject of a JWT, written as `ISSUER/SUBJECT`. `*` may stand at one end, and for either of
+/// them.
 fn request_principal(value: &str) -> Condition<PrincipalTest> {
     let (issuer, subject) = match value.rsplit_once('/') {
         // At the other end, `*` is a plain letter.
@@ -302,7 +303,7 @@ fn path_matcher(path: &str) -> StringMatcher {
 mod tests {
     use super::*;
 
-    /// Whether a caller with this identity fits. Its address and its token fit every test.
+    /// Whether a client with this identity matches. Its address and its JWT pass every test.
     fn fits(condition: &Condition<PrincipalTest>, id: &str) -> bool {
         match condition {
             Condition::Always(always) => *always,

@@ -1,4 +1,4 @@
-//! How a proxy speaks HTTP to the endpoints of a cluster.
+//! A cluster's upstream HTTP protocol options.
 
 use std::collections::HashMap;
 
@@ -53,7 +53,7 @@ pub(super) enum Version {
 
 impl Version {
     pub(super) fn of(destination: &Destination<'_>) -> Self {
-        // A host outside of the mesh may not know HTTP/2, so it needs a rule of its own.
+        // A host outside the mesh may not know HTTP/2, so it needs a rule of its own.
         let by_mesh = destination.snapshot.settings.h2_upgrade_policy == H2UpgradePolicy::Upgrade
             && destination.host.is_service();
         match (destination.port.protocol, &destination.policy.pool) {
@@ -107,7 +107,7 @@ pub(super) fn options(version: Version, policy: &Policy) -> HashMap<String, Any>
     [(HTTP_OPTIONS.to_owned(), any(&options))].into()
 }
 
-/// With TLS, each host of a wildcard is asked for its own name and must prove it, unless the rule has names.
+/// With TLS to a wildcard host, takes the SNI and the expected SAN from each request, unless the rule sets them.
 pub(super) fn name_server_by_request(cluster: &mut Cluster, policy: &Policy) {
     let tls = policy.tls.as_ref().filter(|tls| matches!(tls.mode, ClientTlsMode::Simple | ClientTlsMode::Mutual));
     let (Some(tls), Some(options)) = (tls, cluster.typed_extension_protocol_options.get_mut(HTTP_OPTIONS)) else {

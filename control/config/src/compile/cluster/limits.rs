@@ -1,4 +1,4 @@
-//! What protects a caller from its endpoints: circuit breakers, outlier detection and TCP keepalive.
+//! A cluster's circuit breakers, outlier detection and TCP keepalive.
 
 use proto::{
     envoy::{

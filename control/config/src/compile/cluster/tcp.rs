@@ -38,7 +38,7 @@ pub(super) fn metadata(policy: &Policy) -> HashMap<String, Any> {
     entry.into_iter().collect()
 }
 
-/// Gives each TCP proxy of an Envoy the settings of its destination. Of weighted ones the first counts, as in Istio.
+/// Gives each TCP proxy of an Envoy the settings of its destination. Of weighted ones the first wins, as in Istio.
 pub(in crate::compile) fn add_to_listeners(listeners: &mut [Listener], mesh: &Mesh, proxy: &Proxy) {
     if !proxy.is_envoy {
         return;

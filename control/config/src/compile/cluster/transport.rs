@@ -1,7 +1,7 @@
-//! The TLS of a cluster.
+//! A cluster's transport socket: auto mTLS, or the TLS of a `DestinationRule` or `BackendTLSPolicy`.
 //!
-//! - Of a rule's secret, authorities and revocation lists are part of the cluster. The private key is sent as an xDS secret.
-//! - A cluster whose secret is missing has no endpoints. It never falls back to plain text or to other authorities.
+//! - The CA certificates and CRLs of a rule's secret are inlined in the cluster. The private key is sent by SDS.
+//! - A cluster whose secret is missing has no endpoints. It never falls back to plaintext or to other CAs.
 
 use proto::{
     envoy::{

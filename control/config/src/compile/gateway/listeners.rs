@@ -1,7 +1,7 @@
 //! What the listeners of the Gateway API add to a port of a gateway proxy.
 //!
 //! - They share a port with Istio's servers if both are for plain HTTP, or both for TLS. Otherwise the servers keep it.
-//! - Each HTTPS listener has a route table of its own, which answers requests for the other listeners with status 421.
+//! - Each HTTPS listener has its own route table, which responds with status 421 to requests for the other listeners.
 
 use proto::envoy::{
     config::{core::v3::TransportSocket, listener::v3::Filter, route::v3::RouteConfiguration},
@@ -125,7 +125,7 @@ fn transport_socket(gateways: Gateways<'_>, listener: &Listener<'_>) -> Option<T
     })
 }
 
-/// The certificates of a listener with their private keys, and the authorities of its clients.
+/// The certificates of a listener with their private keys, and the CA certificates of its clients.
 pub(super) fn secrets(listener: &Listener<'_>) -> Vec<Secret> {
     let Some(termination) = &listener.termination else { return Vec::new() };
     let certificates = termination.secrets.iter().filter_map(|(id, secret)| {

@@ -1,9 +1,9 @@
-//! TLS at a gateway: the server name that a client asks for selects the certificate and the routes.
+//! TLS at a gateway: the SNI selects the certificate and the routes.
 //!
 //! - Servers of a port with the same settings share a filter chain and a route table. So a browser may use one connection
 //!   for all hosts of a certificate.
-//! - A server whose certificate is missing in the proxy's namespace is left out. The others of the port serve.
-//! - A host whose server asks for client certificates cannot be reached over a connection to another server.
+//! - A server whose certificate is missing in the proxy's namespace is omitted. The others of the port serve.
+//! - A host whose server requires client certificates cannot be reached over a connection to another server.
 
 use std::collections::BTreeSet;
 
@@ -37,7 +37,7 @@ use crate::{
 
 /// The status for a request over a connection that was made for another server.
 const MISDIRECTED_REQUEST: u32 = 421;
-/// A secret with this suffix may hold the authorities of clients.
+/// A secret with this suffix may hold the CA certificates that verify clients.
 const CA_SUFFIX: &str = "-cacert";
 
 /// The servers of a port with the same settings.
@@ -106,7 +106,7 @@ pub(super) fn chains(
     chains.all
 }
 
-/// Filter chains with different server names, since Envoy refuses two chains for the same.
+/// Filter chains with different server names, since Envoy rejects two chains for the same.
 #[derive(Default)]
 pub(super) struct Chains {
     all: Vec<FilterChain>,
@@ -126,7 +126,7 @@ impl Chains {
     }
 }
 
-/// How the servers end TLS. `None` if their certificate is missing.
+/// How the servers terminate TLS. `None` if their certificate is missing.
 fn transport_socket(gateways: Gateways<'_>, group: &Group<'_>) -> Option<TransportSocket> {
     let protocol = if group.protocol == GatewayProtocol::Https { Protocol::Http } else { Protocol::Tcp };
     let mesh = &gateways.snapshot.settings;
@@ -159,7 +159,7 @@ fn passthrough(port: GatewayPort<'_>, group: &Group<'_>) -> Vec<(Vec<String>, We
     found
 }
 
-/// The route tables of the servers that end TLS for HTTP.
+/// The route tables of the servers that terminate TLS for HTTP.
 pub(super) fn route_tables(port: GatewayPort<'_>, servers: &PortServers<'_>) -> Vec<RouteConfiguration> {
     let groups = groups(servers).into_iter();
     let table = |group: Group<'_>| {
@@ -170,7 +170,7 @@ pub(super) fn route_tables(port: GatewayPort<'_>, servers: &PortServers<'_>) -> 
     groups.filter(|group| group.terminates_tls() && group.protocol == GatewayProtocol::Https).map(table).collect()
 }
 
-/// Refuses requests to hosts for which another server asks for client certificates: this connection proved none.
+/// Rejects requests to hosts for which another server requires a client certificate, since this connection has none.
 fn refuse_guarded(hosts: &mut Hosts, group: &Group<'_>, servers: &PortServers<'_>) {
     let is_guarded = |server: &Server| server.needs_client_certificate() && server.tls() != Some(group.settings);
     for host in servers.iter().filter(|(_, server)| is_guarded(server)).flat_map(|(_, server)| server.host_names()) {

@@ -1,4 +1,4 @@
-//! Translates a rule to entries of a virtual service. By that, one compiler makes the routes of both APIs.
+//! Translates a rule to entries of a virtual service. That way, one compiler makes the routes of both APIs.
 //!
 //! - A rule whose backends differ only in their weights becomes one entry with several destinations.
 //! - Otherwise each backend gets an entry of its own, for its share of the requests. So a backend can have any filter, and the
@@ -53,7 +53,7 @@ pub(super) struct Translation<'a> {
 /// What happens to some of the requests of a rule.
 struct Share<'a> {
     below: Option<u32>,
-    /// Empty if there is no valid backend.
+    /// Empty if there is not a valid backend.
     destinations: Vec<HttpDestination>,
     /// Those of the backend.
     filters: &'a [Filter],
@@ -212,7 +212,7 @@ fn modify(operations: &mut HeaderOperations, modifier: &HeaderModifier) {
     }
 }
 
-/// The first value of each name. Values are plain text, but in a virtual service `%` starts a variable.
+/// The first value of each name. Values are plaintext, but in a virtual service `%` starts a variable.
 fn by_name(headers: &[Header]) -> BTreeMap<String, String> {
     headers.iter().rev().map(|Header { name, value }| (name.to_ascii_lowercase(), value.replace('%', "%%"))).collect()
 }

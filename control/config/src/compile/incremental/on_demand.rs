@@ -1,4 +1,4 @@
-//! Checks that a proxy which loads hosts on demand treats each request as one with the whole mesh does.
+//! Checks that a proxy which uses on-demand xDS treats each request as one with the whole mesh does.
 
 use prost::Message;
 use proto::{
@@ -65,7 +65,7 @@ fn table(config: &ProxyConfig, name: &str) -> Option<RouteConfiguration> {
     Some(RouteConfiguration::decode(&*encoded.body.value).expect("a route table"))
 }
 
-/// Whether a sidecar asks the server about a name.
+/// Whether a sidecar subscribes to the routes of a name.
 fn asks_for(base: &RouteConfiguration, name: &str) -> bool {
     let Some((_, parent)) = name.split_once('.') else { return true };
     let range = name.rsplitn(3, '.').last().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The routes of a sidecar that no `http` entry describes: tunnels, refusals, and conditions on the authority.
+//! The routes of a sidecar that no `http` entry describes: CONNECT tunnels, blocked hosts, and matches on `:authority`.
 
 use proto::envoy::{
     config::route::v3::{

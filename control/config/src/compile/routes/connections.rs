@@ -34,7 +34,7 @@ fn within(subnets: &[String], addresses: &[Subnet]) -> Vec<Called> {
     subnets.into_iter().map(Called::Subnet).collect()
 }
 
-/// The routes of connections to `host`, which has these addresses. The first that fits counts.
+/// The routes of connections to `host`, which has these addresses. The first that matches wins.
 pub(crate) fn connection_routes(
     service: &VirtualService,
     host: &str,

@@ -115,7 +115,7 @@ fn spans_go_to_the_members_with_the_name_of_their_backend() {
     let tracer: OpenTelemetryConfig = open(&config).expect("OpenTelemetry");
     let service = tracer.grpc_service.expect("members");
     assert_eq!((&*service.initial_metadata[0].key, &*service.initial_metadata[0].value), (BACKENDS, "otel"));
-    // Without a back end, spans would have no place to go.
+    // Without a backend, spans would have no place to go.
     let without = TELEMETRY
         .replace("{otlp: {endpoint: 'http://otel:4317'}}", "{otlp: {endpoint: 'http://otel:4317'}, signals: [logs]}");
     assert_eq!(reported(&self::listeners(&format!("{BOOKINFO}{without}"), &gateway())[0]).0, None);

@@ -45,7 +45,7 @@ pub(crate) fn istio_mutual(
     socket(CommonTlsContext { tls_params, ..common(names, alpn(protocol)) }, true)
 }
 
-/// The TLS settings of a gateway towards clients outside of the mesh.
+/// The TLS settings of a gateway towards clients outside the mesh.
 pub(crate) fn edge(settings: &ServerTls, protocol: Protocol, mesh: &MeshConfig) -> TransportSocket {
     let secrets = settings.certificate_secrets();
     let files = settings.certificate_files().into_iter().filter(|_| secrets.is_empty());
@@ -126,7 +126,7 @@ fn validation(settings: &ServerTls) -> ValidationContextType {
     }
 }
 
-/// Istio's names have no type, and Envoy's need one. The form of a name tells it.
+/// Istio's SANs have no type, but Envoy's matchers need one, so it is inferred from the form of the name.
 fn client_name(name: &str) -> SubjectAltNameMatcher {
     let san_type = match name {
         _ if name.parse::<IpAddr>().is_ok() => SanType::IpAddress,

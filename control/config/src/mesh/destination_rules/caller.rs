@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-/// A proxy, as far as destination rules tell proxies apart.
+/// A client proxy, reduced to the properties that destination rules depend on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Caller {
     pub(crate) namespace: String,
-    /// Its locality, and the labels that some rule asks for.
+    /// Its locality, and the labels that some rule matches on.
     pub(crate) labels: BTreeMap<String, String>,
     /// Whether it gets the private keys that rules without a `workloadSelector` name. As in Istio, only gateways do.
     pub(crate) gets_keys: bool,

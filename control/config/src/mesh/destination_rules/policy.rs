@@ -66,7 +66,7 @@ impl<'a> MergedRules<'a> {
         relevant
     }
 
-    /// All subsets. Of several with the same name, the oldest counts.
+    /// All subsets. Of several with the same name, the oldest wins.
     pub(crate) fn subsets(self) -> Vec<&'a Subset> {
         let mut subsets = Vec::<&Subset>::new();
         for subset in self.rules().flat_map(|rule| &rule.subsets) {

@@ -99,7 +99,7 @@ impl<'a> Resolver<'a> {
         Ok(())
     }
 
-    /// The ports of a Service or `ServiceEntry`. If it is missing, the fault has `reason`.
+    /// The ports of a Service or `ServiceEntry`. If it is missing, the error has `reason`.
     pub(super) fn ports(self, id: &Id, reason: &'static str) -> Result<Vec<Port>, ConditionError> {
         existing(self.snapshot, id, reason)?;
         Ok(self.hosts(id).into_iter().next().map(|host| host.ports).unwrap_or_default())

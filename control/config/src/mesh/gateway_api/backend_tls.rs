@@ -1,4 +1,4 @@
-//! The TLS that a `BackendTLSPolicy` asks for.
+//! Resolves the `BackendTLSPolicy` of a Service port.
 
 use std::collections::BTreeMap;
 
@@ -24,14 +24,17 @@ pub(crate) struct BackendTls<'a> {
     pub(crate) ca_certificates: Option<Vec<u8>>,
 }
 
-/// The TLS that a policy asks for at a port.
+/// The TLS that a policy requires for a port.
 pub(crate) fn backend_tls<'a>(snapshot: &'a Snapshot, host: &Host, port: &Port) -> Option<BackendTls<'a>> {
     let attached = snapshot.attached_to_host(host);
     let service = host.stored.id();
     let (id, policy) = oldest(&attached, service, Some(&port.name)).or_else(|| oldest(&attached, service, None))?;
     let BackendValidation { hostname, subject_alt_names, .. } = &policy.validation;
-    let ca_certificates =
-        policy.validation.well_known_ca_certificates.is_none().then(|| policy_authorities(policy, id, snapshot).pem);
+    let ca_certificates = policy
+        .validation
+        .well_known_ca_certificates
+        .is_none()
+        .then(|| policy_ca_certificates(policy, id, snapshot).pem);
     let names = if subject_alt_names.is_empty() {
         vec![hostname.clone()]
     } else {
@@ -87,6 +90,6 @@ pub(super) fn gateway_certificate<'a>(
     Some(certificate(snapshot, id, reference, "InvalidClientCertificateRef"))
 }
 
-pub(super) fn policy_authorities(policy: &BackendTlsPolicy, id: &Id, snapshot: &Snapshot) -> CaCertificates {
+pub(super) fn policy_ca_certificates(policy: &BackendTlsPolicy, id: &Id, snapshot: &Snapshot) -> CaCertificates {
     CaCertificates::of(snapshot, id, &policy.validation.ca_certificate_refs, "InvalidKind")
 }

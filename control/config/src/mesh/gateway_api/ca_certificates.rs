@@ -1,4 +1,4 @@
-//! References to certificate authorities, in a `ConfigMap` or a `Secret`.
+//! References to CA certificates, in a `ConfigMap` or a `Secret`.
 
 use resources::{
     Id, Kind,
@@ -14,23 +14,24 @@ use crate::mesh::Snapshot;
 
 const INVALID_CA: &str = "InvalidCACertificateRef";
 
-/// What some references to authorities lead to.
+/// The resolved `caCertificateRefs`.
 #[derive(Default)]
 pub(super) struct CaCertificates {
     /// The certificates of the valid references, PEM.
     pub(super) pem: Vec<u8>,
-    /// The fault of the first invalid one.
+    /// The error of the first invalid reference.
     pub(super) fault: Option<ConditionError>,
 }
 
 impl CaCertificates {
-    /// The fault of having only invalid references.
+    /// The error if all references are invalid.
     pub(super) fn none_valid(&self) -> Option<ConditionError> {
         let fault = self.fault.as_ref().filter(|_| self.pem.is_empty())?;
         Some(ConditionError::new("NoValidCACertificate", &fault.message))
     }
 
-    /// Collects the authorities that `user` refers to. `invalid_kind` is the reason for a reference of another kind.
+    /// Collects the CA certificates that `user` refers to. `invalid_kind` is the reason for a reference of another
+    /// kind.
     pub(super) fn of(snapshot: &Snapshot, user: &Id, references: &[ObjectRef], invalid_kind: &'static str) -> Self {
         let mut all = Self::default();
         for reference in references {

@@ -1,4 +1,5 @@
-//! The `status` of a resource in the specification's words, and a warning for each fault in it.
+//! Computes the `status` of a Gateway API resource as the specification defines it, and a warning for each failed
+//! condition.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::{
     Resolver,
-    backend_tls::{gateway_certificate, policy_authorities},
+    backend_tls::{gateway_certificate, policy_ca_certificates},
     listeners::{CONTROLLER, Declared, PENDING},
 };
 
@@ -66,9 +67,9 @@ impl<'a> Report<'a> {
         json!({ "parents": parents.collect::<Vec<_>>() })
     }
 
-    /// A policy holds for all callers of a Service, so the Service is its ancestor.
+    /// A policy applies to all callers of a Service, so the Service is its ancestor.
     fn policy(&mut self, policy: &BackendTlsPolicy) -> Value {
-        let ca_certificates = policy_authorities(policy, self.stored.id(), self.resolver.snapshot);
+        let ca_certificates = policy_ca_certificates(policy, self.stored.id(), self.resolver.snapshot);
         let resolved = self.check(RESOLVED_REFS, "spec.validation.caCertificateRefs", ca_certificates.fault.clone());
         let ancestors = policy.target_refs.iter().enumerate().map(|(index, target)| {
             let accepted = match self.resolver.attach_policy(self.stored.id(), target) {
@@ -177,7 +178,7 @@ impl<'a> Report<'a> {
             .or(kinds)
     }
 
-    /// As [`Self::unless`], and notes the fault for a warning about `field`.
+    /// As [`Self::unless`], and records the error for a warning about `field`.
     fn check(&mut self, kind: &str, field: &str, fault: Option<ConditionError>) -> Value {
         let condition = self.unless(kind, fault.as_ref());
         if let Some(fault) = fault {
@@ -193,7 +194,7 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// A condition that holds unless there is a fault.
+    /// A condition that is true unless there is an error.
     fn unless(&self, kind: &str, fault: Option<&ConditionError>) -> Value {
         match fault {
             None => self.condition(kind, "True", kind, ""),

@@ -21,11 +21,11 @@ pub(crate) struct Termination<'a> {
     pub(crate) mode: TlsMode,
     /// Each has a certificate.
     pub(crate) secrets: Vec<(Id, &'a Secret)>,
-    /// The authorities of clients, PEM.
+    /// The CA certificates that verify clients, PEM.
     pub(crate) ca_certificates: Option<Vec<u8>>,
     /// Their revocation lists, PEM.
     pub(crate) revocations: Option<Vec<u8>>,
-    /// Whether a client gets in with a certificate of another authority.
+    /// Whether a client gets in with a certificate of another CA.
     pub(crate) accepts_invalid: bool,
 }
 
@@ -64,14 +64,14 @@ impl<'a> Resolver<'a> {
         Ok(Some(termination))
     }
 
-    /// The authorities that the Gateway names for the clients of a listener.
+    /// The CAs that the Gateway names for the clients of a listener.
     pub(super) fn client_ca_certificates(self, parent: Parent<'_>, listener: &ListenerSpec) -> CaCertificates {
         let references = parent.gateway.tls.validation(listener).map(|validation| &validation.ca_certificate_refs[..]);
         CaCertificates::of(self.snapshot, parent.gateway_id, references.unwrap_or_default(), "InvalidCACertificateKind")
     }
 }
 
-/// The secret with a certificate that `user` refers to. If it is invalid, the fault has `reason`.
+/// The secret with a certificate that `user` refers to. If it is invalid, the error has `reason`.
 pub(super) fn certificate<'a>(
     snapshot: &'a Snapshot,
     user: &Id,

@@ -1,4 +1,4 @@
-//! The providers that `Telemetry` resources and the settings of the mesh name.
+//! The providers that `Telemetry` resources and the mesh-wide settings name.
 
 use resources::kinds::{
     config_map::FileLog,
@@ -18,17 +18,17 @@ pub(crate) type Signal = BackendSignal;
 /// Where a signal goes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Provider<'a> {
-    /// Members send it to a back end, by this name.
+    /// Members send it to a backend, by this name.
     Backend,
-    /// The proxy writes it to a file of its host. `None`: the settings of the mesh say which.
+    /// The proxy writes it to a file of its host. `None`: the mesh-wide settings say which.
     File(Option<&'a FileLog>),
-    /// Prometheus asks for it.
+    /// Prometheus scrapes it.
     Scraped,
-    /// The mesh cannot use it. The settings of the mesh got a warning.
+    /// The mesh cannot use it. The mesh-wide settings got a warning.
     Unusable,
 }
 
-/// The provider with this name. Back ends come first.
+/// The provider with this name. Backends come first.
 pub(crate) fn find_provider<'a>(snapshot: &'a Snapshot, name: &str) -> Option<(Provider<'a>, Vec<Signal>)> {
     let mut backends = snapshot.all::<TelemetryBackend>();
     if let Some((_, backend)) = backends.find(|(stored, _)| stored.id().name == name) {
@@ -55,7 +55,7 @@ pub(crate) fn find_provider<'a>(snapshot: &'a Snapshot, name: &str) -> Option<(P
     }
 }
 
-/// The names of all back ends that take a signal.
+/// The names of all backends that take a signal.
 pub(crate) fn taking(snapshot: &Snapshot, signal: Signal) -> Vec<String> {
     let backends = snapshot.all::<TelemetryBackend>().filter(|(_, backend)| backend.signals().contains(&signal));
     let own = backends.map(|(stored, _)| stored.id().name.clone());

@@ -1,4 +1,4 @@
-//! The telemetry back ends and the SLOs that the configuration declares.
+//! The telemetry backends and the SLOs that the configuration declares.
 
 use std::collections::BTreeMap;
 
@@ -13,16 +13,16 @@ use crate::mesh::{Mesh, providers::collector_url};
 /// What members do with telemetry.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct TelemetrySettings {
-    /// The back ends, by the name that `Telemetry` resources use for them.
+    /// The backends, by the name that `Telemetry` resources use for them.
     pub backends: BTreeMap<String, BackendSettings>,
-    /// The objectives, by namespace and name.
+    /// The SLOs, by namespace and name.
     pub objectives: BTreeMap<(String, String), ObjectiveSettings>,
-    /// Namespace and name of all stored objectives. One that cannot be read is not evaluated, but keeps its history.
+    /// Namespace and name of all stored SLOs. One that cannot be read is not evaluated, but keeps its history.
     pub stored_objectives: Vec<(String, String)>,
 }
 
 impl TelemetrySettings {
-    /// Providers in the settings of the mesh count where no `TelemetryBackend` has their name.
+    /// Providers in the mesh-wide settings count where no `TelemetryBackend` has their name.
     pub fn new(mesh: &Mesh) -> Self {
         let snapshot = &mesh.snapshot;
         let providers = snapshot.settings.extension_providers.iter().filter_map(|provider| {

@@ -21,7 +21,7 @@ pub(crate) fn delegated_entries(
     merged_entries(delegate, snapshot, root, entry).unwrap_or_default().into_iter().flatten().collect()
 }
 
-/// Each entry of the delegate, merged with the root's. `None` stands for one that is left out.
+/// Each entry of the delegate, merged with the root's. `None` stands for one that is omitted.
 pub(crate) fn merged_entries(
     delegate: &Delegate,
     snapshot: &Snapshot,
@@ -130,7 +130,7 @@ fn merge_match(outer: &HttpMatch, inner: &HttpMatch) -> Option<HttpMatch> {
     })
 }
 
-/// The inner condition if it is set, else the outer one. `None` if the inner one asks for more.
+/// The inner condition if it is set, else the outer one. `None` if the inner one matches more.
 fn narrowed<T: Clone + Default + PartialEq>(outer: &T, inner: &T, includes: fn(&T, &T) -> bool) -> Option<T> {
     if *inner == T::default() {
         return Some(outer.clone());
@@ -138,7 +138,7 @@ fn narrowed<T: Clone + Default + PartialEq>(outer: &T, inner: &T, includes: fn(&
     (*outer == T::default() || includes(outer, inner)).then(|| inner.clone())
 }
 
-/// The conditions of both. `None` if an inner one asks for more than the outer one of the same name.
+/// The conditions of both. `None` if an inner one matches more than the outer one of the same name.
 fn united<T: Clone>(
     outer: &BTreeMap<String, T>,
     inner: &BTreeMap<String, T>,

@@ -29,7 +29,7 @@ pub(super) fn check<'a>(
     Some(host)
 }
 
-/// Notes that the host which `field` names as `written` does not exist.
+/// Records that the host which `field` names as `written` does not exist.
 pub(super) fn missing_host(
     code: Code,
     id: &Id,

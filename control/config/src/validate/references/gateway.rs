@@ -57,9 +57,8 @@ fn is_plain_tcp(server: &Server) -> bool {
     server.tls().is_none() && server.protocol().is_tcp()
 }
 
-/// Why two servers of one proxy cannot listen at the same time: the field, and what the earlier one does. HTTP servers
-/// can share a port, since the host of a request tells them apart. So can TLS servers, by the server name that clients
-/// ask for.
+/// Why two servers of one proxy conflict: the field, and what the earlier one does. HTTP servers can share a port,
+/// since the `Host` header separates them. So can TLS servers, by SNI.
 fn conflict(server: &Server, earlier: &Server) -> Option<(&'static str, String)> {
     let one = server.port.as_ref()?;
     let other = earlier.port.as_ref()?;

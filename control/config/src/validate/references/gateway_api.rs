@@ -5,7 +5,7 @@ use resources::{Code, Stored, kinds::gateway_api::ConditionError};
 use super::{MeshIndex, References};
 use crate::mesh::gateway_api::{NO_BACKEND, Report, Resolver};
 
-/// Notes the faults of a resource. The Gateway API accepts it all the same, and reports them in its status.
+/// Records the faults of a resource. The Gateway API accepts it all the same, and reports them in its status.
 pub(super) fn check(stored: &Stored, mesh: &MeshIndex<'_>, references: &mut References) {
     let resolver = Resolver { snapshot: mesh.snapshot, catalog: mesh.catalog };
     let mut report = Report { resolver, stored, generation: 0, faults: Vec::new() };

@@ -19,8 +19,8 @@ use crate::{
     },
 };
 
-/// Warns of policies that refuse everything that their rules match: the mesh has no such provider, or another policy names a
-/// different one for the same workloads.
+/// Warns of `CUSTOM` policies that deny everything that they match: the mesh has no such provider, or another policy
+/// names a different one for the same workloads.
 pub(super) fn check_providers(mesh: &MeshIndex<'_>, references: &mut References) {
     let providers = &mesh.snapshot.settings.extension_providers;
     let policies = mesh.snapshot.all::<AuthorizationPolicy>();
@@ -46,7 +46,7 @@ pub(super) fn check_providers(mesh: &MeshIndex<'_>, references: &mut References)
     }
 }
 
-/// Whether a policy holds for all workloads of another one.
+/// Whether a policy applies to all workloads of another one.
 fn covers(wide: &Arc<Stored>, policy: &AuthorizationPolicy, narrow: &Arc<Stored>, other: &AuthorizationPolicy) -> bool {
     if policy.scope().has_targets() {
         return wide.id().namespace == narrow.id().namespace && policy.scope().targets().eq(other.scope().targets());
@@ -60,7 +60,7 @@ fn covers(wide: &Arc<Stored>, policy: &AuthorizationPolicy, narrow: &Arc<Stored>
         && labels.iter().all(|(name, value)| others.get(name) == Some(value))
 }
 
-/// Finds `DENY` rules that refuse every connection to a port without HTTP, since they ask only for properties of requests.
+/// Finds `DENY` rules that deny every connection to a TCP port, since they have only HTTP conditions.
 pub(super) fn check_deny_rules(
     stored: &Stored,
     policy: &AuthorizationPolicy,
@@ -81,7 +81,7 @@ pub(super) fn check_deny_rules(
     }
 }
 
-/// Whether a policy certainly holds for the workloads of a Service.
+/// Whether a policy certainly applies to the workloads of a Service.
 fn reaches(policy: &Stored, spec: &AuthorizationPolicy, host: &Host, snapshot: &Snapshot) -> bool {
     let Source::Selector(labels) = &host.source else { return false };
     applies_to(spec.scope(), policy, snapshot, host.namespace(), labels)

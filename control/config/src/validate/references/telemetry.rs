@@ -62,7 +62,7 @@ pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
     }
 }
 
-/// Notes a mistake if there is no provider `name` for the signal.
+/// Notes an error if there is no provider `name` for the signal.
 pub(super) fn check_provider(
     snapshot: &Snapshot,
     (id, field): (&Id, &dyn Display),
@@ -93,7 +93,7 @@ pub(super) fn check_provider(
     }
 }
 
-/// Checks that back ends have different names, in all namespaces.
+/// Checks that backends have different names, in all namespaces.
 pub(super) fn check_backends(mesh: &MeshIndex<'_>, references: &mut References) {
     let all = mesh.snapshot.oldest_first::<TelemetryBackend>();
     for (at, (stored, _)) in all.iter().enumerate() {

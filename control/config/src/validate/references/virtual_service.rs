@@ -176,7 +176,7 @@ fn check_duplicate_hosts(id: &Id, service: &VirtualService, mesh: &MeshIndex<'_>
     }
 }
 
-/// Warns of entries that have no effect. They are no mistakes, since different teams apply root and delegate.
+/// Warns of entries that have no effect. They are no errors, since different teams apply root and delegate.
 pub(super) fn check_delegate(
     delegate: &Delegate,
     snapshot: &Snapshot,

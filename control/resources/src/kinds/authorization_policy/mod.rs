@@ -1,8 +1,10 @@
-//! Istio's `AuthorizationPolicy`: which requests and connections a workload accepts.
+//! Istio's `AuthorizationPolicy`. Source: `security/v1beta1/authorization_policy.proto` in istio/api.
 //!
-//! - A policy holds for the workloads that its selector matches, in its namespace; in the root namespace, in the whole mesh.
-//! - Policies of all scopes are united. A request is refused if a `DENY` rule matches, or if there is an `ALLOW` policy and
-//!   none of its rules match. `AUDIT` rules only mark requests. What `CUSTOM` rules match is also decided by a provider.
+//! - A policy applies to the workloads that its selector matches, in its namespace; in the root namespace, in the whole
+//!   mesh.
+//! - Policies of all scopes are combined. A request is denied if a `DENY` rule matches, or if there is an `ALLOW`
+//!   policy and none of its rules match. `AUDIT` rules only log. A request that a `CUSTOM` rule matches must also pass
+//!   its provider.
 //! - `compile/authorization.rs` turns the policies of a proxy into Envoy's filters.
 
 mod provider;

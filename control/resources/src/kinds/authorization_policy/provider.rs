@@ -3,11 +3,11 @@
 use super::{AuthorizationPolicy, From, Source, When};
 use crate::kinds::check::Check;
 
-/// The keys of `when` that ask who the caller is.
+/// The keys of `when` that match on the client's identity.
 const IDENTITY_KEYS: [&str; 4] =
     ["source.namespace", "source.principal", "source.serviceAccount", "source.trustDomain"];
 
-/// Checks a policy with the action `CUSTOM`. As in Istio, its rules do not ask who the caller is.
+/// Checks a policy with the action `CUSTOM`. As in Istio, its rules cannot match on the client's identity.
 pub(super) fn validate(policy: &AuthorizationPolicy, check: &mut Check) {
     if policy.provider.as_ref().is_none_or(|provider| provider.name.is_empty()) {
         let suggestion = "name one of the extensionProviders in the ConfigMap istio of the namespace istio-system";
@@ -35,7 +35,7 @@ pub(super) fn validate(policy: &AuthorizationPolicy, check: &mut Check) {
     }
 }
 
-/// The given fields of a source that ask who the caller is.
+/// The fields of a source that are set and match on the client's identity.
 fn identity_fields(source: &Source) -> impl Iterator<Item = &'static str> {
     let fields = [
         ("principals", &source.principals),

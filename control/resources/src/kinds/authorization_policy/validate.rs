@@ -1,4 +1,4 @@
-//! Checks one policy.
+//! Validates one `AuthorizationPolicy`. Source: Istio's `ValidateAuthorizationPolicy`.
 
 use std::net::IpAddr;
 
@@ -118,7 +118,7 @@ fn when(when: &When, field: &str, check: &mut Check) {
         check.issue(format_args!("{field}.values"), "a condition needs values or notValues", "");
     }
     let key = when.key.as_str();
-    let test: fn(&str) -> Result<(), String> = match key {
+    let test: fn(&str) -> Result<(), ValueError> = match key {
         "source.ip" | "remote.ip" | "destination.ip" => network,
         "destination.port" => port,
         "source.serviceAccount" => service_account,
@@ -152,47 +152,65 @@ fn texts<const COUNT: usize>(check: &mut Check, field: &str, lists: [(&str, &Vec
     }
 }
 
-/// Notes each value that `test` refuses.
-fn each(values: &[String], field: &str, check: &mut Check, test: fn(&str) -> Result<(), String>) {
+/// Records an error for each value that `test` rejects.
+fn each(values: &[String], field: &str, check: &mut Check, test: fn(&str) -> Result<(), ValueError>) {
     for (index, value) in values.iter().enumerate() {
-        if let Err(message) = test(value) {
-            check.issue(format_args!("{field}[{index}]"), message, "");
+        if let Err(error) = test(value) {
+            check.issue(format_args!("{field}[{index}]"), error.to_string(), "");
         }
     }
 }
 
-fn text(value: &str) -> Result<(), String> {
-    if value.is_empty() { Err("an empty string matches nothing: use \"*\" for any".to_owned()) } else { Ok(()) }
+/// Why a value in a rule is invalid.
+#[derive(Debug, thiserror::Error)]
+enum ValueError {
+    #[error("an empty string matches nothing: use \"*\" for any")]
+    Empty,
+    #[error("{0:?} is not an IP address or a CIDR range such as 10.0.0.0/8")]
+    Cidr(String),
+    #[error("{0:?} is not a port: use 0 to 65535")]
+    Port(String),
+    #[error("{0:?} is not a trust domain: write example.org, \"example.*\" or \"*.org\"")]
+    TrustDomain(String),
+    #[error("{0:?} is not a service account: write NAME or NAMESPACE/NAME, without \"*\"")]
+    ServiceAccount(String),
+    #[error("{0:?}: {{**}} must be the last operator")]
+    OperatorOrder(String),
+    #[error("{path:?}: {segment:?} must be {{*}}, {{**}} or text without braces and \"*\"")]
+    Segment { path: String, segment: String },
 }
 
-fn network(value: &str) -> Result<(), String> {
-    let expected = || format!("{value:?} is not an IP address or a CIDR range such as 10.0.0.0/8");
-    cidr(value).map(drop).ok_or_else(expected)
+fn text(value: &str) -> Result<(), ValueError> {
+    if value.is_empty() { Err(ValueError::Empty) } else { Ok(()) }
 }
 
-fn port(value: &str) -> Result<(), String> {
-    value.parse::<u16>().map(drop).map_err(|_| format!("{value:?} is not a port: use 0 to 65535"))
+fn network(value: &str) -> Result<(), ValueError> {
+    cidr(value).map(drop).ok_or_else(|| ValueError::Cidr(value.to_owned()))
 }
 
-fn trust_domain(value: &str) -> Result<(), String> {
+fn port(value: &str) -> Result<(), ValueError> {
+    value.parse::<u16>().map(drop).map_err(|_| ValueError::Port(value.to_owned()))
+}
+
+fn trust_domain(value: &str) -> Result<(), ValueError> {
     text(value)?;
     let name = value.strip_prefix('*').or_else(|| value.strip_suffix('*')).unwrap_or(value);
     if name.contains(['*', '/']) {
-        return Err(format!("{value:?} is not a trust domain: write example.org, \"example.*\" or \"*.org\""));
+        return Err(ValueError::TrustDomain(value.to_owned()));
     }
     Ok(())
 }
 
-fn service_account(value: &str) -> Result<(), String> {
+fn service_account(value: &str) -> Result<(), ValueError> {
     let parts: Vec<_> = value.split('/').collect();
     if parts.len() > 2 || parts.iter().any(|part| part.is_empty() || part.contains('*')) {
-        return Err(format!("{value:?} is not a service account: write NAME or NAMESPACE/NAME, without \"*\""));
+        return Err(ValueError::ServiceAccount(value.to_owned()));
     }
     Ok(())
 }
 
 /// A text, or a template whose operators are whole segments, `{**}` only as the last one.
-fn path(value: &str) -> Result<(), String> {
+fn path(value: &str) -> Result<(), ValueError> {
     text(value)?;
     if !value.contains(['{', '}']) {
         return Ok(());
@@ -201,10 +219,10 @@ fn path(value: &str) -> Result<(), String> {
     for segment in value.split('/') {
         let is_operator = matches!(segment, "{*}" | "{**}");
         if after_any && is_operator {
-            return Err(format!("{value:?}: {{**}} must be the last operator"));
+            return Err(ValueError::OperatorOrder(value.to_owned()));
         }
         if !is_operator && segment.contains(['{', '}', '*']) {
-            return Err(format!("{value:?}: {segment:?} must be {{*}}, {{**}} or text without braces and \"*\""));
+            return Err(ValueError::Segment { path: value.to_owned(), segment: segment.to_owned() });
         }
         after_any |= segment == "{**}";
     }

@@ -1,4 +1,4 @@
-//! The settings of the mesh that hold for services and rules which say nothing themselves.
+//! The mesh-wide settings that apply to services and rules which say nothing themselves.
 //!
 //! `DestinationRule`, `VirtualService` and `Sidecar` have precedence over them. Where they count is in the code of those kinds.
 

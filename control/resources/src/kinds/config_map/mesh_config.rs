@@ -1,4 +1,4 @@
-//! Istio's `MeshConfig`: settings for the whole mesh.
+//! Istio's `MeshConfig`. Source: `mesh/v1alpha1/config.proto` and `proxy.proto` in istio/api.
 
 use types::{ClusterDomain, TrustDomain};
 
@@ -211,7 +211,7 @@ impl MeshConfig {
         self.topology().is_some_and(|topology| topology.proxy_protocol.is_some())
     }
 
-    /// The number of proxies in front of a gateway that tell the client's address.
+    /// The number of trusted proxies in front of a gateway.
     pub fn trusted_proxies(&self) -> u32 {
         self.topology().map_or(0, |topology| topology.num_trusted_proxies)
     }

@@ -1,8 +1,8 @@
-//! Kubernetes' `ConfigMap`. The text `mesh` of the one named `istio` in the root namespace has the settings of the mesh, as
-//! in Istio.
+//! Kubernetes' `ConfigMap`. The text `mesh` of the one named `istio` in the root namespace has the mesh-wide settings,
+//! as in Istio.
 //!
 //! - Texts are stored as they were written, with comments. The `config` crate's snapshot has the settings.
-//! - One with the text `ca.crt` holds certificate authorities, which resources of the Gateway API refer to.
+//! - One with the text `ca.crt` holds CA certificates, which resources of the Gateway API refer to.
 //! - All others are accepted with a warning, since they are often in one file with a program's Service.
 
 mod defaults;
@@ -46,7 +46,7 @@ message! {
 pub const DEFAULT_TRUST_DOMAIN: &str = "cluster.local";
 /// The `ConfigMap` with the settings.
 pub const NAME: &str = "istio";
-/// The name of the text with certificate authorities.
+/// The name of the text with CA certificates.
 pub const CA_CERTIFICATES: &str = "ca.crt";
 /// The name of the text with the settings.
 pub const MESH: &str = "mesh";
@@ -94,26 +94,26 @@ impl ConfigKind for ConfigMap {
 }
 
 impl ConfigMap {
-    /// Its certificate authorities, PEM.
+    /// Its CA certificates, PEM.
     pub fn ca_certificates(&self) -> Option<Vec<u8>> {
         self.data.get(CA_CERTIFICATES).map(|text| text.clone().into_bytes())
     }
 
-    /// The settings of the mesh.
+    /// The mesh-wide settings.
     fn mesh(&self) -> &str {
         self.data.get(MESH).map(String::as_str).unwrap_or_default()
     }
 }
 
-/// Whether this is the resource with the settings of the mesh.
+/// Whether this is the resource with the mesh-wide settings.
 pub fn has_settings(id: &Id) -> bool {
     id.kind == Kind::ConfigMap && id.namespace == ROOT_NAMESPACE && id.name == NAME
 }
 
-/// The settings of the mesh, if this is the resource that has them.
+/// The mesh-wide settings, if this is the resource that has them.
 pub fn settings(resource: &Resource) -> Option<MeshConfig> {
     let map = ConfigMap::of(&resource.spec).filter(|_| has_settings(&resource.id))?;
-    // Validation refuses settings that cannot be read, and so does `check_settings`.
+    // Validation rejects settings that cannot be read, and so does `check_settings`.
     Some(decode_text(map.mesh(), MeshConfig::UNSUPPORTED).0.unwrap_or_default())
 }
 

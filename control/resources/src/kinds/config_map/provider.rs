@@ -1,5 +1,5 @@
-//! Services outside the proxies that decide on requests: `extensionProviders` with `envoyExtAuthzHttp` or
-//! `envoyExtAuthzGrpc`. A policy with the action `CUSTOM` names one of them. The providers for telemetry are in `telemetry`.
+//! External authorization services: `extensionProviders` with `envoyExtAuthzHttp` or `envoyExtAuthzGrpc`. A policy with
+//! the action `CUSTOM` names one of them. The providers for telemetry are in `telemetry`.
 
 use std::{collections::BTreeMap, fmt::Display, time::Duration};
 
@@ -15,9 +15,9 @@ use crate::{
     kinds::check::Check,
 };
 
-/// The time that a service has for its answer, if the settings name none. Istio's default.
+/// The default timeout of a check request. Source: Istio.
 const TIMEOUT: Duration = Duration::from_mins(10);
-/// The status that clients get if the service does not answer, if the settings name none.
+/// The default status for the client if a check fails. Source: Istio.
 const STATUS_ON_ERROR: u16 = 403;
 /// The most bytes of a request's body that can be sent to a service.
 const BODY_BYTES_MAX: u32 = 16 << 20;
@@ -180,12 +180,12 @@ impl HttpAuthorizer {
 }
 
 impl Service<'_> {
-    /// The time for an answer.
+    /// The timeout of a check request.
     pub fn timeout(&self) -> Duration {
         self.timeout.map_or(TIMEOUT, |GoDuration(timeout)| timeout)
     }
 
-    /// The status for the client if the service does not answer.
+    /// The status for the client if a check fails.
     pub fn status_on_error(&self) -> u16 {
         self.status_on_error.parse().unwrap_or(STATUS_ON_ERROR)
     }

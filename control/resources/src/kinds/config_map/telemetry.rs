@@ -136,7 +136,8 @@ pub(super) fn validate(provider: &ExtensionProvider, field: &str, check: &mut Ch
 
 pub(super) fn validate_settings(settings: &MeshConfig, check: &mut Check) {
     log_file(format_args!("data.{MESH}.accessLogFile"), &settings.access_log_file, check);
-    let (format, field) = (&settings.access_log_format, format!("data.{MESH}.accessLogFormat"));
+    let format = &settings.access_log_format;
+    let field = format!("data.{MESH}.accessLogFormat");
     match (settings.access_log_encoding, json_format(format)) {
         (LogEncoding::Text, _) => check.log_format(field, format),
         (LogEncoding::Json, Some(labels)) => labels.values().for_each(|value| check.log_format(&field, value)),

@@ -36,7 +36,7 @@ impl Algorithms {
         known.into_iter().map(|(_, name)| name).collect()
     }
 
-    /// As in Istio, unknown names are left out. One must remain, since an empty list would allow all.
+    /// As in Istio, unknown names are omitted. One must remain, since an empty list would allow all.
     pub(crate) fn validate(&self, check: &mut Check, field: &str, chosen: &[String]) {
         let unknown: Vec<_> = chosen.iter().map(String::as_str).filter(|name| !self.names.contains(name)).collect();
         let message = format!("{} cannot be used: {}", unknown.join(", "), self.reason);

@@ -1,4 +1,4 @@
-//! The settings of the mesh that have no effect. None is refused, since `istioctl` writes many into every `MeshConfig`.
+//! The mesh-wide settings that have no effect. None is rejected, since `istioctl` writes many into every `MeshConfig`.
 
 use crate::document::Unsupported;
 

@@ -1,4 +1,4 @@
-//! How a caller chooses an endpoint: the fields of `loadBalancer`, and their checks.
+//! The fields of `loadBalancer`, and their validation.
 
 use super::{LocalityLbSetting, validate::check_percent};
 use crate::{

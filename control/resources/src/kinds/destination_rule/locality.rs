@@ -1,4 +1,5 @@
-//! Localities, and how near an endpoint is to its caller.
+//! Locality load balancing: its settings, and the distance from a client to an endpoint. Source: Istio's
+//! `LocalityLoadBalancerSetting`.
 
 use std::collections::BTreeMap;
 
@@ -79,7 +80,7 @@ impl<'a> Locality<'a> {
         Self([(); 3].map(|()| parts.next().unwrap_or_default()))
     }
 
-    /// The locality that the labels of a workload or proxy tell.
+    /// The locality in the labels of a workload or proxy.
     pub fn of_labels(labels: &'a Labels) -> Self {
         match labels.get(WHOLE_LABEL) {
             Some(whole) => Self::split(whole, '.'),

@@ -1,4 +1,4 @@
-//! Istio's `DestinationRule`.
+//! Istio's `DestinationRule`. Source: `networking/v1alpha3/destination_rule.proto` in istio/api.
 
 mod load_balancer;
 mod locality;
@@ -349,7 +349,7 @@ impl DestinationRule {
         all.filter_map(Option::as_deref).filter(|tls| !tls.credential_name.is_empty())
     }
 
-    /// The secrets whose certificates callers show.
+    /// The secrets whose certificates callers present.
     pub fn client_certificates(&self) -> impl Iterator<Item = &str> {
         self.credentials().filter(|tls| tls.mode == ClientTlsMode::Mutual).map(|tls| &*tls.credential_name)
     }

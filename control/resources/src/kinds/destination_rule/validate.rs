@@ -1,4 +1,4 @@
-//! Checks a destination rule by itself.
+//! Validates one `DestinationRule`. Source: Istio's `ValidateDestinationRule`, plus the limits of Envoy and Linux.
 
 use std::{net::IpAddr, time::Duration};
 

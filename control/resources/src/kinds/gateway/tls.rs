@@ -8,7 +8,7 @@ use crate::{
     kinds::{check::Check, config_map::CIPHER_SUITES},
 };
 
-/// A server shows one certificate for each type of key: RSA and ECDSA.
+/// A server presents one certificate for each type of key: RSA and ECDSA.
 const CERTIFICATES_MAX: usize = 2;
 const SHA256_BYTES: usize = 32;
 
@@ -103,17 +103,17 @@ choice! {
 }
 
 impl ServerTls {
-    /// Whether the gateway shows a certificate of a `Secret` or a file.
+    /// Whether the gateway presents a certificate of a `Secret` or a file.
     pub(crate) fn has_certificate(&self) -> bool {
         self.mode == TlsMode::Simple || self.verifies_clients()
     }
 
-    /// Whether the gateway checks clients by authorities of a `Secret` or a file.
+    /// Whether the gateway verifies clients with CA certificates from a `Secret` or a file.
     pub fn verifies_clients(&self) -> bool {
         matches!(self.mode, TlsMode::Mutual | TlsMode::OptionalMutual)
     }
 
-    /// Whether a client without a certificate is refused. In Envoy, a list of accepted clients makes that so.
+    /// Whether a client without a certificate is rejected. In Envoy, a list of accepted clients makes that so.
     pub(super) fn needs_client_certificate(&self) -> bool {
         let lists = [&self.subject_alt_names, &self.verify_certificate_spki, &self.verify_certificate_hash];
         matches!(self.mode, TlsMode::Mutual | TlsMode::IstioMutual)
@@ -126,7 +126,7 @@ impl ServerTls {
         all.map(String::as_str).filter(|name| !name.is_empty()).collect()
     }
 
-    /// The secret with the authorities of clients, if the mode needs them and they are not in a file.
+    /// The secret with the CA certificates that verify clients, if the mode needs them and they are not in a file.
     pub fn ca_secret(&self) -> Option<&str> {
         let named = Some(self.ca_cert_credential_name.as_str()).filter(|name| !name.is_empty());
         named.or(self.certificate_secrets().first().copied()).filter(|_| self.verifies_clients())
@@ -138,7 +138,7 @@ impl ServerTls {
         listed.chain([(&*self.server_certificate, &*self.private_key)]).filter(|files| *files != ("", "")).collect()
     }
 
-    /// The file with the authorities of clients.
+    /// The file with the CA certificates that verify clients.
     pub fn ca_file(&self) -> Option<&str> {
         let listed = self.tls_certificates.iter().map(|files| &*files.ca_certificates);
         std::iter::once(&*self.ca_certificates).chain(listed).find(|file| !file.is_empty())
@@ -282,7 +282,7 @@ mod tests {
             ("mode: MUTUAL, serverCertificate: /a, privateKey: /b, caCertificates: /c, caCrl: /d", ""),
             ("mode: SIMPLE, credentialNames: [a, b, c]", "at most two"),
             ("mode: SIMPLE, serverCertificate: /a", "belong together"),
-            ("mode: MUTUAL, serverCertificate: /a, privateKey: /b", "needs the authorities"),
+            ("mode: MUTUAL, serverCertificate: /a, privateKey: /b", "needs CA certificates"),
             ("mode: MUTUAL, credentialName: a, caCrl: /d", "same place as its CA certificates"),
             ("mode: MUTUAL, credentialName: a, verifyCertificateHash: [abc]", "hexadecimal"),
             ("mode: MUTUAL, credentialName: a, verifyCertificateSpki: [YWJj]", "Base64"),

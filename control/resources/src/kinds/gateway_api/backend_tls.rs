@@ -1,7 +1,7 @@
 //! The `BackendTLSPolicy`: proxies connect to a Service by TLS, and check its certificate.
 //!
-//! - A policy for one port has precedence over one for the whole Service. Of several, the oldest counts.
-//! - Without a valid authority, connections fail. They never fall back to plain text.
+//! - A policy for one port has precedence over one for the whole Service. Of several, the oldest wins.
+//! - Without a valid CA certificate, connections fail. They never fall back to plaintext.
 
 use std::collections::BTreeMap;
 

@@ -352,7 +352,7 @@ fn check_url(check: &mut Check, field: &str, hostname: Option<&str>, path: Optio
 }
 
 impl Mirror {
-    /// Where the copies go, for a route of `namespace`.
+    /// The backend of the mirrored requests, for a route in `namespace`.
     pub fn backend<'a>(&'a self, namespace: &'a str) -> Backend<'a> {
         Backend::new(self.backend_ref.target(namespace), self.backend_ref.port, None)
     }

@@ -1,4 +1,4 @@
-//! Which requests a rule takes, and which of several rules has precedence.
+//! The matches of route rules, and their precedence. Source: the Gateway API's `HTTPRouteRule.matches`.
 
 use std::collections::BTreeMap;
 

@@ -2,8 +2,8 @@
 //!
 //! Owns: their fields and their validation. The `config` crate attaches routes to listeners and Services.
 //!
-//! - A resource is refused for what Kubernetes refuses: mistakes that show without looking at other resources.
-//! - A broken reference is a [`ConditionError`]. The resource is stored, and its status and a warning name the fault.
+//! - A resource is rejected for what Kubernetes rejects: errors that show without looking at other resources.
+//! - A broken reference is a [`ConditionError`]. The resource is stored, and its status and a warning report the error.
 //! - Statuses are not stored. They come from the same functions as the proxies' configuration, so the two cannot differ.
 
 mod backend_tls;
@@ -38,7 +38,7 @@ pub use termination::{FrontendMode, ListenerTlsMode, MODE_OPTION};
 /// The API group of these kinds.
 pub const GROUP: &str = "gateway.networking.k8s.io";
 
-/// Why default Gateways are refused.
+/// Why default Gateways are rejected.
 const NO_DEFAULT_GATEWAYS: &str = "it is experimental: name the Gateway in the route's parentRefs";
 
 /// Why a condition of a status does not hold.

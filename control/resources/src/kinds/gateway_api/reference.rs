@@ -63,7 +63,7 @@ impl Target<'_> {
         Some(Id::new(Kind::of_name(self.group, self.kind)?, self.namespace, self.name))
     }
 
-    /// The name of the resource, if it is of one of `kinds`. Otherwise the fault has `reason`.
+    /// The name of the resource, if it is of one of `kinds`. Otherwise the error has `reason`.
     pub fn of_kinds(self, kinds: &[Kind], reason: &'static str) -> Result<Id, ConditionError> {
         self.id().filter(|id| kinds.contains(&id.kind)).ok_or_else(|| {
             let kinds: Vec<_> =

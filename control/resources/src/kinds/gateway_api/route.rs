@@ -265,7 +265,7 @@ impl<'a> Route<'a> {
         self.hostnames.iter().filter_map(|own| narrower(own, listener.hostname())).collect()
     }
 
-    /// Whether it asks for the listener or port of `parent` with this name and number.
+    /// Whether one of its `parentRefs` selects the listener or port of `parent` with this name and number.
     pub fn asks_for(self, parent: &Id, name: &str, port: u32) -> bool {
         let is_parent = |own: &ParentRef| own.target(&self.id.namespace).id().as_ref() == Some(parent);
         self.parent_refs.iter().any(|own| own.selects(name, port) && is_parent(own))

@@ -1,4 +1,4 @@
-//! How a listener terminates TLS: its certificates, and the authorities of its clients.
+//! How a listener terminates TLS: its certificates, and the CA certificates of its clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use crate::{
     kinds::{check::Check, gateway::TlsMode},
 };
 
-/// Istio's option that asks clients for certificates.
+/// Istio's listener option that turns on client certificate validation.
 pub const MODE_OPTION: &str = "gateway.istio.io/tls-terminate-mode";
 
 message! {

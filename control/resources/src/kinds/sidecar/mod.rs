@@ -1,4 +1,4 @@
-//! Istio's `Sidecar`.
+//! Istio's `Sidecar`. Source: `networking/v1alpha3/sidecar.proto` in istio/api.
 
 mod validate;
 

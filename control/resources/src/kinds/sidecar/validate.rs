@@ -1,4 +1,4 @@
-//! Checks a `Sidecar` by itself.
+//! Validates one `Sidecar`. Source: Istio's `ValidateSidecar`.
 
 use types::Namespace;
 

@@ -1,14 +1,14 @@
-//! What all resources together say about one workload.
+//! Merges the `Telemetry` resources that apply to one workload.
 //!
-//! - At most three hold: that of the mesh, that of the namespace, and that of the workload. Of several for the same scope,
-//!   the oldest counts.
+//! - At most three hold: that of the mesh, that of the namespace, and that of the workload. Of several for the same
+//!   scope, the oldest wins.
 //! - Each field of a narrower one replaces that of the wider one. Filters belong to their providers.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
 use super::{AccessLogging, Metric, MetricMatch, Metrics, ModeMatch, TagOperation, Tracing, WorkloadMode};
 
-/// Who a listener serves.
+/// The workload's role in the traffic of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
     /// The workload calls others, or the proxy is a gateway.

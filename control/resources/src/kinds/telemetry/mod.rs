@@ -1,7 +1,7 @@
-//! Istio's `Telemetry`: which requests are traced and logged, and the labels of metrics.
+//! Istio's `Telemetry`. Source: `telemetry/v1alpha1/telemetry.proto` in istio/api.
 //!
-//! - A resource holds for the whole mesh in the root namespace, for its namespace, or for the workloads of its selector.
-//!   What a narrower one leaves out is that of the wider one: see `merged`.
+//! - A resource applies to the whole mesh in the root namespace, for its namespace, or for the workloads of its
+//!   selector. What a narrower one leaves out is that of the wider one: see `merged`.
 //! - Providers are [`TelemetryBackend`](super::telemetry_backend::TelemetryBackend)s and `extensionProviders`.
 //! - `compile/telemetry.rs` turns the resources of a proxy into Envoy's tracing and access logs.
 
@@ -271,7 +271,7 @@ impl Telemetry {
         }
     }
 
-    /// Whether it holds for a whole namespace or mesh.
+    /// Whether it applies to a whole namespace or mesh.
     pub fn is_wide(&self) -> bool {
         self.labels().is_none() && !self.scope().has_targets()
     }

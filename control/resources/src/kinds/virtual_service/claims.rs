@@ -1,7 +1,8 @@
-//! Conditions on the claims of a user's token. They are written like headers: `@request.auth.claims[NAME][NAME]`, or
+//! Conditions on the claims of a JWT. They are written like headers: `@request.auth.claims[NAME][NAME]`, or
 //! `@request.auth.claims.NAME.NAME`.
 //!
-//! - Gateways verify tokens before they choose the final route. Sidecars have no tokens when they choose one.
+//! - Gateways verify JWTs before they choose the final route. A sidecar routes outbound requests, whose JWTs it does
+//!   not verify.
 
 use super::VirtualService;
 use crate::{host::MESH, kinds::check::Check};

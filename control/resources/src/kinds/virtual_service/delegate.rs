@@ -1,7 +1,8 @@
 //! Delegation: an entry of a root virtual service hands its requests over to the entries of another one, the delegate.
 //!
 //! - A delegate has no hosts, so it serves nothing by itself. It cannot delegate in turn.
-//! - A delegate never gets a request that the root's entry does not match. As in Istio, an entry that asks for more is left out.
+//! - A delegate never gets a request that the root's entry does not match. As in Istio, an entry that matches more is
+//!   skipped.
 //! - A setting that a delegate's entry leaves out is that of the root's entry.
 
 use super::VirtualService;

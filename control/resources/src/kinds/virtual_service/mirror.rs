@@ -1,4 +1,4 @@
-//! Mirrors: destinations that get copies of a route's requests.
+//! Traffic mirroring: the fields of `mirrors`, and the validation of all mirror settings.
 
 use super::{Destination, HttpRoute, validate::destination};
 use crate::{

@@ -1,4 +1,4 @@
-//! Istio's `VirtualService`.
+//! Istio's `VirtualService`. Source: `networking/v1alpha3/virtual_service.proto` in istio/api.
 
 mod claims;
 mod cors;
@@ -418,7 +418,7 @@ impl VirtualService {
         self.gateways.is_empty() || self.gateways.iter().any(|gateway| gateway == MESH)
     }
 
-    /// The labels of clients that its rules ask for. Route tables differ between workloads with other values of these.
+    /// The `sourceLabels` that its routes match on. Route tables differ between workloads with other values of these.
     pub fn source_labels(&self) -> impl Iterator<Item = &String> {
         let matches = self.http.iter().flat_map(|route| &route.r#match);
         let tls = self.tls.iter().flat_map(|route| &route.r#match).map(|matched| &matched.source_labels);

@@ -1,4 +1,4 @@
-//! Checks a virtual service by itself.
+//! Validates one `VirtualService`. Source: Istio's `ValidateVirtualService`, plus what Envoy would reject.
 
 use std::collections::BTreeMap;
 
@@ -123,7 +123,7 @@ fn http_route(check: &mut Check, field: &str, route: &HttpRoute) {
     }
 }
 
-/// An entry either routes, redirects, answers or delegates requests.
+/// A route has exactly one action: `route`, `redirect`, `directResponse` or `delegate`.
 fn action(check: &mut Check, field: &str, route: &HttpRoute) {
     let actions =
         [!route.route.is_empty(), route.redirect.is_some(), route.direct_response.is_some(), route.delegate.is_some()];

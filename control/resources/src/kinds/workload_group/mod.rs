@@ -1,4 +1,4 @@
-//! Istio's `WorkloadGroup`: what the workloads that register themselves have in common.
+//! Istio's `WorkloadGroup`. Source: `networking/v1alpha3/workload_group.proto` in istio/api.
 //!
 //! - A workload belongs to the group of its namespace whose labels it has. Of several, the one with most labels counts.
 //! - A workload of the group's service account may name the group instead, by a label. It then gets the group's labels, for its
