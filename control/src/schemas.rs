@@ -2,8 +2,8 @@
 //!
 //! Owns: the schema of this member below [`KEY_PREFIX`].
 //!
-//! - Each member publishes the kinds, fields and enum values that it knows. The schema stays while the member is down, since it
-//!   will read the store again. It counts no more once the member is removed from the cluster.
+//! - Each member publishes the kinds, fields and enum values that it knows. The schema stays while the member is down,
+//!   since it will read the store again. It is ignored once the member is removed from the cluster.
 //! - A member that is older than a stored resource all the same, after a downgrade or a restore, fails closed.
 
 use std::sync::Arc;

@@ -31,7 +31,7 @@ use super::{
 const DEFAULT_FORMAT: &str = "[%START_TIME%] \"%REQ(:METHOD)% %REQ(X-ENVOY-ORIGINAL-PATH?:PATH)% %PROTOCOL%\" \
     %RESPONSE_CODE% %RESPONSE_FLAGS% %BYTES_RECEIVED% %BYTES_SENT% %DURATION% %RESP(X-ENVOY-UPSTREAM-SERVICE-TIME)% \
     \"%REQ(X-FORWARDED-FOR)%\" \"%REQ(USER-AGENT)%\" \"%REQ(X-REQUEST-ID)%\" \"%REQ(:AUTHORITY)%\" \"%UPSTREAM_HOST%\"\n";
-/// The log that the control plane has for Envoys. Our proxies send the same as reports and taps.
+/// The access log that the control plane adds for Envoys. Our proxies send the same data as reports and taps.
 const OWN_LOG: &str = "meshstore";
 
 /// One log of a listener.

@@ -180,7 +180,7 @@ impl Redirect {
         let host = self.host.as_deref().unwrap_or_else(|| without_port(authority));
         let port = match self.port {
             Some(port) => format!(":{port}"),
-            // The request's port does not fit another scheme or host.
+            // The request's port is meaningless for another scheme or host.
             None if self.scheme.is_some() || self.host.is_some() => String::new(),
             None => authority[without_port(authority).len()..].to_owned(),
         };

@@ -67,7 +67,7 @@ impl From<Invalid> for CheckError {
     }
 }
 
-/// Checks a text in Envoy's format language, such as `%RESPONSE_CODE% %REQ(USER-AGENT)%`.
+/// Checks a string in Envoy's format language, such as `%RESPONSE_CODE% %REQ(USER-AGENT)%`.
 pub fn check_log_format(text: &str) -> Result<(), CheckError> {
     let mut rest = text;
     while let Some((_, after)) = rest.split_once('%') {
@@ -152,14 +152,14 @@ mod tests {
             ("[%START_TIME%] %START_TIME(%Y-%m-%dT%H:%M:%S%z)% %PROTOCOL%", ""),
             ("%RESPONSE_CODES%", "do not know %RESPONSE_CODES%"),
             ("50 % off", "do not know %%"),
-            ("%REQ%", "not finished"),
+            ("%REQ%", "not terminated"),
             ("%REQ(a b)%", "not a valid header name"),
-            ("%REQ(a", "not finished"),
-            ("%REQ()%", "not finished"),
-            ("%PROTOCOL:3%", "not finished"),
-            ("%PROTOCOL(a)%", "nothing in brackets"),
+            ("%REQ(a", "not terminated"),
+            ("%REQ()%", "not terminated"),
+            ("%PROTOCOL:3%", "not terminated"),
+            ("%PROTOCOL(a)%", "takes no argument"),
             ("%REQ(a?b?c)%", "not a valid header name"),
-            ("%REQ(a):%", "not finished"),
+            ("%REQ(a):%", "not terminated"),
             ("%START_TIME(%Q)%", "time format"),
         ] {
             let found = check_log_format(text).err().map(|error| error.message).unwrap_or_default();

@@ -31,7 +31,7 @@ pub struct EdgeTls {
     pub alpn: Vec<Vec<u8>>,
 }
 
-/// Where a certificate comes from, or the CA certificates that verify clients.
+/// The source of a certificate, or of the CA certificates that verify clients.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum SecretSource {
     /// By ADS, under this name.
@@ -43,7 +43,7 @@ pub enum SecretSource {
 /// PEM files on the proxy's machine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum SecretFiles {
-    /// A certificate to show.
+    /// A server certificate.
     Certificate {
         /// The leaf comes first.
         chain: PathBuf,

@@ -77,7 +77,7 @@ impl Expression {
         matches!(self.value(record), Some(Value::Bool(true)))
     }
 
-    /// Its value as a text. `None` if it fails, or has another type than a label can have.
+    /// Its value as a string. `None` if it fails, or has another type than a label can have.
     pub(crate) fn text(&self, record: &Record) -> Option<String> {
         match self.value(record)? {
             Value::String(text) => Some(text.to_string()),

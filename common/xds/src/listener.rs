@@ -99,7 +99,7 @@ pub enum TransportProtocol {
     Raw,
 }
 
-/// The filter that ends a chain and serves the connection.
+/// The last filter of a chain, which serves the connection.
 #[derive(Debug)]
 pub enum TerminalFilter {
     /// An HTTP connection manager.
@@ -130,7 +130,7 @@ pub struct HttpConfig {
     pub paths: PathRules,
     /// `None`: the proxy's default.
     pub idle_timeout: Option<Duration>,
-    /// That of the listener.
+    /// The listener's traffic direction.
     pub direction: Direction,
     /// `None` if no request is traced.
     pub tracing: Option<Tracing>,
@@ -189,7 +189,7 @@ pub struct TcpConfig {
     targets: Vec<(u64, Arc<str>)>,
     /// `None`: the proxy's default.
     pub idle_timeout: Option<Duration>,
-    /// That of the listener.
+    /// The listener's traffic direction.
     pub direction: Direction,
     /// Its access logs.
     pub logs: Arc<[LogConfig]>,
@@ -341,7 +341,7 @@ impl FilterChain {
 }
 
 impl ChainMatch {
-    /// How well a connection fits; the least is the best. `None`: not at all.
+    /// How specifically a connection matches; lower is better. `None` if it does not match.
     fn rank(&self, start: &InspectedConnection) -> Option<impl Ord + Copy + use<>> {
         if self.protocol.is_some_and(|protocol| protocol != start.protocol) {
             return None;

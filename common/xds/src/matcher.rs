@@ -46,7 +46,7 @@ pub struct RequestView<'a> {
     pub query: Option<&'a str>,
     /// All headers.
     pub headers: &'a HeaderMap,
-    /// Those of the JWT, once a filter has verified it.
+    /// The JWT claims, once a filter has verified them.
     pub claims: Option<&'a Claims>,
 }
 
@@ -291,7 +291,7 @@ impl Share {
         self.includes(&mut None)
     }
 
-    /// The same by the number that the request has `drawn` before, if any.
+    /// Decides by the number that the request has `drawn` before, if any.
     pub(crate) fn includes(self, drawn: &mut Option<u32>) -> bool {
         self.0 == Self::WHOLE
             || (self.0 > 0 && *drawn.get_or_insert_with(|| rand::random_range(0..Self::WHOLE)) < self.0)

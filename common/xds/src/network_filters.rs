@@ -1,4 +1,4 @@
-//! Network filters: each connection passes them before the filter that ends its chain, which is an HTTP connection
+//! Network filters: each connection passes them before the terminal filter of its chain, which is an HTTP connection
 //! manager or a TCP proxy.
 //!
 //! - Filters run in the order of the chain's `filters`, after the TLS handshake.

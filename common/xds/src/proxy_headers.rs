@@ -67,7 +67,7 @@ impl ClientCertHeader {
 
     /// The entry for the client of a connection, in Envoy's format. `None` without a certificate.
     pub fn entry(&self, connection: &ConnectionInfo, own_id: &str) -> Option<HeaderValue> {
-        // Only clients of the mesh are shown the proxy's own identity.
+        // The proxy presents its own identity only to clients in the mesh.
         let by = connection.peer_identity.is_some().then(|| format!("By={own_id}"));
         let fields: Vec<_> = by.into_iter().chain(self.fields(connection.certificate.as_ref()?)).collect();
         HeaderValue::try_from(fields.join(";")).ok()

@@ -64,9 +64,9 @@ enum Condition {
     LocalPort(u16),
     /// The SNI.
     ServerName(StringMatcher),
-    /// Without a text, any identity.
+    /// The peer's SPIFFE ID. Without a matcher, any authenticated peer.
     Identity(Option<StringMatcher>),
-    /// Of the JWT.
+    /// A JWT claim.
     Claim(ClaimMatch),
 }
 
@@ -202,7 +202,7 @@ impl MetadataMatcher {
         Ok(Self { name: name.clone(), rule: StringMatcher::compile(rule)? })
     }
 
-    /// The rule that matched, if it fits.
+    /// The shadow rule that matched, if this matcher accepts its name.
     pub(crate) fn find(&self, metadata: &DynamicMetadata) -> Option<Arc<str>> {
         metadata.0.get(&self.name).filter(|rule| self.rule.matches(rule.as_bytes())).cloned()
     }

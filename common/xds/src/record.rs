@@ -17,7 +17,7 @@ pub struct Record {
     pub started: SystemTime,
     /// How long it took.
     pub duration: Duration,
-    /// That of the listener.
+    /// The listener's traffic direction.
     pub direction: Direction,
     /// The client's connection.
     pub connection: ConnectionInfo,

@@ -44,7 +44,7 @@ pub struct RouteTable {
     pub name: Arc<str>,
     hosts: HostIndex,
     virtual_hosts: Vec<Arc<VirtualHost>>,
-    /// The same by a hash of what they were read from. The next version of the table reads only those that differ.
+    /// The virtual hosts by a hash of their xDS form. The next version of the table compiles only those that differ.
     by_content: HashMap<u64, Arc<VirtualHost>>,
     ignore_port: bool,
     /// The names whose routes are in tables of their own. `None` if this table is complete.

@@ -2,8 +2,8 @@
 //!
 //! - A context refers to certificates by name. `default` is the proxy's own certificate and `ROOTCA` the roots of the
 //!   mesh. The proxy always has both.
-//! - Towards clients, a context may name any other certificate, which then comes by ADS or from a file. So do the CA
-//!   certificates that issue the certificates of such clients. These certificates prove no identity in the mesh.
+//! - A downstream context may name any other certificate, which then comes by SDS or from a file, as do the CA
+//!   certificates that verify its clients. These certificates prove no identity in the mesh.
 
 use std::{
     mem,
@@ -277,7 +277,7 @@ pub(crate) fn downstream(socket: Option<TransportSocket>) -> Result<Option<Downs
     if EdgeTls::is_meant(&wire) {
         return Ok(Some(DownstreamTls::Edge(Box::new(EdgeTls::compile(wire, require_client_certificate)?))));
     }
-    // Cipher suites count up to TLS 1.2, which the proxy never speaks within the mesh.
+    // Cipher suites apply only up to TLS 1.2, which the proxy never uses within the mesh.
     wire.tls_params.get_or_insert_default().cipher_suites.clear();
     let common = common(wire)?;
     let peers = match common.validation {
@@ -299,7 +299,7 @@ struct Common {
 /// The CA certificates that verify the peer.
 enum Validation {
     Mesh(Peers),
-    /// Those of the secret with this name.
+    /// The CA certificates in the secret with this name.
     Secret(Arc<str>),
 }
 

@@ -30,11 +30,11 @@ const PATH_BYTES_MAX: u32 = 256;
 /// How an HTTP connection manager traces.
 #[derive(Clone, Debug)]
 pub struct Tracing {
-    /// Of the requests that begin a trace.
+    /// Random sampling: the share of the requests without a trace context.
     random: Share,
     /// Client sampling: the share of the requests with `x-client-trace-id`.
     client: Share,
-    /// Of all those.
+    /// Overall sampling: a cap on the two others.
     overall: Share,
     /// A longer path is truncated in spans.
     pub path_bytes_max: usize,

@@ -18,7 +18,8 @@ pub struct Change {
 }
 
 impl Change {
-    /// Creates or replaces a resource. That of a document has its lines in problems, and honours its `resourceVersion`.
+    /// Creates or replaces a resource. If it comes from a document, problems get its line numbers, and its
+    /// `resourceVersion` is checked.
     pub fn put(resource: impl Into<Parsed>) -> Self {
         let parsed = resource.into();
         let change = Self::delete_document(&parsed);

@@ -44,11 +44,11 @@ pub struct RetryBudget {
 pub struct OutlierDetection {
     /// Server errors in a row that eject an endpoint.
     pub consecutive_5xx: Option<u32>,
-    /// The same for the statuses 502, 503 and 504.
+    /// Consecutive responses with status 502, 503 or 504 that eject an endpoint.
     pub consecutive_gateway: Option<u32>,
     /// Requests without a response count for `consecutive_local`, and not as gateway errors.
     pub splits_local: bool,
-    /// The same for requests without a response.
+    /// Consecutive local-origin failures that eject an endpoint.
     pub consecutive_local: Option<u32>,
     /// Time between two ejection sweeps.
     pub interval: Duration,

@@ -91,7 +91,7 @@ pub struct TcpOptions {
     pub tunnel: Option<Authority>,
 }
 
-/// When such a connection ends.
+/// The timeouts of a proxied TCP connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TcpTimeouts {
     /// `None`: that of the listener, else the proxy's default.

@@ -18,7 +18,7 @@ use super::{
     wire::{Invalid, inline, reject_unread_fields},
 };
 
-/// A text with operators.
+/// A string with operators.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Format(Vec<Part>);
 
@@ -63,7 +63,7 @@ impl Format {
         Ok(Self(parts))
     }
 
-    /// A text without operators.
+    /// A string without operators.
     pub(crate) fn literal(text: String) -> Self {
         Self(vec![Part::Text(text)])
     }

@@ -107,7 +107,7 @@ impl Lints<'_> {
     }
 }
 
-/// Whether an entry certainly takes all requests that fit `later`. One that delegates takes only some.
+/// Whether an entry certainly matches all requests that `later` matches. One that delegates handles only some.
 fn takes(entry: &HttpRoute, later: &HttpMatch) -> bool {
     let rest = |matched: &HttpMatch| HttpMatch { name: String::new(), uri: None, ..matched.clone() };
     let path = later.uri.as_ref().map_or(Some("/"), |uri| uri.prefix.as_deref().or(uri.exact.as_deref()));

@@ -54,7 +54,8 @@ impl<'a> Resolver<'a> {
         let by_host = self.by_host(listener, port).into_iter();
         let mut hosts: BTreeMap<_, _> =
             by_host.map(|(host, routes)| (host.to_owned(), self.compile(&routes, arrival))).collect();
-        // A proxy looks at one host only. Requests that its routes do not take continue to those of the wildcards.
+        // A proxy searches only one virtual host. So each also gets the routes of the wildcards that cover it, as a
+        // fallback.
         let mut wildcards: Vec<_> = hosts
             .iter()
             .filter(|(host, _)| host.starts_with('*'))
@@ -90,7 +91,7 @@ impl<'a> Resolver<'a> {
         (!routes.is_empty()).then(|| self.compile(&routes, arrival))
     }
 
-    /// The same for connections. A `TLSRoute` counts if its hostnames cover the host.
+    /// The weighted clusters for connections to a port. A `TLSRoute` applies if its hostnames cover the host.
     pub(crate) fn service_clusters(self, host: &Host, port: &Port, caller: &str) -> Option<WeightedClusters> {
         let fits = |route: Route<'_>| {
             let has_host = route.hostnames.is_empty() || route.hostnames.iter().any(|name| covers(name, &host.name));

@@ -33,8 +33,8 @@ use crate::{
     proxy::{Inbound, Proxy},
 };
 
-/// Other spellings of `x-forwarded-client-cert`. Many applications read `_` in a header's name as `-`, and would take a
-/// client's own text for the identity that the proxy proved.
+/// Other spellings of `x-forwarded-client-cert`. Many applications read `_` in a header name as `-`, and would mistake
+/// a spoofed value for the identity that the proxy verified.
 const SPOOFED_IDENTITY: [&str; 7] = [
     "x-forwarded-client_cert",
     "x-forwarded_client-cert",

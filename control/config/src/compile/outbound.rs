@@ -105,7 +105,7 @@ impl Table {
     }
 }
 
-/// Keeps requests that none of `routes` takes from the routes that follow.
+/// Adds a 404 route, so that requests which `routes` do not match never fall through to later routes.
 fn or_not_found(mut routes: Vec<Route>) -> Vec<Route> {
     routes.push(direct_response("no_route", 404));
     routes
@@ -190,7 +190,7 @@ impl<'a> Router<'a> {
             routes.push(tunnel(clusters));
             return routes;
         }
-        // A tunnel leads to any port. As in Istio, `tls` and `tcp` entries do not count on a port for HTTP.
+        // Every port accepts CONNECT. As in Istio, `tls` and `tcp` routes do not apply to an HTTP port.
         if let Some(service) = service.filter(|_| matches!(port.protocol, Protocol::Tcp | Protocol::Unknown)) {
             routes.extend(self.tunnels(&service, name, &host.addresses(), port.number));
         }

@@ -21,7 +21,8 @@ use crate::mesh::Snapshot;
 
 /// How long a listener waits for the first bytes of a client that has to speak first.
 const CLIENT_FIRST: Duration = Duration::from_secs(15);
-/// The same where the server may speak first. Callers with a proxy never wait for it, since they begin with TLS.
+/// The detection timeout on ports that may be server-first. Clients with a sidecar never wait for it, since they start
+/// with TLS.
 const SERVER_FIRST: Duration = Duration::from_secs(2);
 /// The names of HTTP in ALPN, and those that Envoy's HTTP inspector gives it.
 const HTTP: [&str; 4] = ["h2", "h2c", "http/1.1", "http/1.0"];

@@ -2,7 +2,8 @@
 //!
 //! - They follow all local endpoints in priority: first the reachable ones, and among those the nearest.
 //! - Only this cluster's own `ServiceExport` merges a service with those of peers. A peer cannot cause that.
-//! - The caller's TLS ends at the peer's workload, which has to prove an identity of that peer and of the service's namespace.
+//! - The caller's TLS terminates at the peer's workload, which must prove an identity of that peer and of the service's
+//!   namespace.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -67,7 +68,7 @@ fn serving<'a>(destination: &Destination<'a>) -> Vec<(Peer, &'a ServiceImport, &
     all.filter_map(|(peer, import)| Some((peer, import, import.subset(port, subset)?))).collect()
 }
 
-/// The TLS settings for each peer. They hold whatever a destination rule says about TLS.
+/// The TLS settings for each peer. They override the `tls` of a destination rule.
 pub(super) fn transports(destination: &Destination<'_>, protocol: Protocol) -> Vec<TransportSocketMatch> {
     let transport = |(peer, import, subset): (Peer, &ServiceImport, &ImportedSubset)| {
         let accounts = format!("spiffe://{}/ns/{}/sa/", peer.trust_domain(), destination.host.namespace());

@@ -134,7 +134,7 @@ fn every_path() -> RouteMatch {
     RouteMatch { path_specifier: Some(PathSpecifier::Prefix("/".to_owned())), ..Default::default() }
 }
 
-/// Whether a match can fit any request of this proxy. Its gateway, port and client are known in advance.
+/// Whether a match can apply to any request of this proxy. Its gateway, port and client are known at compile time.
 fn applies(matched: &HttpMatch, context: Context<'_>) -> bool {
     is_for_gateway(&matched.gateways, context)
         && (matched.port == 0 || matched.port == u32::from(context.port))
@@ -403,7 +403,7 @@ fn set_authority(headers: Option<&Headers>) -> Option<String> {
     set.iter().find(|(name, _)| is_authority(name)).map(|(_, value)| value.clone())
 }
 
-/// The weighted clusters of the first TCP entry that fits.
+/// The weighted clusters of the first TCP route that matches.
 pub(crate) fn tcp_clusters(entries: &[TcpRoute], context: Context<'_>) -> Option<WeightedClusters> {
     let fits = |entry: &&TcpRoute| {
         entry.r#match.is_empty() || entry.r#match.iter().any(|matched| tcp_match_applies(matched, context))

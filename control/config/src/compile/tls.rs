@@ -71,7 +71,7 @@ pub(super) struct Credential {
     /// PEM.
     pub(super) ca_certificates: Option<Vec<u8>>,
     pub(super) revocations: Option<Vec<u8>>,
-    /// The name of the secret whose certificate the client shows.
+    /// The name of the secret with the client certificate.
     pub(super) certificate: Option<String>,
 }
 
@@ -165,7 +165,7 @@ pub fn roots_secret(roots: &str, revocations: &str) -> Secret {
     Secret { name: ROOTS_SECRET.to_owned(), r#type: Some(secret::Type::ValidationContext(context)) }
 }
 
-/// The same for another cluster. It has the name of its trust domain, as in SPIRE.
+/// The roots and CRLs of a federated cluster. The secret is named after its trust domain, as in SPIRE.
 pub(super) fn peer_roots_secret(peer: &Peer) -> Secret {
     let (roots, revocations) = peer.trust();
     Secret { name: peer_roots_name(peer), ..roots_secret(roots, revocations) }

@@ -112,12 +112,12 @@ pub(crate) fn regex(regex: &str) -> RegexMatcher {
     RegexMatcher { engine_type: Some(regex_matcher::EngineType::GoogleRe2(any_size)), ..short_regex(regex) }
 }
 
-/// The same for a short expression, which no Envoy rejects.
+/// A short RE2 expression, which is within every Envoy's program size limit.
 pub(crate) fn short_regex(regex: &str) -> RegexMatcher {
     RegexMatcher { regex: regex.to_owned(), ..Default::default() }
 }
 
-/// Matches a text that fits an RE2 expression from its begin to its end.
+/// Matches a whole string with an RE2 expression.
 pub(crate) fn whole_text(expression: &str) -> StringMatcher {
     let pattern = string_matcher::MatchPattern::SafeRegex(regex(expression));
     StringMatcher { ignore_case: false, match_pattern: Some(pattern) }

@@ -42,7 +42,7 @@ pub(super) fn listeners(
     (!ports.is_empty()).then(|| format!("Accepts ingress traffic on {}.", ports.join("; ")))
 }
 
-/// A `BackendTLSPolicy` matters if it counts for a port of `host`.
+/// A `BackendTLSPolicy` matters if it applies to a port of `host`.
 pub(super) fn policy(compiled: &Compiled, stored: &Stored, host: &Host) -> Option<String> {
     let mut all = host.ports.iter().filter_map(|port| backend_tls(&compiled.snapshot, host, port));
     all.find(|tls| tls.policy == stored.id()).map(|tls| format!("Clients originate TLS with the SNI {}.", tls.sni))

@@ -364,7 +364,7 @@ impl Catalog {
         self.hosts.values().filter_map(move |declared| Self::seen(declared, viewer))
     }
 
-    /// The host with this full name. Of several, the one that counts for namespaces that declare none themselves.
+    /// The host with this full name. Of several, the one used by namespaces that declare none themselves.
     pub(crate) fn first(&self, name: &str) -> Option<&Arc<Host>> {
         self.named(name).first()
     }

@@ -126,7 +126,7 @@ impl DestinationRules {
         self.health_checks.find(host, owner, client, |_| true)
     }
 
-    /// The names of the secrets whose certificates `proxy` may show to endpoints.
+    /// The names of the secrets whose certificates `proxy` may present to endpoints.
     pub(crate) fn client_certificates(&self, proxy: &Proxy) -> BTreeSet<&str> {
         note(|| Read::ClientCertificates);
         let rules = self.with_certificates.values().filter(|stored| {
@@ -168,7 +168,7 @@ impl ByHost {
         if let Some(exact) = self.0.get(&(namespace.to_owned(), host.to_owned())).and_then(counting) {
             return Some(exact);
         }
-        // A star comes before all letters.
+        // `*` sorts before all letters.
         let patterns = self.0.from(&(namespace.to_owned(), "*".to_owned()));
         let patterns = patterns.take_while(|((of, pattern), _)| of == namespace && pattern.starts_with('*'));
         let covering = patterns

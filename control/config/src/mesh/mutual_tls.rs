@@ -61,8 +61,8 @@ pub(crate) fn mode(policies: &Policies, labels: &BTreeMap<String, String>, ports
     }
 }
 
-/// The first policy that sets a mode counts: that of the port, the workload, the namespace, the mesh. Of several
-/// policies for the same scope, the oldest wins. The default is permissive.
+/// The first policy that sets a mode wins: that of the port, the workload, the namespace, the mesh. Among policies of
+/// the same scope, the oldest wins. The default is permissive. Source: Istio's `PeerAuthentication`.
 fn mode_of(policies: &[Arc<Stored>], labels: &BTreeMap<String, String>, ports: &[u16]) -> MutualTlsMode {
     let oldest = |of_mesh: bool, fits: &dyn Fn(&PeerAuthentication) -> bool| {
         let policies = policies.iter().filter(|stored| of_mesh == (stored.id().namespace == ROOT_NAMESPACE));

@@ -3,7 +3,8 @@
 //!
 //! Owns: the record of the running computation, one for each thread.
 //! In:   [`note`], which all lookups of [`Snapshot`](super::Snapshot), [`Catalog`](super::Catalog) and the other indexes call.
-//! Out:  [`recording`], which returns a result together with its [`Reads`]; [`Changes`], which tells whether it still holds.
+//! Out:  [`recording`], which returns a result together with its [`Reads`]; [`Changes`], which says whether it is still
+//!       current.
 //!
 //! - That way, nothing has to declare what it depends on, and no dependency can be forgotten.
 //! - Looking up a name that does not exist is a read too, so creating that name invalidates the result.
@@ -26,7 +27,7 @@ const NAMES_MAX: usize = 200_000;
 pub(crate) enum Read {
     /// All resources of a kind.
     Kind(Kind),
-    /// Those of one namespace.
+    /// All resources of a kind in one namespace.
     KindIn(Kind, String),
     /// One resource.
     Resource(Id),
@@ -109,7 +110,7 @@ pub(crate) struct Changes {
     /// When everything has changed.
     all: u64,
     parts: OrderedMap<Read, u64>,
-    /// The same for all hosts that a pattern covers.
+    /// When the hosts that a wildcard covers last changed.
     patterns: BTreeMap<String, u64>,
 }
 
@@ -174,7 +175,7 @@ impl Changes {
 #[derive(Debug)]
 pub(crate) struct Changed {
     pub(crate) parts: Vec<Read>,
-    /// Of the hosts that they cover.
+    /// Wildcards whose covered hosts have changed.
     pub(crate) patterns: Vec<String>,
 }
 

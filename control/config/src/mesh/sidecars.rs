@@ -16,7 +16,7 @@ use super::Snapshot;
 /// The part of the mesh that one sidecar sees.
 #[derive(Clone, Copy)]
 pub(crate) struct Scope<'a> {
-    /// That of the proxy. `.` means it, also in a resource of the root namespace.
+    /// The proxy's namespace, which `.` means even in a resource of the root namespace.
     namespace: &'a str,
     egress: &'a [EgressListener],
     pub(crate) mode: OutboundTrafficMode,

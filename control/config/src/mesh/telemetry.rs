@@ -54,7 +54,7 @@ pub(crate) fn telemetry_of<'a>(
 /// How requests are traced.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Traces {
-    /// Without any, all that take traces.
+    /// Empty means all backends that accept traces.
     pub(crate) providers: Vec<String>,
     /// The share of requests without a trace that get one, in percent.
     pub(crate) sampling: f64,

@@ -92,7 +92,7 @@ impl VirtualServices {
         self.services.get(host).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// A star comes before all letters.
+    /// `*` sorts before all letters.
     fn patterns(&self) -> impl Iterator<Item = (&String, &Vec<Arc<Stored>>)> {
         self.services.from(&"*".to_owned()).take_while(|(host, _)| host.starts_with('*'))
     }

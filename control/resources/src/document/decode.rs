@@ -366,7 +366,7 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
         let named: Vec<_> = variants.iter().copied().filter(|variant| !variant.is_empty()).collect();
         let one_of = format!("one of {}", named.join(", "));
         let text = self.node.text().ok_or_else(|| self.expected(&one_of, String::new()))?;
-        // In Istio's API, a gateway's protocol is a text in any case.
+        // In Istio's API, a gateway's protocol is a string in any case.
         let is_meant =
             |variant: &&&str| **variant == text || (name == "GatewayProtocol" && variant.eq_ignore_ascii_case(text));
         if let Some(variant) = variants.iter().find(is_meant) {

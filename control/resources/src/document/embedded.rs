@@ -1,4 +1,4 @@
-//! YAML in a text of another document, such as `data.mesh` of a `ConfigMap`.
+//! YAML that is embedded in a string of another document, such as `data.mesh` of a `ConfigMap`.
 
 use serde::de::DeserializeOwned;
 
@@ -30,7 +30,7 @@ pub(crate) fn decode_text<T: DeserializeOwned + Default>(
     }
 }
 
-/// The line of the field at `path`, which may lead into a text with YAML. `source` is the text of the whole file.
+/// The line of the field at `path`, which may lead into a string with YAML. `source` is the text of the whole file.
 pub(crate) fn line_of(document: &Node, path: &str, source: &str) -> u32 {
     let (node, line, rest) = document.closest(path);
     let inside = node.text().filter(|_| !rest.is_empty() && starts_block(source, line));
@@ -40,7 +40,7 @@ pub(crate) fn line_of(document: &Node, path: &str, source: &str) -> u32 {
     }
 }
 
-/// Whether a text starts after this line and has the lines of the file, as after `mesh: |-`.
+/// Whether a string starts after this line and has the lines of the file, as after `mesh: |-`.
 fn starts_block(source: &str, line: u32) -> bool {
     let line = usize::try_from(line).ok().and_then(|line| source.lines().nth(line.checked_sub(1)?));
     let line = line.and_then(|line| line.split(" #").next()).unwrap_or_default();

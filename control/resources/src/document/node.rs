@@ -20,7 +20,7 @@ const NODES_MAX: usize = 4_000_000;
 const ALIASES_MAX: usize = 1_000;
 /// The deepest nesting of lists and maps. Published fields need about 12 levels.
 const DEPTH_MAX: usize = 40;
-/// Characters of a text in an error message.
+/// Characters of a string in an error message.
 const SHOWN_MAX: usize = 60;
 
 /// A value, and the line where it starts, from 1; 0 if unknown.
@@ -123,7 +123,7 @@ impl Node {
         }
     }
 
-    /// Describes the value in an error message. Of a text, only the beginning: it may be a private key.
+    /// Describes the value in an error message. Of a string, only the beginning: it may be a private key.
     pub(crate) fn describe(&self) -> String {
         match &self.value {
             Value::Null => "nothing".to_owned(),
@@ -181,7 +181,7 @@ fn line(line: u64) -> u32 {
     u32::try_from(line).unwrap_or(u32::MAX)
 }
 
-/// The beginning of a text's first line.
+/// The beginning of a string's first line.
 fn shortened(text: &str) -> String {
     let line = text.lines().next().unwrap_or_default();
     let line = line.split_once("PRIVATE KEY").map_or(line, |(before, _)| before);

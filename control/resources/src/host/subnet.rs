@@ -11,7 +11,7 @@ use ipnet::IpNet;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Subnet(IpNet);
 
-/// Why a text is not a [`Subnet`]. The message follows the text.
+/// Why a string is not a [`Subnet`]. The message follows the text.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SubnetError {
     #[error("is neither an IP address nor a range like 10.0.0.0/8")]

@@ -211,7 +211,7 @@ impl Check {
         self.log_format(field, value);
     }
 
-    /// A text in Envoy's format language, such as `%RESPONSE_CODE%`. The proxy's own reader decides.
+    /// A string in Envoy's format language, such as `%RESPONSE_CODE%`. The proxy's own reader decides.
     pub(crate) fn log_format(&mut self, field: impl Display, text: &str) {
         self.accepted_by_proxy(field, xds::check_log_format(text));
     }

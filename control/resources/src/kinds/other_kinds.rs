@@ -51,7 +51,7 @@ pub(super) const OTHER_KINDS: &[Unsupported] = &[
 
 const NO_PROGRAMS: &str = "the mesh does not deploy workloads: start them with `meshstore run`";
 
-/// The ends of the API groups that configure a mesh.
+/// The suffixes of the API groups that configure a mesh.
 const MESH_GROUPS: [&str; 4] = ["istio.io", "gateway.networking.k8s.io", "gateway.networking.x-k8s.io", "meshstore.io"];
 
 /// What happens to a document of a kind that is not stored. `None` for stored kinds and for misspelled ones.

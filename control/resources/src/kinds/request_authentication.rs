@@ -212,8 +212,8 @@ mod tests {
         let keys = r#"{"keys":[{"kty":"oct","k":"c2VjcmV0"}]}"#;
         let cases = [
             (format!("{{jwks: '{keys}'}}"), "issuer", "needs an issuer"),
-            ("{issuer: a}".to_owned(), "jwksUri", "keys are missing"),
-            ("{issuer: a, jwksUri: 'ftp://a/b'}".to_owned(), "jwksUri", "not the URL"),
+            ("{issuer: a}".to_owned(), "jwksUri", "JWKS is missing"),
+            ("{issuer: a, jwksUri: 'ftp://a/b'}".to_owned(), "jwksUri", "not an http or https URL"),
             (format!("{{issuer: a, jwks: '{keys}', jwksUri: 'https://a'}}"), "jwksUri", "either"),
             ("{issuer: a, jwks: '{'}".to_owned(), "jwks", "not a JSON Web Key Set"),
             ("{issuer: a, jwks: '{\"keys\":[]}'}".to_owned(), "jwks", "has no key"),

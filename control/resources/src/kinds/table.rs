@@ -1,5 +1,5 @@
-//! The code that the table of kinds generates: the enums [`Kind`](super::Kind) and [`Spec`](super::Spec), and the way
-//! from a kind to its [`ConfigKind`](super::ConfigKind).
+//! The macro behind the table of kinds: it generates the enums [`Kind`](super::Kind) and [`Spec`](super::Spec), and the
+//! dispatch to each [`ConfigKind`](super::ConfigKind).
 
 /// Generates `Kind` and `Spec` from the types that implement `ConfigKind`.
 macro_rules! kinds {

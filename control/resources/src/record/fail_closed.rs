@@ -1,4 +1,4 @@
-//! What takes the place of a stored resource that cannot be read.
+//! Fail-closed substitutes for stored resources that cannot be read.
 //!
 //! - Dropping it would fail open: a DENY policy would allow, a route that blocks a path would pass it, TLS origination
 //!   would become plaintext. So a substitute denies all traffic that the resource may have applied to.

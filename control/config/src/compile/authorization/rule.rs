@@ -256,7 +256,7 @@ fn claim(path: &[&str], value: StringMatcher) -> Condition<PrincipalTest> {
     Condition::Test(PrincipalTest::Claim { path: path.iter().map(|name| (*name).to_owned()).collect(), value })
 }
 
-/// A text, `PREFIX*`, `*SUFFIX`, or `*` for any that is not empty.
+/// A string, `PREFIX*`, `*SUFFIX`, or `*` for any that is not empty.
 fn text(value: &str) -> StringMatcher {
     let pattern = match (value.strip_prefix('*'), value.strip_suffix('*')) {
         (Some(""), _) => return whole_text(".+"),

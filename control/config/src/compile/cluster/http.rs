@@ -47,7 +47,7 @@ const HTTP_OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptio
 #[derive(Clone, Copy)]
 pub(super) enum Version {
     Fixed(Protocol),
-    /// That of each request.
+    /// The version of each downstream request.
     OfClient,
 }
 

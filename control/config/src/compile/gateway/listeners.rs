@@ -91,7 +91,7 @@ pub(super) fn add_chains(
 pub(super) fn route_tables(port: GatewayPort<'_>, listeners: &[Listener<'_>]) -> Vec<RouteConfiguration> {
     let table = |listener: &Listener<'_>| {
         let mut hosts = port.gateways.resolver().listener_routes(listener, listeners);
-        // A listener for TLS counts only where it takes hosts from this one.
+        // A TLS listener matters only where its hostname overrides part of this one's.
         let counts = |other: &&Listener<'_>| {
             other.protocol == listener.protocol || covers(listener.spec.hostname(), other.spec.hostname())
         };

@@ -55,7 +55,7 @@ struct Share<'a> {
     below: Option<u32>,
     /// Empty if there is not a valid backend.
     destinations: Vec<HttpDestination>,
-    /// Those of the backend.
+    /// The backend's own filters.
     filters: &'a [Filter],
 }
 
@@ -239,7 +239,7 @@ fn new_prefix(modifier: &PathModifier, matched: &HttpMatch) -> Option<String> {
 }
 
 fn cors_policy(cors: &Cors) -> CorsPolicy {
-    // With credentials, browsers take a star for the name of a header.
+    // With credentials, browsers treat `*` as a literal header name.
     let exposed = cors.expose_headers.iter().filter(|name| *name != "*" || !cors.allow_credentials);
     CorsPolicy {
         allow_origins: cors.allow_origins.iter().map(|origin| origin_match(origin)).collect(),

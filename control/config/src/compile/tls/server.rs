@@ -30,7 +30,7 @@ pub(crate) fn downstream(trust_domain: &TrustDomain, protocol: Protocol, mesh: &
     istio_mutual(&ServerTls::default(), trust_domain, protocol, mesh)
 }
 
-/// The same for a gateway, whose settings may name the clients.
+/// The mesh mTLS settings of a gateway server, which may restrict the clients.
 pub(crate) fn istio_mutual(
     settings: &ServerTls,
     trust_domain: &TrustDomain,

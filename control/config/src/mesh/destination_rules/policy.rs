@@ -42,7 +42,8 @@ impl<'a> MergedRules<'a> {
         self.0.iter().filter_map(|stored| stored.spec::<DestinationRule>())
     }
 
-    /// Of a caller, what the clusters of these rules depend on. For most hosts that is nothing, so all proxies share them.
+    /// The properties of a client that these rules depend on. For most hosts there are none, so all proxies share their
+    /// clusters.
     pub(crate) fn relevant(self, caller: &Caller, mesh: &MeshConfig) -> Caller {
         let of_mesh = mesh.locality_lb_setting.iter();
         let has_policy = self

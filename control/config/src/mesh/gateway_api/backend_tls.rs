@@ -43,7 +43,7 @@ pub(crate) fn backend_tls<'a>(snapshot: &'a Snapshot, host: &Host, port: &Port) 
     Some(BackendTls { policy: id, sni: hostname.clone(), names, ca_certificates })
 }
 
-/// The secret whose certificate a proxy of `namespace` with these labels shows to backends.
+/// The secret with the client certificate that a proxy of `namespace` with these labels presents to backends.
 pub(crate) fn client_certificate<'a>(
     snapshot: &'a Snapshot,
     namespace: &str,
@@ -54,7 +54,7 @@ pub(crate) fn client_certificate<'a>(
 }
 
 impl Resolver<'_> {
-    /// Checks that the policy `id` is the one that counts for a target.
+    /// Checks that the policy `id` has precedence for a target.
     pub(super) fn attach_policy(self, id: &Id, target: &PolicyTarget) -> Result<(), ConditionError> {
         let service = target.target(&id.namespace).of_kinds(&SERVICES, "Invalid")?;
         let section = target.section_name.as_deref();

@@ -22,7 +22,7 @@ pub struct TelemetrySettings {
 }
 
 impl TelemetrySettings {
-    /// Providers in the mesh-wide settings count where no `TelemetryBackend` has their name.
+    /// A provider in the `MeshConfig` is used only if no `TelemetryBackend` has its name.
     pub fn new(mesh: &Mesh) -> Self {
         let snapshot = &mesh.snapshot;
         let providers = snapshot.settings.extension_providers.iter().filter_map(|provider| {

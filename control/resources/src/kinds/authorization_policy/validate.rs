@@ -209,7 +209,7 @@ fn service_account(value: &str) -> Result<(), ValueError> {
     Ok(())
 }
 
-/// A text, or a template whose operators are whole segments, `{**}` only as the last one.
+/// A string, or a template whose operators are whole segments, `{**}` only as the last one.
 fn path(value: &str) -> Result<(), ValueError> {
     text(value)?;
     if !value.contains(['{', '}']) {

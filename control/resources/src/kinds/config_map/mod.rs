@@ -117,7 +117,8 @@ pub fn settings(resource: &Resource) -> Option<MeshConfig> {
     Some(decode_text(map.mesh(), MeshConfig::UNSUPPORTED).0.unwrap_or_default())
 }
 
-/// Checks that all settings in a stored resource can be read. They are a text in it, which its JSON does not check.
+/// Checks that all settings in a stored resource can be read. They are embedded YAML, which decoding the JSON does not
+/// check.
 pub(crate) fn check_settings(resource: &Resource) -> Result<(), UnreadableResource> {
     let Some(map) = ConfigMap::of(&resource.spec).filter(|_| has_settings(&resource.id)) else { return Ok(()) };
     let (_, findings) = decode_text::<MeshConfig>(map.mesh(), MeshConfig::UNSUPPORTED);

@@ -288,7 +288,7 @@ mod tests {
             ("mode: MUTUAL, credentialName: a, verifyCertificateSpki: [YWJj]", "Base64"),
             ("mode: SIMPLE, credentialName: a, maxProtocolVersion: TLSV1_1", "RFC 8996"),
             ("mode: SIMPLE, credentialName: a, cipherSuites: [AES128-SHA]", "forward secrecy"),
-            ("mode: ISTIO_MUTUAL, maxProtocolVersion: TLSV1_2", "speak TLS 1.3"),
+            ("mode: ISTIO_MUTUAL, maxProtocolVersion: TLSV1_2", "uses TLS 1.3"),
         ] {
             let text = format!(
                 "apiVersion: networking.istio.io/v1\nkind: Gateway\nmetadata: {{name: edge}}\n\

@@ -233,7 +233,7 @@ impl ListenerSpec {
         self.hostname.as_deref().unwrap_or("*")
     }
 
-    /// The kinds of routes that it takes.
+    /// The kinds of routes that it accepts.
     pub fn route_kinds(&self) -> Vec<Kind> {
         let allowed = &self.allowed_routes.kinds;
         let names = |kind: &Kind| allowed.iter().any(|allowed| allowed.kind() == Some(*kind));

@@ -41,7 +41,7 @@ pub const GROUP: &str = "gateway.networking.k8s.io";
 /// Why default Gateways are rejected.
 const NO_DEFAULT_GATEWAYS: &str = "it is experimental: name the Gateway in the route's parentRefs";
 
-/// Why a condition of a status does not hold.
+/// Why a status condition is false.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConditionError {
     /// The specification's word, for example `BackendNotFound`.

@@ -1,4 +1,4 @@
-//! The namespaces from which a listener takes routes, or a Gateway takes listeners.
+//! The namespaces from which a listener accepts routes, or a Gateway accepts listener sets.
 
 use crate::{
     document::field::{choice, message},

@@ -1,6 +1,6 @@
 //! Merges the `Telemetry` resources that apply to one workload.
 //!
-//! - At most three hold: that of the mesh, that of the namespace, and that of the workload. Of several for the same
+//! - At most three apply: that of the mesh, that of the namespace, and that of the workload. Among several of the same
 //!   scope, the oldest wins.
 //! - Each field of a narrower one replaces that of the wider one. Filters belong to their providers.
 

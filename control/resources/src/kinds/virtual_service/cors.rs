@@ -74,7 +74,7 @@ impl CorsPolicy {
     }
 }
 
-/// Whether the origin of some page fits this exact text.
+/// Whether a browser could send exactly this origin.
 fn can_match(origin: &str) -> bool {
     matches!(origin, "*" | "null") || origin.split_once("://").is_some_and(|(_, host)| !host.contains(['/', '*']))
 }

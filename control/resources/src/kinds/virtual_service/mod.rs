@@ -408,7 +408,7 @@ impl ConfigKind for VirtualService {
 }
 
 impl VirtualService {
-    /// Whether its entries count only where another virtual service delegates to it.
+    /// Whether its routes apply only where another virtual service delegates to it.
     pub fn is_delegate(&self) -> bool {
         self.hosts.is_empty()
     }

@@ -1,6 +1,7 @@
 //! Istio's `WorkloadGroup`. Source: `networking/v1alpha3/workload_group.proto` in istio/api.
 //!
-//! - A workload belongs to the group of its namespace whose labels it has. Of several, the one with most labels counts.
+//! - A workload belongs to the group of its namespace whose labels it has. Of several, the one with the most labels
+//!   wins.
 //! - A workload of the group's service account may name the group instead, by a label. It then gets the group's labels, for its
 //!   entry and for its proxy alike. So a policy that selects the entry is never missing in the proxy.
 //! - What a workload says itself has precedence. A group never changes an identity.

@@ -35,7 +35,11 @@ fn errors_are_rejected_with_their_field() {
         (source("{principals: ['']}"), "spec.rules[0].from[0].source.principals[0]", "an empty string"),
         (source("{ipBlocks: [10.0.0.0/33]}"), "spec.rules[0].from[0].source.ipBlocks[0]", "is not an IP address"),
         (source("{serviceAccounts: [a*]}"), "spec.rules[0].from[0].source.serviceAccounts[0]", "write NAME"),
-        (source("{serviceAccounts: [a], namespaces: [b]}"), "spec.rules[0].from[0].source.serviceAccounts", "beside"),
+        (
+            source("{serviceAccounts: [a], namespaces: [b]}"),
+            "spec.rules[0].from[0].source.serviceAccounts",
+            "cannot be combined",
+        ),
         (source("{trustDomains: [a/b]}"), "spec.rules[0].from[0].source.trustDomains[0]", "not a trust domain"),
         (source("{notTrustDomains: [a*b]}"), "spec.rules[0].from[0].source.notTrustDomains[0]", "not a trust domain"),
         (operation("{ports: ['65536']}"), "spec.rules[0].to[0].operation.ports[0]", "is not a port"),
