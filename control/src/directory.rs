@@ -6,8 +6,8 @@
 //!
 //! - A member that has been gone for a minute is not listed any more.
 //! - A member that cannot read the directory has lost its leader. It delivers no changes, so it ends its streams, and
-//!   proxies go on with another member. It still accepts new streams: if no member has a leader, a proxy that starts gets
-//!   the last configuration.
+//!   proxies continue with another member. It still accepts new streams: if no member has a leader, a proxy that starts
+//!   gets the last configuration.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -34,7 +34,7 @@ const STALE_STREAM: Duration = Duration::from_secs(10);
 const TTL: Duration = Duration::from_mins(1);
 
 /// Why a member that has no leader ends its streams.
-pub(crate) const NO_LEADER: &str = "this member has no leader, so it delivers no changes: ask another member";
+pub(crate) const NO_LEADER: &str = "this member has no leader, so it delivers no changes: connect to another member";
 
 /// The mesh port of a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,7 +110,7 @@ impl Directory {
 pub(crate) fn follow(client: Client, own: Option<OwnServer>, tasks: &TaskGroup) -> Directory {
     let (publish, state) = watch::channel(State { servers: BTreeMap::new(), has_leader: true });
     tasks.spawn_restarting("mesh-directory", move || {
-        Follower { client: client.clone(), own: own.clone(), renewed: None, publish: publish.clone() }.run()
+        DirectoryTask { client: client.clone(), own: own.clone(), renewed: None, publish: publish.clone() }.run()
     });
     Directory { state }
 }
@@ -118,7 +118,7 @@ pub(crate) fn follow(client: Client, own: Option<OwnServer>, tasks: &TaskGroup) 
 /// By the ID of the member: what it says, and the lease of its entry.
 type Entries = BTreeMap<String, (ServerEntry, Option<LeaseId>)>;
 
-struct Follower {
+struct DirectoryTask {
     client: Client,
     own: Option<OwnServer>,
     /// When the lease of this member's entry was last renewed.
@@ -126,7 +126,7 @@ struct Follower {
     publish: watch::Sender<State>,
 }
 
-impl Follower {
+impl DirectoryTask {
     async fn run(mut self) {
         let mut last_read = Instant::now();
         loop {
@@ -156,8 +156,8 @@ impl Follower {
             let before = state.clone();
             change(state);
             match (before.has_leader, state.has_leader) {
-                (true, false) => warn!("no leader answers: proxies go on with other members"),
-                (false, true) => info!("a leader answers again"),
+                (true, false) => warn!("lost the leader, proxies will fail over to other members"),
+                (false, true) => info!("the leader is reachable again"),
                 _ => {}
             }
             *state != before
@@ -173,7 +173,8 @@ impl Follower {
         Ok(found.kvs.iter().filter_map(entry).collect())
     }
 
-    /// Writes this member's entry if it is missing or old, and renews its lease in time. After a restart, the entry goes on.
+    /// Writes this member's entry if it is missing or old, and renews its lease in time. After a restart, the entry
+    /// continues.
     async fn keep_listed(&mut self, entries: &Entries) -> Result<(), ClientError> {
         let Some(own) = &self.own else { return Ok(()) };
         let lease = entries.get(&own.member).filter(|(server, _)| *server == own.server).and_then(|(_, lease)| *lease);

@@ -6,10 +6,10 @@
 //!
 //! - A proxy can register only workloads of its own service account, with labels that its join token allows.
 //! - A workload's name is unique within its service account: see [`owner`]. So accounts cannot take names from each other.
-//! - An unchanged or refused registration writes nothing. What an account writes, and how often, is limited.
+//! - An unchanged or rejected registration writes nothing. The size and rate of an account's writes are limited.
 //! - Its address means one host for all callers: see [`address`].
-//! - A registration belongs to the workload, not to a stream. After the end of a stream the workload stays registered until
-//!   its lease expires. If the proxy reconnects before, to this or another member, the registration goes on.
+//! - A registration belongs to the workload, not to a stream. After the end of a stream the workload stays registered
+//!   until its lease expires. If the proxy reconnects before, to this or another member, the registration continues.
 //! - If the proxy leaves, the workload is removed at once.
 
 mod address;
@@ -43,11 +43,11 @@ use types::{LeaseId, RateLimiter, Revision, SpiffeId, is_dns_name};
 
 use crate::{
     Limits,
-    callers::{KEYS_MAX, LogLimiter, OpenStream, StreamLimiter, too_much},
     directory::{Directory, NO_LEADER, ServerEntry},
     editor::{Change, Editor, Mode, Outcome},
     registry::Registry,
     status::status,
+    stream_limiter::{KEYS_MAX, LogLimiter, OpenStream, StreamLimiter, rate_limited},
 };
 use address::{check_address, check_own_address};
 use owner::{INSTANCE, check_owner};
@@ -64,13 +64,13 @@ const GATEWAY_TLS_MODE: &str = "disabled";
 /// The least time between two messages of a stream. Proxies send one in some seconds.
 const MESSAGE_PAUSE: Duration = Duration::from_millis(100);
 
-/// How often, and how long, the proxies' answers are awaited.
+/// How often, and how long, the proxies' ACKs are polled.
 const PROXIES_INTERVAL: Duration = Duration::from_millis(10);
 const PROXIES_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The service that registers workloads. Source: `proto/meshstore/mesh.proto`.
 #[derive(Clone, Debug)]
-pub struct Workloads(Arc<Shared>);
+pub struct Workloads(Arc<WorkloadsState>);
 
 /// What the service needs.
 #[derive(Debug)]
@@ -87,7 +87,7 @@ pub(crate) struct Config {
 }
 
 #[derive(Debug)]
-struct Shared {
+struct WorkloadsState {
     config: Config,
     registrations: StreamLimiter,
     followers: StreamLimiter,
@@ -102,7 +102,7 @@ impl Workloads {
     pub(crate) fn new(config: Config) -> Self {
         let streams = || StreamLimiter::new(&config.limits, &config.stop);
         let written = config.limits.account_registration_bytes_max;
-        Self(Arc::new(Shared {
+        Self(Arc::new(WorkloadsState {
             registrations: streams(),
             followers: streams(),
             identities: streams(),
@@ -195,16 +195,16 @@ impl workloads_server::Workloads for Workloads {
         let open = self.0.waiting.open(&request)?;
         let revision = Revision::new(request.get_ref().revision);
         let revision = revision.ok_or_else(|| Status::invalid_argument("the revision must be positive"))?;
-        let answered = async {
+        let acked = async {
             while !self.0.config.registry.have_endpoints(revision) {
                 sleep(PROXIES_INTERVAL).await;
             }
         };
         tokio::select! {
             ended = open.ended() => Err(ended),
-            answered = timeout(PROXIES_TIMEOUT, answered) => match answered {
+            acked = timeout(PROXIES_TIMEOUT, acked) => match acked {
                 Ok(()) => Ok(Response::new(AwaitProxiesResponse {})),
-                Err(_) => Err(Status::deadline_exceeded("some proxies do not answer")),
+                Err(_) => Err(Status::deadline_exceeded("some proxies have not acknowledged the change")),
             },
         }
     }
@@ -220,7 +220,7 @@ struct Registered {
 }
 
 struct Registration {
-    shared: Arc<Shared>,
+    shared: Arc<WorkloadsState>,
     stream: OpenStream,
     info: Option<PeerInfo>,
     requests: Streaming<RegisterRequest>,
@@ -285,8 +285,8 @@ impl Registration {
             check_own_address(&workload.address, self.info.as_ref().map(|peer| peer.addr))?;
         }
         let resource = resource(workload)?;
-        let [mistakes, _] = resource.validate();
-        if let Some(problem) = mistakes.into_iter().next() {
+        let [errors, _] = resource.validate();
+        if let Some(problem) = errors.into_iter().next() {
             return Err(Status::invalid_argument(format!("{}: {}", problem.field, problem.message)));
         }
         self.replace(resource).await
@@ -313,13 +313,14 @@ impl Registration {
         Ok(ttl)
     }
 
-    /// Writes the workload with a new lease. If it is registered unchanged, by this or another member, its lease goes on.
+    /// Writes the workload with a new lease. If it is registered unchanged, by this or another member, its lease
+    /// continues.
     async fn store(&mut self, described: Resource) -> Result<Duration, Status> {
         let resource = self.with_group(described.clone());
         let found = self.entry(&resource).await?;
         if let Some((lease, ttl)) = self.unchanged(&resource, found.as_ref()).await? {
             if self.may_log() {
-                info!(peer = %self.peer(), workload = %resource.id, %lease, "registration goes on here");
+                info!(peer = %self.peer(), workload = %resource.id, %lease, "resumed a registration");
             }
             self.registered = Some(Registered { described, resource, lease });
             return Ok(ttl);
@@ -371,7 +372,8 @@ impl Registration {
     /// Checks, before anything is written, that the account may write this entry now.
     async fn allow(&self, resource: &Resource, found: Option<&Record>) -> Result<(), Status> {
         let limits = &self.shared.config.limits;
-        let (bytes, max) = (resource.to_json().len(), limits.workload_bytes_max);
+        let bytes = resource.to_json().len();
+        let max = limits.workload_bytes_max;
         if bytes > max {
             let text = format!("the workload takes {bytes} bytes with its labels and ports, and the limit is {max}");
             return Err(Status::invalid_argument(text));
@@ -385,7 +387,7 @@ impl Registration {
             self.shared.config.labels.check(info, &resource.labels).await?;
         }
         let written = self.shared.written.lock().take(self.peer(), bytes as u64, std::time::Instant::now());
-        written.map_err(|wait| too_much(self.peer(), "has changed too many registrations", wait))
+        written.map_err(|wait| rate_limited(self.peer(), "has changed too many registrations", wait))
     }
 
     /// Checks that the account may have one more workload. A member counts those that it has seen.
@@ -423,8 +425,8 @@ impl Registration {
         Err(Status::aborted("another client kept changing the registration at the same time, try again"))
     }
 
-    /// Renews the lease. If the workload's entry is gone, because its lease expired or somebody deleted it, the workload is
-    /// registered again. So it is after a change of its group.
+    /// Renews the lease. If the workload's entry is gone, because its lease expired or an administrator deleted it, the
+    /// workload is registered again. The same happens after a change of its group.
     async fn renew(&mut self) -> Result<Duration, Status> {
         if let Some(held) = &self.registered
             && self.with_group(held.described.clone()) != held.resource
@@ -496,7 +498,7 @@ fn is_gateway(workload: &Workload) -> bool {
 /// The entry of a workload. It is named after workload and account, `reviews-v1.reviews`.
 fn resource(workload: Workload) -> Result<Resource, Status> {
     if !is_dns_name(&workload.name) {
-        let text = format!("{:?} is no valid --name: use a-z, 0-9 and '-'", workload.name);
+        let text = format!("{:?} is not a valid --name: use a-z, 0-9 and '-'", workload.name);
         return Err(Status::invalid_argument(text));
     }
     // Accounts may have dots. With dots in both, `a.b` of the account `c` would be `a` of the account `b.c`.

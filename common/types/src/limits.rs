@@ -172,7 +172,7 @@ mod tests {
             ("connections-max", "100", "Open connections, of everybody together."),
             ("message-bytes-max", "64KiB", "Bytes of a message."),
             ("message-timeout", "1m", "Time for a message."),
-            ("open", "false", "Whether anybody may write."),
+            ("open", "false", "Whether clients may write."),
         ];
         assert_eq!(found, expected.map(|(name, value, about)| (name.to_owned(), value.to_owned(), about)));
     }

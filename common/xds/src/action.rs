@@ -1,4 +1,4 @@
-//! Route actions: forward a request, redirect it, or answer it.
+//! Route actions: forward a request to a cluster, redirect it, or send a direct response.
 
 use std::{borrow::Cow, mem, sync::Arc, time::Duration};
 
@@ -31,9 +31,9 @@ use super::{
 pub enum Action {
     /// Send the request to a cluster.
     Forward(Box<Forward>),
-    /// Answer with a redirect.
+    /// Respond with a redirect.
     Redirect(Redirect),
-    /// Answer with a fixed response.
+    /// Respond with a fixed status and body.
     DirectResponse(DirectResponse),
 }
 
@@ -51,7 +51,7 @@ pub struct Forward {
     pub host: Option<HeaderValue>,
     /// Whether `x-forwarded-host` gets the host that is rewritten.
     pub tells_forwarded_host: bool,
-    /// The clusters that get copies of requests.
+    /// The request mirror policies.
     pub mirrors: Vec<Mirror>,
     /// The response's status if the cluster does not exist.
     pub no_cluster: StatusCode,
@@ -99,7 +99,7 @@ pub enum PathRewrite {
     },
 }
 
-/// Answers with a redirect.
+/// A redirect action.
 #[derive(Debug)]
 pub struct Redirect {
     /// One of 301, 302, 303, 307 and 308.
@@ -118,7 +118,7 @@ enum RedirectPath {
     Rewrite(PathRewrite),
 }
 
-/// Answers with a fixed response.
+/// A direct response.
 #[derive(Debug)]
 pub struct DirectResponse {
     /// The response's status.
@@ -180,7 +180,7 @@ impl Redirect {
         let host = self.host.as_deref().unwrap_or_else(|| without_port(authority));
         let port = match self.port {
             Some(port) => format!(":{port}"),
-            // The request's port does not fit another scheme or host.
+            // The request's port is meaningless for another scheme or host.
             None if self.scheme.is_some() || self.host.is_some() => String::new(),
             None => authority[without_port(authority).len()..].to_owned(),
         };
@@ -256,7 +256,8 @@ fn ends_connect(upgrades: Vec<UpgradeConfig>) -> Result<(), Invalid> {
 
 #[expect(deprecated, reason = "a total that differs from the sum must be refused, not overlooked")]
 fn weighted_targets(mut wire: WeightedCluster) -> Result<Targets, Invalid> {
-    let (mut targets, mut total) = (Vec::new(), 0_u64);
+    let mut targets = Vec::new();
+    let mut total = 0_u64;
     for mut cluster in mem::take(&mut wire.clusters) {
         total += u64::from(number(cluster.weight.take()).ok_or(Invalid::Missing("weight"))?);
         let (request, response) = take_mutations!(cluster);
@@ -367,7 +368,7 @@ pub(crate) fn direct(mut wire: DirectResponseAction, body_bytes_max: usize) -> R
     Ok(Action::DirectResponse(DirectResponse { status, body }))
 }
 
-/// Redirects plain-text requests of a virtual host with `require_tls`.
+/// Redirects plaintext requests of a virtual host with `require_tls`.
 pub(crate) fn to_https() -> Redirect {
     Redirect {
         status: StatusCode::MOVED_PERMANENTLY,

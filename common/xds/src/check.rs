@@ -1,7 +1,7 @@
 //! Checks log formats and CEL expressions before the control plane stores them.
 //!
-//! A proxy refuses a whole listener for one mistake in either. What passes here is accepted by our reader, and by Envoy, which
-//! is stricter in places. This module is the one place with Envoy's additional rules.
+//! A proxy rejects a whole listener for one error in either. What passes here is accepted by our reader, and by Envoy,
+//! which is stricter in places. This module is the one place with Envoy's additional rules.
 
 use cel::Env;
 
@@ -30,7 +30,7 @@ const FUNCTIONS: [&str; 13] = [
 /// The longest expression, in bytes.
 const BYTES_MAX: usize = 4096;
 
-/// Why a log format or an expression is refused.
+/// Why a log format or an expression is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct CheckError {
@@ -38,7 +38,7 @@ pub struct CheckError {
     pub message: String,
     /// What to do, unless a known name is close to the `unknown` one. It may be empty.
     pub suggestion: String,
-    /// The name, if the mistake is an unknown operator or attribute.
+    /// The name, if the error is an unknown operator or attribute.
     pub unknown: Option<UnknownName>,
 }
 
@@ -67,7 +67,7 @@ impl From<Invalid> for CheckError {
     }
 }
 
-/// Checks a text in Envoy's format language, such as `%RESPONSE_CODE% %REQ(USER-AGENT)%`.
+/// Checks a string in Envoy's format language, such as `%RESPONSE_CODE% %REQ(USER-AGENT)%`.
 pub fn check_log_format(text: &str) -> Result<(), CheckError> {
     let mut rest = text;
     while let Some((_, after)) = rest.split_once('%') {
@@ -86,11 +86,11 @@ fn check_command(text: &str) -> Result<&str, CheckError> {
     };
     let needs_name = matches!(argument, Argument::Headers | Argument::Name);
     let example = if needs_name { "(NAME)" } else { "" };
-    let unfinished = || CheckError::new(format!("%{name} is not finished"), format!("for example %{name}{example}%"));
+    let unfinished = || CheckError::new(format!("%{name} is not terminated"), format!("for example %{name}{example}%"));
     let (command, rest) = Command::read(text).ok_or_else(unfinished)?;
     match (argument, command.arguments) {
         (Argument::None, Some(_)) => {
-            Err(CheckError::new(format!("%{name}% has nothing in brackets"), format!("write %{name}%")))
+            Err(CheckError::new(format!("%{name}% takes no argument"), format!("write %{name}%")))
         }
         (_, Some("")) | (Argument::Headers | Argument::Name, None) => Err(unfinished()),
         // Envoy takes one alternative only.
@@ -98,7 +98,7 @@ fn check_command(text: &str) -> Result<&str, CheckError> {
             if headers.matches('?').count() > 1 || Format::header(headers, String::new()).is_err() =>
         {
             let suggestion = format!("write %{name}(NAME)% or %{name}(NAME?OTHER)%");
-            Err(CheckError::new(format!("{headers:?} is not the name of a header"), suggestion))
+            Err(CheckError::new(format!("{headers:?} is not a valid header name"), suggestion))
         }
         // Envoy truncates only the values that are looked up by name.
         _ if command.length.is_some() && !needs_name => Err(unfinished()),
@@ -152,14 +152,14 @@ mod tests {
             ("[%START_TIME%] %START_TIME(%Y-%m-%dT%H:%M:%S%z)% %PROTOCOL%", ""),
             ("%RESPONSE_CODES%", "do not know %RESPONSE_CODES%"),
             ("50 % off", "do not know %%"),
-            ("%REQ%", "not finished"),
-            ("%REQ(a b)%", "not the name of a header"),
-            ("%REQ(a", "not finished"),
-            ("%REQ()%", "not finished"),
-            ("%PROTOCOL:3%", "not finished"),
-            ("%PROTOCOL(a)%", "nothing in brackets"),
-            ("%REQ(a?b?c)%", "not the name of a header"),
-            ("%REQ(a):%", "not finished"),
+            ("%REQ%", "not terminated"),
+            ("%REQ(a b)%", "not a valid header name"),
+            ("%REQ(a", "not terminated"),
+            ("%REQ()%", "not terminated"),
+            ("%PROTOCOL:3%", "not terminated"),
+            ("%PROTOCOL(a)%", "takes no argument"),
+            ("%REQ(a?b?c)%", "not a valid header name"),
+            ("%REQ(a):%", "not terminated"),
             ("%START_TIME(%Q)%", "time format"),
         ] {
             let found = check_log_format(text).err().map(|error| error.message).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Conditions on what a user's token says. Envoy calls them matchers of the dynamic metadata that its filter for tokens leaves.
+//! Matches JWT claims. In xDS these are matchers on the dynamic metadata of the `jwt_authn` filter.
 
 use std::mem;
 
@@ -45,7 +45,7 @@ impl ClaimMatch {
         if mem::take(&mut matcher.filter) != "envoy.filters.http.jwt_authn"
             || path.first().is_none_or(|name| name != CLAIMS)
         {
-            return Err(Invalid::Unsupported("metadata other than the claims of tokens".to_owned()));
+            return Err(Invalid::Unsupported("dynamic metadata other than JWT claims".to_owned()));
         }
         path.remove(0);
         let test = ValueMatcher::compile(matcher.value.take().ok_or(Invalid::Missing("value"))?)?;
@@ -54,7 +54,7 @@ impl ClaimMatch {
         Ok(Self { path, test, invert })
     }
 
-    /// Without a token, no claim fits.
+    /// Without a JWT, no claim matches.
     pub(crate) fn matches(&self, claims: Option<&Claims>) -> bool {
         let claim = claims.and_then(|Claims(claims)| find(claims, &self.path));
         claim.is_some_and(|claim| self.test.matches(claim)) != self.invert
@@ -74,7 +74,9 @@ impl ValueMatcher {
             Some(MatchPattern::OrMatch(any)) => {
                 any.value_matchers.into_iter().map(Self::compile).collect::<Result<_, _>>().map(Self::Any)
             }
-            _ => Err(Invalid::Unsupported("a matcher for metadata other than text, list and any".to_owned())),
+            _ => Err(Invalid::Unsupported(
+                "a metadata matcher other than string_match, list_match and or_match".to_owned(),
+            )),
         }
     }
 

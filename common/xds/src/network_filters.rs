@@ -1,4 +1,4 @@
-//! Network filters: each connection passes them before the filter that ends its chain, which is an HTTP connection
+//! Network filters: each connection passes them before the terminal filter of its chain, which is an HTTP connection
 //! manager or a TCP proxy.
 //!
 //! - Filters run in the order of the chain's `filters`, after the TLS handshake.
@@ -29,7 +29,7 @@ const FILTERS: [(&str, Compile); 2] = [
     ("type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC", authorization),
 ];
 
-/// The filter whose rules mark the connections about which another service decides.
+/// The filter whose shadow rules select the connections for external authorization.
 const RBAC_FILTER: &str = "envoy.filters.network.rbac";
 
 /// One filter with its configuration.
@@ -37,7 +37,7 @@ pub trait NetworkFilter: Debug + Send + Sync {
     /// Decides about a connection.
     fn admits(&self, connection: &ConnectionInfo, notes: &mut FilterState) -> Admission;
 
-    /// The cluster that it asks.
+    /// The cluster that it calls.
     fn cluster(&self) -> Option<&Arc<str>> {
         None
     }
@@ -63,7 +63,7 @@ pub struct FilterState {
     pub audited: Vec<Arc<str>>,
     /// The `ALLOW` rule that it matches.
     pub(crate) allowed_by: Option<Arc<str>>,
-    /// Why it is refused.
+    /// Why it is denied.
     pub(crate) denied: Option<Denied>,
 }
 
@@ -90,7 +90,7 @@ impl NetworkFilter for Authorization {
         let peer = connection.peer_address;
         let shadow_denial = self.shadow_rules.as_ref().and_then(|rules| rules.check(subject, &mut notes.metadata));
         if let Some(denied) = shadow_denial {
-            tracing::debug!(%peer, verdict = %denied, "a policy on trial would refuse this connection");
+            tracing::debug!(%peer, verdict = %denied, "a dry-run policy would deny this connection");
         }
         match self.enforced.as_ref().map(|rules| rules.check(subject)).transpose() {
             Ok(admitted) => {
@@ -100,7 +100,7 @@ impl NetworkFilter for Authorization {
                 Admission::Admitted
             }
             Err(denied) => {
-                tracing::debug!(%peer, verdict = %denied, "connection refused by a policy");
+                tracing::debug!(%peer, verdict = %denied, "connection denied by a policy");
                 notes.denied = Some(denied);
                 Admission::Refused
             }

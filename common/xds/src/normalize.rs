@@ -14,7 +14,7 @@ use crate::{EscapedSlashes, PathRules};
 /// The default limit of a request target, bytes.
 pub const URI_BYTES_MAX: usize = 32 << 10;
 
-/// Why a request is refused.
+/// Why a request is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
     /// The target and the `host` headers disagree.
@@ -23,7 +23,7 @@ pub enum Malformed {
     /// Neither the target nor a header has a host.
     #[error("it names no host")]
     NoHost,
-    /// The host is no valid authority.
+    /// The host is not a valid authority.
     #[error("the host must be a name or an IP address, with an optional port")]
     HostSyntax,
     /// The target is longer than the limit.
@@ -35,7 +35,7 @@ pub enum Malformed {
     /// The path has a control character.
     #[error("the path has %00 or a control character")]
     Control,
-    /// The listener refuses `%2F` and `%5C`.
+    /// The listener rejects `%2F` and `%5C`.
     #[error("the path has an escaped slash or backslash")]
     EscapedSlash,
     /// The target of CONNECT is not `HOST:PORT`.
@@ -92,7 +92,8 @@ pub fn normalize(parts: &mut Parts, rules: RequestRules) -> Result<(), Malformed
 /// The normalized authority, if the `host` header has to be changed to it.
 fn authority(parts: &Parts) -> Result<Option<HeaderValue>, Malformed> {
     let mut hosts = parts.headers.get_all(HOST).iter();
-    let (header, second) = (hosts.next(), hosts.next());
+    let header = hosts.next();
+    let second = hosts.next();
     if second.is_some() {
         return Err(Malformed::Host);
     }
@@ -394,7 +395,8 @@ mod tests {
             let Ok(request) = Request::get(&path).header(HOST, host).body(()) else { return Ok(()) };
             let (mut parts, ()) = request.into_parts();
             if normalize(&mut parts, RULES).is_ok() {
-                let (uri, headers) = (parts.uri.clone(), parts.headers.clone());
+                let uri = parts.uri.clone();
+                let headers = parts.headers.clone();
                 prop_assert_eq!(normalize(&mut parts, RULES), Ok(()));
                 prop_assert_eq!(parts.uri.clone(), uri);
                 prop_assert_eq!(parts.headers, headers);

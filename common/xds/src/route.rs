@@ -1,8 +1,8 @@
 //! Route tables: they map a request to a virtual host, and there to a route.
 //!
 //! - A table is immutable, and finding a route allocates nothing.
-//! - A virtual host with a setting that the proxy cannot honour is refused alone. Its last accepted version serves on. If
-//!   there is none, its requests get status 503. All other virtual hosts change.
+//! - A virtual host with a setting that the proxy does not support is rejected alone. Its last accepted version serves
+//!   on. If there is none, its requests get status 503. All other virtual hosts change.
 //! - The first route that matches wins, as in Envoy.
 
 use std::{
@@ -44,14 +44,14 @@ pub struct RouteTable {
     pub name: Arc<str>,
     hosts: HostIndex,
     virtual_hosts: Vec<Arc<VirtualHost>>,
-    /// The same by a hash of what they were read from. The next version of the table reads only those that differ.
+    /// The virtual hosts by a hash of their xDS form. The next version of the table compiles only those that differ.
     by_content: HashMap<u64, Arc<VirtualHost>>,
     ignore_port: bool,
     /// The names whose routes are in tables of their own. `None` if this table is complete.
     pub on_demand: Option<MeshDomains>,
     /// Every xDS cluster that a route names.
     pub clusters: BTreeSet<Arc<str>>,
-    /// Why virtual hosts were refused.
+    /// Why virtual hosts were rejected.
     pub refused: Vec<Invalid>,
 }
 
@@ -59,7 +59,7 @@ pub struct RouteTable {
 #[derive(Debug)]
 struct VirtualHost {
     name: Box<str>,
-    /// The route of plain-text requests, if the virtual host requires TLS.
+    /// The route of plaintext requests, if the virtual host requires TLS.
     https_redirect: Option<Arc<Route>>,
     routes: Vec<(RouteMatch, Arc<Route>)>,
 }
@@ -127,7 +127,7 @@ impl RouteTable {
         Ok(table)
     }
 
-    /// Adds a virtual host, or what serves in its place if it is refused.
+    /// Adds a virtual host, or what serves in its place if it is rejected.
     fn add(&mut self, mut wire: WireHost, content: u64, outer: &Inherited, earlier: Option<&Self>) {
         let name = wire.name.clone();
         let mut free = Ok(());
@@ -209,7 +209,7 @@ impl VirtualHost {
         Ok(host)
     }
 
-    /// Answers every request with status 503.
+    /// A virtual host that responds to every request with status 503.
     fn unavailable(name: String) -> Self {
         let everything = RouteMatch {
             path: PathMatch::Prefix("".into()),
@@ -222,11 +222,15 @@ impl VirtualHost {
         };
         let body =
             "the proxy does not support a setting of this host's routes: its log and `meshstore mesh status` say which";
-        let answer = Action::DirectResponse(DirectResponse {
+        let unavailable_response = Action::DirectResponse(DirectResponse {
             status: StatusCode::SERVICE_UNAVAILABLE,
             body: Bytes::from_static(body.as_bytes()),
         });
-        Self { name: name.into(), https_redirect: None, routes: vec![(everything, Arc::new(Route::of(answer)))] }
+        Self {
+            name: name.into(),
+            https_redirect: None,
+            routes: vec![(everything, Arc::new(Route::of(unavailable_response)))],
+        }
     }
 }
 
@@ -242,7 +246,9 @@ fn source_resource(metadata: Option<&Metadata>) -> Option<String> {
     let mut fields = metadata_strings(metadata, "istio");
     let config = fields.remove("config")?;
     let mut parts = config.rsplit('/');
-    let (name, kind, namespace) = (parts.next()?, parts.next()?, parts.next()?);
+    let name = parts.next()?;
+    let kind = parts.next()?;
+    let namespace = parts.next()?;
     let mut words = String::with_capacity(kind.len());
     for word in kind.split('-') {
         let (first, rest) = word.split_at_checked(1)?;
@@ -410,7 +416,8 @@ mod tests {
         let exact = RouteTable::compile(table(&domains), None).expect("valid");
         let wire = RouteConfiguration { ignore_port_in_host_matching: true, ..table(&domains) };
         let ignoring = RouteTable::compile(wire, None).expect("valid");
-        let (method, headers) = (http::Method::GET, http::HeaderMap::new());
+        let method = http::Method::GET;
+        let headers = http::HeaderMap::new();
         for (authority, with_port, without_port) in [
             ("api.example.com", Some("api.example.com"), Some("api.example.com")),
             ("api.example.com:80", Some("api.example.com:80"), Some("api.example.com")),
@@ -443,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_virtual_host_leaves_the_others_alone() {
+    fn a_rejected_virtual_host_leaves_the_others_alone() {
         let domains = ["a", "b", "c"];
         let named = |domains: &[&str]| {
             let mut wire = table(domains);
@@ -464,7 +471,8 @@ mod tests {
                 Some(Metadata { filter_metadata: [("istio".to_owned(), istio.clone())].into(), ..Metadata::default() });
         }
         let second = RouteTable::compile(wire, Some(&first)).expect("valid");
-        let (method, headers) = (http::Method::GET, http::HeaderMap::new());
+        let method = http::Method::GET;
+        let headers = http::HeaderMap::new();
         let route = |authority| {
             let request = view(&method, authority, &headers);
             second.route(&request).expect("a route")

@@ -1,4 +1,4 @@
-//! Secrets: certificates and authorities that the server sends, and to which TLS contexts refer by name.
+//! SDS secrets: certificates and validation contexts, which TLS contexts refer to by name.
 
 use std::{mem, sync::Arc};
 
@@ -37,7 +37,7 @@ impl MeshRoots {
         };
         let roots = inline("trusted_ca", context.trusted_ca.take())?;
         let revocations = context.crl.take().map(|lists| inline("crl", Some(lists))).transpose()?.unwrap_or_default();
-        // The lists are never of authorities.
+        // The proxy checks only leaf certificates against the CRLs.
         context.only_verify_leaf_cert_crl = false;
         reject_unread_fields(&context)?;
         Ok(Self { roots: roots.to_vec(), revocations: revocations.to_vec() })
@@ -58,7 +58,7 @@ pub struct Secret {
 pub enum SecretContent {
     /// A certificate chain with its private key.
     Certificate(Arc<CertifiedKey>),
-    /// Checks that one of some authorities issued a client's certificate.
+    /// Verifies client certificates against some CA certificates.
     CaCertificates(Arc<dyn ClientCertVerifier>),
     /// The roots and revocations of another trust domain.
     Federated(TrustBundle),
@@ -69,7 +69,8 @@ impl Secret {
     pub fn compile(mut wire: WireSecret) -> Result<Self, Invalid> {
         if let Some(domain) = federated_domain(&wire.name) {
             let domain = TrustDomain::parse(domain).map_err(|error| Invalid::bad("name", error))?;
-            let (name, MeshRoots { roots, revocations }) = (wire.name.as_str().into(), MeshRoots::compile(wire)?);
+            let name = wire.name.as_str().into();
+            let MeshRoots { roots, revocations } = MeshRoots::compile(wire)?;
             let bundle = TrustBundle::federated(&domain, &roots, &revocations)
                 .map_err(|error| Invalid::bad("trusted_ca", error))?;
             return Ok(Self { name, content: SecretContent::Federated(bundle) });
@@ -77,7 +78,11 @@ impl Secret {
         let content = match wire.r#type.take() {
             Some(Type::TlsCertificate(certificate)) => SecretContent::certificate(certificate)?,
             Some(Type::ValidationContext(context)) => SecretContent::ca_certificates(context)?,
-            _ => return Err(Invalid::Unsupported("a secret other than a certificate or authorities".to_owned())),
+            _ => {
+                return Err(Invalid::Unsupported(
+                    "a secret other than a TLS certificate or validation context".to_owned(),
+                ));
+            }
         };
         Ok(Self { name: mem::take(&mut wire.name).into(), content })
     }
@@ -96,14 +101,14 @@ impl SecretContent {
         Self::ca_certificates_of_pem(&roots, revocations.as_deref())
     }
 
-    /// As in Envoy, revocation lists must be current, and there must be one of each authority of a chain, or none at all.
+    /// As in Envoy, CRLs must be current, and there must be one for each CA in a chain, or none at all.
     pub fn ca_certificates_of_pem(roots: &[u8], revocations: Option<&[u8]>) -> Result<Self, Invalid> {
         let lists = CertificateRevocationListDer::pem_slice_iter(revocations.unwrap_or_default());
         let lists = lists.collect::<Result<Vec<_>, _>>().unwrap_or_default();
         if revocations.is_some() && lists.is_empty() {
             return Err(Invalid::bad("crl", "is not a PEM revocation list"));
         }
-        let roots = tls::web::ca_certificates(roots).map_err(|error| Invalid::bad("trusted_ca", error))?;
+        let roots = tls::web::authorities(roots).map_err(|error| Invalid::bad("trusted_ca", error))?;
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), tls::provider());
         let verifier = verifier.with_crls(lists).enforce_revocation_expiration().build();
         verifier.map(Self::CaCertificates).map_err(|error| Invalid::bad("trusted_ca", error))
@@ -146,7 +151,8 @@ mod tests {
                 TlsCertificate { certificate_chain: source(chain), private_key: source(key), ..Default::default() };
             Secret::compile(WireSecret { name: "shop".to_owned(), r#type: Some(Type::TlsCertificate(certificate)) })
         };
-        let (chain, key) = (one.cert.pem(), one.signing_key.serialize_pem());
+        let chain = one.cert.pem();
+        let key = one.signing_key.serialize_pem();
         let compiled = secret(chain.clone(), key.clone()).expect("valid");
         let SecretContent::Certificate(certificate) = compiled.content else { panic!("{:?}", compiled.content) };
         assert_eq!((&*compiled.name, &certificate.cert[0]), ("shop", one.cert.der()));

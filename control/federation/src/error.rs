@@ -1,6 +1,7 @@
 //! Why a call to a peer cluster failed, and why a part of its update was rejected.
 
 use ca::proof::ProofError;
+use control::ImportError;
 use tls::CredentialsError;
 use types::SpiffeId;
 
@@ -68,6 +69,6 @@ pub(crate) enum UpdateRejection {
     #[error("it exceeds the limit peer-services-max")]
     TooManyServices,
     /// The service does not make a valid `ServiceImport`.
-    #[error("{0}")]
-    InvalidService(String),
+    #[error(transparent)]
+    InvalidService(#[from] ImportError),
 }

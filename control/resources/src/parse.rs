@@ -76,11 +76,11 @@ impl From<Resource> for Parsed {
 }
 
 impl Parsed {
-    /// Validates the resource by itself. Returns the mistakes, and the warnings.
+    /// Validates the resource by itself. Returns the errors, and the warnings.
     pub fn validate(&self) -> [Vec<Problem>; 2] {
         let locate = |issues: Vec<Issue>| issues.into_iter().map(|issue| self.origin.locate(issue)).collect::<Vec<_>>();
-        let [mistakes, warnings] = self.resource.validate().map(locate);
-        [mistakes, [warnings, self.warnings.clone()].concat()]
+        let [errors, warnings] = self.resource.validate().map(locate);
+        [errors, [warnings, self.warnings.clone()].concat()]
     }
 }
 
@@ -108,17 +108,17 @@ impl Documents {
         reader.found
     }
 
-    /// All problems, if some documents could not be read: also the mistakes that the others have by themselves. Their references
-    /// would only seem broken.
+    /// All problems, if some documents could not be read: also the errors that the others have by themselves. Their
+    /// references would only seem broken.
     pub fn all_problems(&self) -> Vec<Problem> {
         // A resource with a problem lacks the fields that could not be read.
         let damaged: BTreeSet<_> = self.problems.iter().map(|problem| &problem.resource).collect();
         let whole = self.parsed.iter().filter(|parsed| !damaged.contains(&parsed.resource.id.to_string()));
-        let mistakes = whole.flat_map(|parsed| {
-            let [mistakes, _] = parsed.validate();
-            mistakes
+        let errors = whole.flat_map(|parsed| {
+            let [errors, _] = parsed.validate();
+            errors
         });
-        self.problems.iter().cloned().chain(mistakes).collect()
+        self.problems.iter().cloned().chain(errors).collect()
     }
 }
 
@@ -143,7 +143,8 @@ impl Reader<'_> {
                 }
             }
             Err(error) => {
-                let (line, message) = (error.line, format!("the file {}", error.message));
+                let line = error.line;
+                let message = format!("the file {}", error.message);
                 self.found.problems.push(Problem { source: source.name.clone(), line, message, ..Problem::default() });
             }
         }
@@ -159,7 +160,8 @@ impl Reader<'_> {
         }
         if let Some(other) = other_kind(text("apiVersion"), text("kind")) {
             let label = label(text("kind"), &document, self.default_namespace);
-            let (line, message) = (document.line_of("kind"), other.message(&label));
+            let line = document.line_of("kind");
+            let message = other.message(&label);
             let finding = Finding { line, field: "kind".to_owned(), message, ..Finding::default() };
             let list = if other.is_ignored { &mut self.found.passed_over } else { &mut self.found.problems };
             return list.push(problem(source, &label, finding));
@@ -186,8 +188,8 @@ impl Reader<'_> {
         let mut findings = Vec::new();
         let resource = Resource::decode(kind, &document, self.default_namespace, &mut findings);
         let label = label(kind.name(), &document, self.default_namespace);
-        let (warnings, mistakes): (Vec<_>, Vec<_>) = findings.into_iter().partition(|finding| finding.is_warning);
-        for finding in mistakes {
+        let (warnings, errors): (Vec<_>, Vec<_>) = findings.into_iter().partition(|finding| finding.is_warning);
+        for finding in errors {
             self.refuse(source, &label, finding);
         }
         if let Some(resource) = resource {
@@ -252,12 +254,13 @@ fn kind_of(document: &Node) -> Result<Kind, Finding> {
             None => (document.line, format!("a resource needs the field {field:?}")),
             Some(entry) => match entry.node.text() {
                 Some(text) => return Ok(text),
-                None => (entry.line, format!("expected text, found {}", entry.node.describe())),
+                None => (entry.line, format!("expected a string, found {}", entry.node.describe())),
             },
         };
         Err(Finding { line, field: field.to_owned(), message, ..Finding::default() })
     };
-    let (api_version, kind) = (text("apiVersion")?, text("kind")?);
+    let api_version = text("apiVersion")?;
+    let kind = text("kind")?;
     Kind::of_document(api_version, kind).map_err(|unknown| Finding {
         line: document.line_of(unknown.field),
         field: unknown.field.to_owned(),

@@ -52,7 +52,7 @@ pub(super) fn batches(mut writes: &[Write], writes_max: usize) -> Vec<&[Write]> 
     batches
 }
 
-/// What must hold for a transaction, beside the revisions of the values that it replaces.
+/// What must hold for a transaction, besides the revisions of the values that it replaces.
 #[derive(Clone, Copy)]
 pub(super) enum Guard<'a> {
     /// No strict commit has followed this revision.
@@ -80,7 +80,8 @@ pub(super) async fn store(
             Ok(_) => "another client changed the configuration".to_owned(),
             Err(error) => error.to_string(),
         };
-        let (done, all) = (revisions.len(), batches.len());
+        let done = revisions.len();
+        let all = batches.len();
         let text = format!(
             "this large change stopped after {done} of its {all} transactions: {reason}. Repeat it for the rest"
         );

@@ -1,6 +1,6 @@
 //! Envoy's format language for logs and headers: text with command operators such as `%RESPONSE_CODE%`.
 //!
-//! - An unknown operator is refused by name. A value that is missing is written as `-`, or as `null` in JSON.
+//! - An unknown operator is rejected by name. A value that is missing is written as `-`, or as `null` in JSON.
 
 mod operators;
 mod time;
@@ -18,7 +18,7 @@ use super::{
     wire::{Invalid, inline, reject_unread_fields},
 };
 
-/// A text with operators.
+/// A string with operators.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Format(Vec<Part>);
 
@@ -45,7 +45,8 @@ impl From<&str> for OperatorValue {
 
 impl Format {
     pub(crate) fn compile(text: &str) -> Result<Self, Invalid> {
-        let (mut parts, mut rest) = (Vec::new(), text);
+        let mut parts = Vec::new();
+        let mut rest = text;
         while let Some((before, after)) = rest.split_once('%') {
             push_text(&mut parts, before);
             if let Some(after) = after.strip_prefix('%') {
@@ -53,7 +54,7 @@ impl Format {
                 rest = after;
                 continue;
             }
-            let malformed = || format!("%{after:?} is no command operator; write %% for a percent sign");
+            let malformed = || format!("%{after:?} is not a command operator; write %% for a percent sign");
             let (command, after) = Command::read(after).ok_or_else(|| Invalid::bad("format", malformed()))?;
             parts.push(Part::Operator(Operator::compile(command.name, command.arguments)?, command.length));
             rest = after;
@@ -62,7 +63,7 @@ impl Format {
         Ok(Self(parts))
     }
 
-    /// A text without operators.
+    /// A string without operators.
     pub(crate) fn literal(text: String) -> Self {
         Self(vec![Part::Text(text)])
     }

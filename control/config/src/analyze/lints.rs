@@ -51,7 +51,8 @@ impl Lints<'_> {
     }
 
     fn other_sidecars(&mut self, sidecar: &Sidecar) {
-        let (mesh, id) = (self.mesh, self.id);
+        let mesh = self.mesh;
+        let id = self.id;
         let before = mesh.snapshot.all::<Sidecar>().take_while(|(stored, _)| stored.id() != id);
         for (stored, other) in before.filter(|(stored, _)| stored.id().namespace == id.namespace) {
             let code = match (sidecar.labels(), other.labels()) {
@@ -59,8 +60,8 @@ impl Lints<'_> {
                 (Some(own), Some(other)) if selects(own, other) || selects(other, own) => Code::ConflictingSidecars,
                 _ => continue,
             };
-            let message = format!("{} is for the same workloads, and only the older one counts", stored.id());
-            return self.note(code, "spec.workloadSelector", message, "join the two");
+            let message = format!("{} selects the same workloads, and only the older one applies", stored.id());
+            return self.note(code, "spec.workloadSelector", message, "merge the two");
         }
     }
 
@@ -86,7 +87,7 @@ impl Lints<'_> {
     }
 
     fn unreachable(&mut self, entries: &[HttpRoute]) {
-        const REORDER: &str = "put the more specific entry first";
+        const REORDER: &str = "put the more specific route first";
         for (index, entry) in entries.iter().enumerate() {
             let taken_by = |matched: &HttpMatch| entries[..index].iter().position(|earlier| takes(earlier, matched));
             let everything = [HttpMatch::default()];
@@ -94,19 +95,19 @@ impl Lints<'_> {
             let taken: Vec<_> =
                 matches.iter().enumerate().filter_map(|(at, matched)| Some((at, taken_by(matched)?))).collect();
             if taken.len() == matches.len() {
-                let message = "earlier entries take all requests of this one".to_owned();
+                let message = "this route is unreachable: earlier routes match all of its requests".to_owned();
                 self.note(Code::UnreachableRule, &format!("spec.http[{index}]"), message, REORDER);
                 continue;
             }
             for (at, earlier) in taken {
-                let message = format!("spec.http[{earlier}] takes all requests of this match");
+                let message = format!("spec.http[{earlier}] already matches all requests of this match");
                 self.note(Code::IneffectiveMatch, &format!("spec.http[{index}].match[{at}]"), message, REORDER);
             }
         }
     }
 }
 
-/// Whether an entry certainly takes all requests that fit `later`. One that delegates takes only some.
+/// Whether an entry certainly matches all requests that `later` matches. One that delegates handles only some.
 fn takes(entry: &HttpRoute, later: &HttpMatch) -> bool {
     let rest = |matched: &HttpMatch| HttpMatch { name: String::new(), uri: None, ..matched.clone() };
     let path = later.uri.as_ref().map_or(Some("/"), |uri| uri.prefix.as_deref().or(uri.exact.as_deref()));

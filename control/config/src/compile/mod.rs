@@ -13,20 +13,21 @@
 pub(crate) mod authorization;
 mod canonical;
 mod cluster;
-mod detection;
 pub(crate) mod east_west;
 mod endpoint;
-mod external;
+mod ext_authz;
 mod gateway;
 mod gateway_api;
 pub(crate) mod http_filters;
 mod inbound;
 #[cfg(test)]
 mod incremental;
+pub(crate) mod jwt;
 mod listener;
 pub(crate) mod names;
 mod on_demand;
 mod outbound;
+mod protocol_detection;
 mod proxy_headers;
 mod proxy_protocol;
 pub(crate) mod remote;
@@ -37,7 +38,6 @@ mod selection;
 mod tables;
 mod telemetry;
 mod tls;
-pub(crate) mod tokens;
 mod view;
 mod weak_map;
 pub(crate) mod wire;
@@ -67,9 +67,9 @@ use crate::{
     proxy::{Proxy, Role},
 };
 use gateway::Gateways;
-use on_demand::{Bundle, Used};
-use tables::{Part, RouteKey, Tables};
-use view::{Pool, View};
+use on_demand::{Bundle, OnDemandResources};
+use tables::{RouteKey, RoutePart, Tables};
+use view::{HostCache, View};
 use weak_map::WeakMap;
 
 pub(crate) use authorization::Authorization;
@@ -90,17 +90,17 @@ pub struct ProxyConfig {
     pub revision: Revision,
     resources: BTreeMap<ResourceType, Resources>,
     /// What its own resources were compiled from.
-    own: Origin,
-    extent: Extent,
+    own: Provenance,
+    coverage: Coverage,
     /// The labels of the proxy, with those that its group adds.
     labels: Arc<BTreeMap<String, String>>,
 }
 
 /// How much of the mesh a proxy has. The value keeps what was compiled for other proxies, too.
 #[derive(Clone, Debug)]
-enum Extent {
+enum Coverage {
     Whole(Arc<Tables>, Arc<View>),
-    OnDemand(Arc<Used>),
+    OnDemand(Arc<OnDemandResources>),
 }
 
 impl ProxyConfig {
@@ -113,14 +113,14 @@ impl ProxyConfig {
             revision: self.revision,
             resources,
             own: self.own.clone(),
-            extent: self.extent.clone(),
+            coverage: self.coverage.clone(),
             labels: self.labels.clone(),
         }
     }
 
-    /// The number of names that the proxy has asked for on demand and that lead to no host.
+    /// The number of on-demand subscriptions that match no host.
     pub fn unknown_names(&self) -> usize {
-        if let Extent::OnDemand(used) = &self.extent { used.unknown_names() } else { 0 }
+        if let Coverage::OnDemand(used) = &self.coverage { used.unknown_names() } else { 0 }
     }
 
     /// Its resources of one type.
@@ -131,21 +131,24 @@ impl ProxyConfig {
 
 /// What something was compiled from, and when.
 #[derive(Clone, Debug)]
-struct Origin {
+struct Provenance {
     reads: Reads,
     at: u64,
     /// The last state in which it was found current. So only the first of many proxies compares the reads.
     confirmed: Arc<AtomicU64>,
 }
 
-impl Origin {
+impl Provenance {
     fn new(reads: Reads, changes: &Changes) -> Self {
         Self { reads, at: changes.now(), confirmed: Arc::new(changes.now().into()) }
     }
 
-    /// Whether compiling it in this state gives the same. A slow stream may ask about a state before its own.
+    /// Whether compiling it in this state gives the same result. A slow stream may pass a state that is older than the
+    /// result.
     fn is_current(&self, changes: &Changes) -> bool {
         let now = changes.now();
+        // Many proxies share one result. The first to see a new state pays for comparing the reads, and the others only
+        // load this number. Relaxed ordering is enough, since a stale value only repeats the comparison.
         if now > self.confirmed.load(Relaxed) && changes.are_current(&self.reads, self.at) {
             self.confirmed.fetch_max(now, Relaxed);
         }
@@ -163,12 +166,12 @@ pub struct Compiled {
     trust_domain: TrustDomain,
     peer_authentications: Arc<PeerAuthentications>,
     /// The compiled hosts of all revisions that are in use.
-    pool: Arc<Pool>,
+    pool: Arc<HostCache>,
     /// Clusters and endpoints, by caller.
     views: Mutex<BTreeMap<Caller, Arc<View>>>,
-    table_pool: Arc<WeakMap<(Part, RouteKey), Tables>>,
-    bundle_pool: Arc<WeakMap<(Part, RouteKey, Caller), Bundle>>,
-    /// The labels of clients that some rule asks for. Routes depend on them.
+    table_pool: Arc<WeakMap<(RoutePart, RouteKey), Tables>>,
+    bundle_pool: Arc<WeakMap<(RoutePart, RouteKey, Caller), Bundle>>,
+    /// The client labels that some rule matches on. Only these distinguish the route tables of sidecars.
     source_labels: Vec<String>,
 }
 
@@ -184,6 +187,7 @@ impl Compiled {
     /// Prepares a snapshot. What did not change is taken from `earlier`. Clusters and endpoints that proxies use are compiled
     /// at once. Revisions share what they compile, so each may be the `earlier` of only one other.
     pub fn new(snapshot: Snapshot, trust_domain: &TrustDomain, earlier: Option<&Self>) -> Self {
+        // An unrelated change must keep the previous mTLS policies, or it would cut their grace period short.
         let before = earlier.map(|earlier| &earlier.peer_authentications);
         let unchanged = earlier.is_some_and(|old| old.snapshot.shares(&snapshot, [Kind::PeerAuthentication]));
         let policies = match before.filter(|_| unchanged) {
@@ -220,6 +224,8 @@ impl Compiled {
             bundle_pool: earlier.map(|earlier| earlier.bundle_pool.clone()).unwrap_or_default(),
             views: Mutex::default(),
         };
+        // A view is updated from its predecessor, which only `earlier` has. So views in use are carried over now: left
+        // until a proxy needs them, they would be compiled from scratch. The lock is released before compiling.
         if let Some(earlier) = earlier {
             let in_use: Vec<_> = earlier
                 .views
@@ -245,7 +251,7 @@ impl Compiled {
         &self.trust_domain
     }
 
-    /// The last revisions, in order. They tell how far behind a proxy is.
+    /// The last revisions, in order, for measuring how far behind a proxy is.
     pub fn recent(&self) -> &[Revision] {
         &self.recent
     }
@@ -253,6 +259,8 @@ impl Compiled {
     /// Compiles the configuration of `proxy`. Resources that did not change are taken from `last`, its last configuration.
     pub fn for_proxy(&self, proxy: &Proxy, last: Option<&ProxyConfig>) -> ProxyConfig {
         let proxy = &*complete_proxy(&self.snapshot, proxy);
+        // Labels are an input that dependency tracking does not see, and a `WorkloadGroup` can change them while the
+        // stream stays open. With other labels, no earlier result is known to be current.
         let same_proxy = last.filter(|last| *last.labels == proxy.labels);
         let labels = same_proxy.map_or_else(|| Arc::new(proxy.labels.clone()), |last| last.labels.clone());
         let (own, origin) = match same_proxy.filter(|last| last.own.is_current(&self.changes)) {
@@ -261,10 +269,12 @@ impl Compiled {
             }
             None => self.compile(|| self.own(proxy, last)),
         };
-        let extent = self.extent(proxy, &origin, same_proxy.map(|last| &last.extent));
-        let [clusters, endpoints, routes] = match &extent {
-            Extent::Whole(tables, view) => [&view.clusters, &view.endpoints, &tables.named],
-            Extent::OnDemand(used) => used.resources.each_ref(),
+        // This comes after the listeners: with on-demand xDS, the hosts that they read decide which clusters the proxy
+        // needs.
+        let coverage = self.coverage(proxy, &origin, same_proxy.map(|last| &last.coverage));
+        let [clusters, endpoints, routes] = match &coverage {
+            Coverage::Whole(tables, view) => [&view.clusters, &view.endpoints, &tables.named],
+            Coverage::OnDemand(used) => used.resources.each_ref(),
         };
         let shared = |resource_type: ResourceType| match resource_type {
             ResourceType::Cluster => clusters.clone(),
@@ -274,27 +284,32 @@ impl Compiled {
             other => last.map_or_else(Arc::default, |last| last.resources(other).shared.clone()),
         };
         let resources = own.into_iter().map(|(kind, own)| (kind, Resources { shared: shared(kind), own })).collect();
-        ProxyConfig { revision: self.revision(), resources, own: origin, extent, labels }
+        ProxyConfig { revision: self.revision(), resources, own: origin, coverage, labels }
     }
 
     /// The clusters, endpoints and route tables that a proxy shares with others.
     /// `own`: what its listeners were compiled from.
-    fn extent(&self, proxy: &Proxy, own: &Origin, last: Option<&Extent>) -> Extent {
-        let whole = |last| Extent::Whole(self.tables(proxy, &Part::Whole, last), self.view(&self.caller(proxy), None));
+    fn coverage(&self, proxy: &Proxy, own: &Provenance, last: Option<&Coverage>) -> Coverage {
+        let whole =
+            |last| Coverage::Whole(self.tables(proxy, &RoutePart::Whole, last), self.view(&self.caller(proxy), None));
+        // A small mesh is sent whole even to a proxy that supports on-demand xDS, which saves its first requests a
+        // round trip.
         match (proxy.demand.as_ref().filter(|demand| self.host_count > demand.preloaded_max), last) {
-            (None, Some(Extent::Whole(last, _))) => whole(Some(last)),
+            (None, Some(Coverage::Whole(last, _))) => whole(Some(last)),
             (None, _) => whole(None),
-            (Some(demand), Some(Extent::OnDemand(last))) => {
-                Extent::OnDemand(self.used(proxy, demand, own, last).into())
+            (Some(demand), Some(Coverage::OnDemand(last))) => {
+                Coverage::OnDemand(self.used(proxy, demand, own, last).into())
             }
-            (Some(demand), _) => Extent::OnDemand(self.used(proxy, demand, own, &Used::default()).into()),
+            (Some(demand), _) => {
+                Coverage::OnDemand(self.used(proxy, demand, own, &OnDemandResources::default()).into())
+            }
         }
     }
 
-    /// Compiles something, and notes what it was compiled from.
-    fn compile<T>(&self, compile: impl FnOnce() -> T) -> (T, Origin) {
+    /// Compiles something, and records what it was compiled from.
+    fn compile<T>(&self, compile: impl FnOnce() -> T) -> (T, Provenance) {
         let (compiled, reads) = recording(compile);
-        (compiled, Origin::new(reads, &self.changes))
+        (compiled, Provenance::new(reads, &self.changes))
     }
 
     /// The resources that only this proxy has.
@@ -364,6 +379,8 @@ impl Compiled {
         if let Some(view) = self.views.lock().get(caller) {
             return view.clone();
         }
+        // Compiled without the lock, so that one slow view does not block the others. Two streams may then compile the
+        // same view, which is harmless: the results are equal.
         let view = Arc::new(View::new(caller, self.inputs(), &self.pool, earlier));
         let mut views = self.views.lock();
         if earlier.is_none() {

@@ -17,7 +17,7 @@ use resources::{MESH, Protocol, Resolution, Subnet, covers, kinds::sidecar::Outb
 use super::{
     listener,
     names::outbound_cluster,
-    routes::{Context, answer, connection_routes, default_route, http_routes},
+    routes::{Context, connection_routes, default_route, direct_response, http_routes},
     selection::Selection,
     wire,
 };
@@ -34,13 +34,14 @@ const HTTP_PORT: u16 = 80;
 
 /// The route table of the HTTP proxy, with the selected hosts.
 pub(super) fn http_proxy_routes(mesh: &Mesh, proxy: &Proxy, selection: &Selection) -> RouteConfiguration {
-    let (router, mut table) = (Router::new(mesh, proxy), Table::default());
+    let router = Router::new(mesh, proxy);
+    let mut table = Table::default();
     let mut hosts = selection.hosts(mesh, &proxy.namespace);
     hosts.retain(|host| router.ports(host).next().is_some());
     for host in &hosts {
         router.add_host(&mut table, host);
     }
-    // A Service gets no requests for other ports, and they are not sent outside of the mesh either.
+    // A Service gets no requests for other ports, and they are not sent outside the mesh either.
     let services_seen = hosts.iter().filter(|host| host.is_service());
     let other_ports = services_seen.flat_map(|host| names_of(host, &proxy.namespace)).map(|name| format!("{name}:*"));
     table.add("other_ports".to_owned(), other_ports.collect(), block());
@@ -104,9 +105,9 @@ impl Table {
     }
 }
 
-/// Keeps requests that none of `routes` takes from the routes that follow.
+/// Adds a 404 route, so that requests which `routes` do not match never fall through to later routes.
 fn or_not_found(mut routes: Vec<Route>) -> Vec<Route> {
-    routes.push(answer("no_route", 404));
+    routes.push(direct_response("no_route", 404));
     routes
 }
 
@@ -157,7 +158,8 @@ impl<'a> Router<'a> {
     }
 
     fn add_host(&self, table: &mut Table, host: &'a Host) {
-        let (target, addresses) = (self.target(host), host.addresses());
+        let target = self.target(host);
+        let addresses = host.addresses();
         let mut names = names_of(host, &self.proxy.namespace);
         names.extend(addresses.iter().filter_map(|address| address.host()));
         for port in self.ports(host) {
@@ -172,8 +174,10 @@ impl<'a> Router<'a> {
 
     /// The routes of `name` on a port. Traffic that no virtual service routes goes to `host`.
     fn port_routes(&self, name: &str, host: &Host, port: &Port) -> Vec<Route> {
-        let (service, cluster) = (self.service(name, port.number), outbound_cluster(port.number, "", &host.name));
-        let (resolver, caller) = (Resolver::of(self.mesh), &self.proxy.namespace);
+        let service = self.service(name, port.number);
+        let cluster = outbound_cluster(port.number, "", &host.name);
+        let resolver = Resolver::of(self.mesh);
+        let caller = &self.proxy.namespace;
         let mut routes = match (resolver.service_routes(host, port, caller), &service) {
             _ if !port.protocol.is_http() => Vec::new(),
             (Some(attached), _) => attached,
@@ -186,7 +190,7 @@ impl<'a> Router<'a> {
             routes.push(tunnel(clusters));
             return routes;
         }
-        // A tunnel leads to any port. As in Istio, `tls` and `tcp` entries do not count on a port for HTTP.
+        // Every port accepts CONNECT. As in Istio, `tls` and `tcp` routes do not apply to an HTTP port.
         if let Some(service) = service.filter(|_| matches!(port.protocol, Protocol::Tcp | Protocol::Unknown)) {
             routes.extend(self.tunnels(&service, name, &host.addresses(), port.number));
         }
@@ -235,7 +239,7 @@ impl<'a> Router<'a> {
         if self.scope.mode == OutboundTrafficMode::RegistryOnly {
             return block();
         }
-        // The names of Services are never looked up outside of the mesh.
+        // The names of Services are never looked up outside the mesh.
         let services =
             wire::short_regex(&format!(r".*\.svc\.{}(:[0-9]+)?", host_regex(self.mesh.snapshot.domain.as_str())));
         let mut routes = only_for(services, block());
@@ -268,7 +272,8 @@ fn is_default(host: &Host, port: &Port) -> bool {
 fn names_of(host: &Host, viewer: &str) -> Vec<String> {
     let mut names = vec![host.name.clone()];
     if host.is_service() {
-        let (name, namespace) = (&host.stored.id().name, host.namespace());
+        let name = &host.stored.id().name;
+        let namespace = host.namespace();
         names.extend([format!("{name}.{namespace}.svc"), format!("{name}.{namespace}")]);
         names.extend((namespace == viewer).then(|| name.clone()));
     }

@@ -44,8 +44,8 @@ use resources::{
 
 use super::{
     http_filters::{CORS, FAULT},
+    jwt::claim_matcher,
     names::outbound_cluster,
-    tokens::claim_matcher,
     wire::{any, boolean, duration, fields, metadata, number, regex, string_matcher, text, whole_text},
 };
 use crate::mesh::{
@@ -80,7 +80,7 @@ pub(crate) struct Context<'a> {
     pub(crate) labels: &'a BTreeMap<String, String>,
 }
 
-/// The routes of a virtual service. Entries after the first one that fits every request are left out.
+/// The routes of a virtual service. Entries after the first one that matches every request are omitted.
 pub(crate) fn http_routes(entries: &[HttpRoute], context: Context<'_>) -> Vec<Route> {
     let mut routes = Vec::new();
     for entry in entries {
@@ -100,7 +100,7 @@ pub(crate) fn http_routes(entries: &[HttpRoute], context: Context<'_>) -> Vec<Ro
     routes
 }
 
-/// Whether a route fits every request.
+/// Whether a route matches every request.
 pub(crate) fn is_catch_all(route: &Route) -> bool {
     let Some(matched) = &route.r#match else { return false };
     let has_every_path = match &matched.path_specifier {
@@ -134,7 +134,7 @@ fn every_path() -> RouteMatch {
     RouteMatch { path_specifier: Some(PathSpecifier::Prefix("/".to_owned())), ..Default::default() }
 }
 
-/// Whether a match can fit any request of this proxy. Its gateway, port and client are known in advance.
+/// Whether a match can apply to any request of this proxy. Its gateway, port and client are known at compile time.
 fn applies(matched: &HttpMatch, context: Context<'_>) -> bool {
     is_for_gateway(&matched.gateways, context)
         && (matched.port == 0 || matched.port == u32::from(context.port))
@@ -181,7 +181,8 @@ fn http_route(entry: &HttpRoute, matched: Option<&HttpMatch>, context: Context<'
     }
 }
 
-/// Names the resource of a route as Istio does. A proxy that refuses the route names it in its error message.
+/// Names the source resource of a route, in Istio's format. A proxy that rejects the route puts it into its error
+/// message.
 fn source_metadata(service: &Id) -> Metadata {
     let Id { kind, namespace, name } = service;
     let path = match kind {
@@ -206,7 +207,7 @@ fn route_match(matched: &HttpMatch) -> RouteMatch {
         Some(StringMatch { regex: Some(text), .. }) => PathSpecifier::SafeRegex(regex(text)),
         _ => PathSpecifier::Prefix("/".to_owned()),
     };
-    // Envoy refuses `case_sensitive` for regular expressions. The expression itself can ignore case.
+    // Envoy rejects `case_sensitive` for regular expressions. The expression itself can ignore case.
     let path = match path {
         PathSpecifier::SafeRegex(_) if matched.ignore_uri_case => {
             let text = matched.uri.as_ref().and_then(|uri| uri.regex.as_deref()).unwrap_or_default();
@@ -256,7 +257,8 @@ fn query_matcher(name: &str, value: &StringMatch) -> QueryParameterMatcher {
 }
 
 fn route_action(entry: &HttpRoute, context: Context<'_>) -> RouteAction {
-    let (rewrite, mesh) = (entry.rewrite.as_ref(), &context.snapshot.settings);
+    let rewrite = entry.rewrite.as_ref();
+    let mesh = &context.snapshot.settings;
     let regex_rewrite = rewrite.and_then(|rewrite| rewrite.uri_regex_rewrite.as_ref()).map(|rewrite| {
         RegexMatchAndSubstitute { pattern: Some(regex(&rewrite.r#match)), substitution: rewrite.rewrite.clone() }
     });
@@ -278,7 +280,7 @@ fn route_action(entry: &HttpRoute, context: Context<'_>) -> RouteAction {
     }
 }
 
-/// A single destination, or several with their weights. Destinations with weight 0 are left out.
+/// A single destination, or several with their weights. Destinations with weight 0 are omitted.
 fn cluster_specifier(destinations: &[HttpDestination], context: Context<'_>) -> ClusterSpecifier {
     let plain = |to: &HttpDestination| to.headers.is_none();
     if let [only] = destinations
@@ -401,7 +403,7 @@ fn set_authority(headers: Option<&Headers>) -> Option<String> {
     set.iter().find(|(name, _)| is_authority(name)).map(|(_, value)| value.clone())
 }
 
-/// The weighted clusters of the first TCP entry that fits.
+/// The weighted clusters of the first TCP route that matches.
 pub(crate) fn tcp_clusters(entries: &[TcpRoute], context: Context<'_>) -> Option<WeightedClusters> {
     let fits = |entry: &&TcpRoute| {
         entry.r#match.is_empty() || entry.r#match.iter().any(|matched| tcp_match_applies(matched, context))
@@ -426,7 +428,7 @@ pub(super) fn weighted_clusters(route: &[TcpDestination], context: Context<'_>) 
     weighted.map(|to| (destination_cluster(to.destination.as_ref(), context), to.weight.max(1))).collect()
 }
 
-/// The mirrors of an entry in Envoy's form. Those that get no requests are left out.
+/// The mirrors of an entry in Envoy's form. Those that get no requests are omitted.
 pub(super) fn mirror_policies(entry: &HttpRoute, context: Context<'_>) -> Vec<RequestMirrorPolicy> {
     let value = |percentage: &Option<Percent>| percentage.as_ref().map(|percentage| percentage.value);
     let single = (&entry.mirror, value(&entry.mirror_percentage).or(entry.mirror_percent.map(f64::from)));
@@ -453,8 +455,8 @@ pub(super) fn claim_matchers(matched: &HttpMatch) -> Vec<MetadataMatcher> {
     with.chain(matched.without_headers.iter().filter_map(|one| condition(one, true))).collect()
 }
 
-/// Answers every request with a status.
-pub(super) fn answer(name: &str, status: u32) -> Route {
+/// A route that responds to every request with a status.
+pub(super) fn direct_response(name: &str, status: u32) -> Route {
     let everything = RouteMatch { path_specifier: Some(PathSpecifier::Prefix("/".to_owned())), ..Default::default() };
     let response = DirectResponseAction { status, ..Default::default() };
     Route {

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use proto::envoy::config::route::v3::RouteConfiguration;
 
-use super::{Compiled, Named, Origin, on_demand, outbound, selection::Selection};
+use super::{Compiled, Named, Provenance, on_demand, outbound, selection::Selection};
 use crate::{
     mesh::{Read, note},
     proxy::{Proxy, Role},
@@ -12,24 +12,24 @@ use crate::{
 
 /// A part of the routes of a proxy.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Part {
+pub(super) enum RoutePart {
     /// All routes.
     Whole,
-    /// The routes that a proxy which loads hosts on demand always has.
+    /// The routes that a proxy which uses on-demand xDS always has.
     Base,
     /// The routes of requests for a host, by the name that the workload calls.
     Host(Arc<str>),
-    /// No routes, but a host to which a listener sends connections or questions, by its full name.
+    /// No routes, only the clusters of a host that a listener or its `ext_authz` filter refers to, by full name.
     Target(Arc<str>),
 }
 
-/// The route tables of a [`Part`].
+/// The route tables of a [`RoutePart`].
 #[derive(Debug)]
 pub(super) struct Tables {
     pub(super) named: Arc<Named>,
     /// Whether they route nothing.
     pub(super) is_empty: bool,
-    pub(super) origin: Origin,
+    pub(super) origin: Provenance,
 }
 
 /// The properties of a proxy that its route tables depend on.
@@ -37,13 +37,13 @@ pub(super) struct Tables {
 pub(super) struct RouteKey {
     role: Role,
     namespace: String,
-    /// For a sidecar: only the labels that some rule asks for.
+    /// For a sidecar, only the labels that some rule matches on.
     labels: BTreeMap<String, String>,
 }
 
 impl Compiled {
     /// A part of the routes of `proxy`. `last`: the same part of its last configuration.
-    pub(super) fn tables(&self, proxy: &Proxy, part: &Part, last: Option<&Arc<Tables>>) -> Arc<Tables> {
+    pub(super) fn tables(&self, proxy: &Proxy, part: &RoutePart, last: Option<&Arc<Tables>>) -> Arc<Tables> {
         let is_current = |tables: &Tables| tables.origin.is_current(&self.changes);
         if let Some(last) = last.filter(|last| is_current(last)) {
             return last.clone();
@@ -55,21 +55,23 @@ impl Compiled {
         })
     }
 
-    fn route_tables(&self, proxy: &Proxy, part: &Part) -> Vec<RouteConfiguration> {
+    fn route_tables(&self, proxy: &Proxy, part: &RoutePart) -> Vec<RouteConfiguration> {
         match (proxy.role, part) {
-            (_, Part::Target(name)) => {
+            (_, RoutePart::Target(name)) => {
+                // The read is the whole result: a bundle gets the clusters of every host that its tables have read.
                 note(|| Read::Host(name.to_string()));
                 Vec::new()
             }
             (Role::Gateway, _) => self.gateways(proxy).route_tables(),
-            (Role::Sidecar, Part::Whole) => vec![outbound::http_proxy_routes(self, proxy, &Selection::All)],
-            (Role::Sidecar, Part::Base) => vec![on_demand::base_table(self, proxy)],
-            (Role::Sidecar, Part::Host(name)) => vec![on_demand::host_table(self, proxy, name)],
+            (Role::Sidecar, RoutePart::Whole) => vec![outbound::http_proxy_routes(self, proxy, &Selection::All)],
+            (Role::Sidecar, RoutePart::Base) => vec![on_demand::base_table(self, proxy)],
+            (Role::Sidecar, RoutePart::Host(name)) => vec![on_demand::host_table(self, proxy, name)],
         }
     }
 
     pub(super) fn route_key(&self, proxy: &Proxy) -> RouteKey {
         let mut labels = proxy.labels.clone();
+        // Labels that no rule matches on would only keep equivalent sidecars from sharing their tables.
         if proxy.role == Role::Sidecar {
             labels.retain(|label, _| self.source_labels.contains(label));
         }

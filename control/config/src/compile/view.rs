@@ -1,4 +1,4 @@
-//! The clusters and endpoints for equal callers.
+//! Compiles clusters and endpoints once for each group of equivalent proxies, and updates them incrementally.
 //!
 //! - A host is compiled once for all callers that follow the same destination rules for it, unless those tell them apart.
 //! - It is compiled again only if its resource, its rules, its workloads or something else that it was compiled from changed.
@@ -17,14 +17,14 @@ use resources::{
 use types::TrustDomain;
 
 use super::{
-    Encoded, Named, Origin,
+    Encoded, Named, Provenance,
     cluster::{self, Destination},
     endpoint, named,
     resource::replaced,
 };
 use crate::mesh::{
     Changes, Host, Mesh, OrderedMap, Port, Read, Reads,
-    destination_rules::{Caller, Merged},
+    destination_rules::{Caller, MergedRules},
     mutual_tls::PeerAuthentications,
     recording,
 };
@@ -35,7 +35,7 @@ pub(super) struct View {
     pub(super) clusters: Arc<Named>,
     pub(super) endpoints: Arc<Named>,
     hosts: OrderedMap<String, Arc<CompiledHost>>,
-    /// What hosts were compiled from, beside themselves. If it changes, all are looked at.
+    /// What hosts were compiled from, besides themselves. If it changes, all are looked at.
     common: Arc<BTreeSet<Read>>,
     /// The state that the view belongs to.
     changes: Arc<Changes>,
@@ -60,10 +60,10 @@ pub(super) struct CompiledHost {
     /// The destination rules, and the policies for mutual TLS.
     rules: [Vec<Arc<Stored>>; 3],
     workloads: Vec<Arc<Stored>>,
-    /// What the rules ask of a caller.
+    /// The properties of a client that the rules depend on.
     caller: Caller,
     /// Everything else.
-    origin: Origin,
+    origin: Provenance,
     pub(super) clusters: Vec<Arc<Encoded>>,
     pub(super) endpoints: Vec<Arc<Encoded>>,
 }
@@ -83,7 +83,7 @@ impl CompiledHost {
 
 /// The compiled hosts that are in use, by name. A host has several entries if namespaces follow different rules for it.
 #[derive(Debug, Default)]
-pub(super) struct Pool(Mutex<Compilations>);
+pub(super) struct HostCache(Mutex<Compilations>);
 
 #[derive(Debug, Default)]
 struct Compilations {
@@ -92,7 +92,7 @@ struct Compilations {
     names_max: usize,
 }
 
-impl Pool {
+impl HostCache {
     fn get(&self, host: &Host, rules: [Vec<Arc<Stored>>; 3], caller: Caller, inputs: Inputs<'_>) -> Arc<CompiledHost> {
         let fits = |compiled: &Arc<CompiledHost>| {
             compiled.is_of(host, &rules)
@@ -101,6 +101,8 @@ impl Pool {
         };
         let known = self.0.lock().hosts.get(&host.name).and_then(|all| all.iter().filter_map(Weak::upgrade).find(fits));
         if let Some(compiled) = known {
+            // A cache hit reads nothing, but the enclosing computation still depends on everything that the cached
+            // result read.
             compiled.origin.reads.note();
             return compiled;
         }
@@ -118,20 +120,27 @@ impl Compilations {
     fn forget_unused(&mut self) {
         if self.hosts.len() > self.names_max {
             self.hosts.retain(|_, compiled| compiled.iter().any(|compiled| compiled.strong_count() > 0));
+            // Doubling the threshold keeps the cost of sweeping constant for each insertion.
             self.names_max = 2 * self.hosts.len() + 100;
         }
     }
 }
 
 /// The host `name` as `caller` sees it, with what it was compiled from.
-pub(super) fn host(caller: &Caller, name: &str, inputs: Inputs<'_>, pool: &Pool) -> (Option<Arc<CompiledHost>>, Reads) {
+pub(super) fn host(
+    caller: &Caller,
+    name: &str,
+    inputs: Inputs<'_>,
+    pool: &HostCache,
+) -> (Option<Arc<CompiledHost>>, Reads) {
     recording(|| {
         let Mesh { snapshot, catalog, destination_rules, .. } = inputs.mesh;
         let host = catalog.find(name, &caller.namespace)?;
         let rules = destination_rules.followed(&host.name, host.namespace(), caller);
-        let mut relevant = Merged(&rules).relevant(caller, &snapshot.settings);
+        // Reducing the client to what these rules depend on lets most hosts be compiled once for all proxies.
+        let mut relevant = MergedRules(&rules).relevant(caller, &snapshot.settings);
         relevant.is_gateway = caller.is_gateway && host.ports.iter().any(|port| port.protocol == Protocol::Unknown);
-        // A Gateway may show a certificate of its own to a backend with TLS.
+        // A Gateway may present a certificate of its own to a backend with TLS.
         let has_policy =
             || snapshot.attached_to_host(host).iter().any(|stored| stored.id().kind == Kind::BackendTlsPolicy);
         if let Some(gateway) = caller.labels.get(GATEWAY_LABEL).filter(|_| has_policy()) {
@@ -145,12 +154,13 @@ pub(super) fn host(caller: &Caller, name: &str, inputs: Inputs<'_>, pool: &Pool)
 
 impl View {
     /// Compiles the view of `caller`. What did not change is taken from `earlier`.
-    pub(super) fn new(caller: &Caller, inputs: Inputs<'_>, pool: &Pool, earlier: Option<&Arc<Self>>) -> Self {
+    pub(super) fn new(caller: &Caller, inputs: Inputs<'_>, pool: &HostCache, earlier: Option<&Arc<Self>>) -> Self {
         let changed = earlier.and_then(|earlier| Some((earlier, earlier.changed_hosts(&inputs.mesh.changes)?)));
         if let Some((earlier, changed)) = changed {
             return earlier.next(caller, &changed, inputs, pool);
         }
-        let (mut hosts, mut common) = (OrderedMap::default(), BTreeSet::new());
+        let mut hosts = OrderedMap::default();
+        let mut common = BTreeSet::new();
         for seen in inputs.mesh.catalog.seen_by(&caller.namespace) {
             let (compiled, reads) = host(caller, &seen.name, inputs, pool);
             add_common(&mut common, &seen.name, &reads);
@@ -170,21 +180,26 @@ impl View {
 
     /// Whether a proxy has this view, or one that it follows.
     pub(super) fn is_used(self: &Arc<Self>) -> bool {
+        // The map of views holds one reference. A slow proxy may hold only a predecessor, which `series` reveals.
         Arc::strong_count(self) > 1 || Arc::strong_count(&self.series) > 1
     }
 
     /// The names of the hosts that may differ now. `None` if all may.
     fn changed_hosts(&self, history: &Changes) -> Option<BTreeSet<String>> {
         let changed = history.since(&self.changes)?;
+        // A wildcard rule or a shared input can affect any host. Then all are visited, and the cache spares those whose
+        // inputs are the same.
         let is_common = !changed.patterns.is_empty() || changed.parts.iter().any(|part| self.common.contains(part));
         let name = |part| if let Read::Host(name) | Read::Workloads(name) = part { Some(name) } else { None };
         (!is_common).then(|| changed.parts.into_iter().filter_map(name).collect())
     }
 
     /// The view after some hosts have changed.
-    fn next(&self, caller: &Caller, changed: &BTreeSet<String>, inputs: Inputs<'_>, pool: &Pool) -> Self {
-        let (mut hosts, mut common) = (self.hosts.clone(), self.common.clone());
-        let (mut clusters, mut endpoints) = (Vec::new(), Vec::new());
+    fn next(&self, caller: &Caller, changed: &BTreeSet<String>, inputs: Inputs<'_>, pool: &HostCache) -> Self {
+        let mut hosts = self.hosts.clone();
+        let mut common = self.common.clone();
+        let mut clusters = Vec::new();
+        let mut endpoints = Vec::new();
         for name in changed {
             let (now, reads) = host(caller, name, inputs, pool);
             add_common(Arc::make_mut(&mut common), name, &reads);
@@ -216,7 +231,7 @@ impl View {
     }
 }
 
-/// Adds what a host was compiled from, beside itself.
+/// Adds what a host was compiled from, besides itself.
 fn add_common(common: &mut BTreeSet<Read>, host: &str, reads: &Reads) {
     let is_own = |read: &&Read| matches!(read, Read::Host(name) | Read::Workloads(name) if name == host);
     for read in reads.iter().filter(|read| !is_own(read)) {
@@ -228,8 +243,9 @@ fn add_common(common: &mut BTreeSet<Read>, host: &str, reads: &Reads) {
 
 fn compile_host(host: &Host, rules: [Vec<Arc<Stored>>; 3], caller: Caller, inputs: Inputs<'_>) -> CompiledHost {
     let ((clusters, endpoints), reads) = recording(|| compile(host, &rules, &caller, inputs));
-    let (declared, workloads) = (host.stored.clone(), host.workloads.clone());
-    let origin = Origin::new(reads, &inputs.mesh.changes);
+    let declared = host.stored.clone();
+    let workloads = host.workloads.clone();
+    let origin = Provenance::new(reads, &inputs.mesh.changes);
     CompiledHost { declared, ports: host.ports.clone(), rules, workloads, caller, origin, clusters, endpoints }
 }
 
@@ -243,9 +259,10 @@ fn compile(
     let Inputs { mesh: Mesh { snapshot, .. }, trust_domain, .. } = inputs;
     let [destination_rules, now, before] = rules;
     let peer_authentications = &[now.clone(), before.clone()];
-    let merged = Merged(destination_rules);
+    let merged = MergedRules(destination_rules);
     let subsets: Vec<Option<&Subset>> = std::iter::once(None).chain(merged.subsets().into_iter().map(Some)).collect();
-    let (mut clusters, mut endpoints) = (Vec::new(), Vec::new());
+    let mut clusters = Vec::new();
+    let mut endpoints = Vec::new();
     for port in &host.ports {
         for subset in subsets.iter().copied() {
             let policy = merged.policy(port, subset);

@@ -1,8 +1,8 @@
-//! What the configuration says about the services of the mesh, for people.
+//! Describes services, their routes and the resources that apply to them, for the dashboard.
 //!
 //! Owns: the description of a service, its routes, its endpoints and the resources that apply to it.
 //! In:   the compiled configuration of this member.
-//! Out:  [`MeshDescription`], which the dashboard asks.
+//! Out:  [`MeshDescription`], which the dashboard queries.
 //!
 //! - The list of services is made once for each revision. Everything else is made for one service at a time.
 //! - Descriptions show no secrets.
@@ -21,13 +21,13 @@ use crate::{
     compile::{Compiled, own_name, remote::imports},
     mesh::{Host, Port},
 };
-use effects::{Subject, services_at};
+use effects::{DescribedService, services_at};
 
 /// Describes the services of the mesh. Clones share the configuration.
 #[derive(Clone)]
 pub struct MeshDescription {
     newest: Arc<dyn Fn() -> Option<Arc<Compiled>> + Send + Sync>,
-    /// The services of the last revision that was asked for.
+    /// The cached services of the last revision that was queried.
     services: Arc<Mutex<Option<(Revision, Services)>>>,
 }
 
@@ -71,7 +71,7 @@ pub struct EndpointDescription {
     pub addresses: Vec<String>,
 }
 
-/// A route to a service, with the shares that its rule asks for.
+/// A route to a service, with its traffic split.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SplitDescription {
     /// The kind of the resource with the rule, for example `VirtualService` or `HTTPRoute`.
@@ -174,7 +174,7 @@ impl MeshDescription {
     pub fn resources(&self, host: &str) -> Vec<ResourceDescription> {
         let Some(compiled) = self.compiled() else { return Vec::new() };
         let Some(host) = compiled.catalog.first(host) else { return Vec::new() };
-        let subject = Subject::new(&compiled, host);
+        let subject = DescribedService::new(&compiled, host);
         let effects = compiled.snapshot.iter().filter_map(|stored| Some((stored, subject.effect_of(stored)?)));
         effects.map(|(stored, effect)| resource(stored, effect)).collect()
     }
@@ -184,11 +184,12 @@ impl MeshDescription {
         let Some(compiled) = self.compiled() else { return Vec::new() };
         let found = compiled.snapshot.iter().filter(|stored| stored.id().name.contains(text)).take(max);
         let service = |stored: &Arc<Stored>| {
-            // A gateway is for the services of its first virtual service. To ask it about each host would take long.
+            // Uses a gateway's first virtual service instead, since testing the gateway against every host would be
+            // slow.
             let mut bound = services_at(&compiled, stored.id());
             let stored = bound.next().map_or(stored, |(service, _)| service);
             let affected =
-                compiled.catalog.all().find(|host| Subject::new(&compiled, host).effect_of(stored).is_some());
+                compiled.catalog.all().find(|host| DescribedService::new(&compiled, host).effect_of(stored).is_some());
             affected.map(|host| (host.namespace().to_owned(), name(host)))
         };
         let describe = |stored: &Arc<Stored>| FoundResource {

@@ -27,14 +27,14 @@ use super::{ChangedResource, Changes, OrderedMap, Read, note};
 use crate::proxy::{Proxy, Role};
 
 pub(crate) use caller::Caller;
-pub(crate) use policy::{Merged, Policy, is_checked};
+pub(crate) use policy::{MergedRules, Policy, is_checked};
 
 /// The destination rules and health checks of a snapshot.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DestinationRules {
     rules: ByHost,
     health_checks: ByHost,
-    /// The labels of callers that rules ask for, and how often.
+    /// The client labels that rules depend on, with reference counts.
     labels: OrderedMap<String, usize>,
     /// The rules that name a secret with a client certificate.
     with_certificates: OrderedMap<Id, Arc<Stored>>,
@@ -76,7 +76,7 @@ impl DestinationRules {
         }
     }
 
-    /// Of a proxy, what any rule asks for.
+    /// The properties of a proxy that any rule depends on.
     pub(crate) fn caller(&self, proxy: &Proxy, mesh: &MeshConfig) -> Caller {
         let of_mesh = || mesh.locality_lb_setting.iter().flat_map(LocalityLbSetting::caller_labels);
         let is_asked = |name: &String| {
@@ -126,7 +126,7 @@ impl DestinationRules {
         self.health_checks.find(host, owner, client, |_| true)
     }
 
-    /// The names of the secrets whose certificates `proxy` may show to endpoints.
+    /// The names of the secrets whose certificates `proxy` may present to endpoints.
     pub(crate) fn client_certificates(&self, proxy: &Proxy) -> BTreeSet<&str> {
         note(|| Read::ClientCertificates);
         let rules = self.with_certificates.values().filter(|stored| {
@@ -168,7 +168,7 @@ impl ByHost {
         if let Some(exact) = self.0.get(&(namespace.to_owned(), host.to_owned())).and_then(counting) {
             return Some(exact);
         }
-        // A star comes before all letters.
+        // `*` sorts before all letters.
         let patterns = self.0.from(&(namespace.to_owned(), "*".to_owned()));
         let patterns = patterns.take_while(|((of, pattern), _)| of == namespace && pattern.starts_with('*'));
         let covering = patterns

@@ -16,7 +16,7 @@ use super::Snapshot;
 /// The part of the mesh that one sidecar sees.
 #[derive(Clone, Copy)]
 pub(crate) struct Scope<'a> {
-    /// That of the proxy. `.` means it, also in a resource of the root namespace.
+    /// The proxy's namespace, which `.` means even in a resource of the root namespace.
     namespace: &'a str,
     egress: &'a [EgressListener],
     pub(crate) mode: OutboundTrafficMode,
@@ -83,7 +83,8 @@ mod tests {
             istio("Sidecar", "b/own", "egress: [{hosts: [\"*/*\"]}]"),
             istio("Sidecar", "b/one", "workloadSelector: {labels: {app: x}}, outboundTrafficPolicy: {}"),
         ];
-        let (snapshot, empty) = (mesh(&text.concat()), mesh(""));
+        let snapshot = mesh(&text.concat());
+        let empty = mesh("");
         for (snapshot, namespace, app, expected) in [
             (&empty, "a", "x", OutboundTrafficMode::AllowAny),
             (&snapshot, "a", "x", OutboundTrafficMode::RegistryOnly),

@@ -179,7 +179,7 @@ impl Receiver<'_> {
         if !self.imports.contains_key(name) && self.imports.len() >= self.link.config.limits.peer_services_max {
             return Err(UpdateRejection::TooManyServices);
         }
-        let (import, put) = put_import(self.link.peer, service).map_err(UpdateRejection::InvalidService)?;
+        let (import, put) = put_import(self.link.peer, service)?;
         self.imports.insert(import.service.clone(), import);
         Ok(put)
     }

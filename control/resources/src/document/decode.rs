@@ -18,7 +18,7 @@ use super::{
     unsupported::Unsupported,
 };
 
-/// A mistake in a document.
+/// An error in a document.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Finding {
     pub(crate) line: u32,
@@ -34,7 +34,7 @@ pub(crate) struct Finding {
 pub(crate) struct Schema {
     /// Whether field names may also be written in `snake_case`.
     pub(crate) allows_snake_case: bool,
-    /// Fields and values that are refused or have no effect.
+    /// Fields and values that are rejected or have no effect.
     pub(crate) unsupported: [&'static [Unsupported]; 2],
     /// Fields that a server fills in. They are dropped, so that the output of `kubectl get` can be applied.
     pub(crate) ignored: [&'static [Ignored]; 2],
@@ -60,7 +60,7 @@ impl Schema {
     }
 }
 
-/// Reads `node` as a `T` and adds the mistakes to `findings`. Returns `None` if a value could not be read.
+/// Reads `node` as a `T` and adds the errors to `findings`. Returns `None` if a value could not be read.
 pub(crate) fn decode<T: DeserializeOwned>(node: &Node, schema: Schema, findings: &mut Vec<Finding>) -> Option<T> {
     let mut wrong = Vec::<Finding>::new();
     loop {
@@ -105,7 +105,7 @@ pub(crate) fn camel_case(name: &str) -> Cow<'_, str> {
 struct State<'a> {
     schema: Schema,
     findings: RefCell<Vec<Finding>>,
-    /// Values of a wrong type, which are left out.
+    /// Values of a wrong type, which are omitted.
     wrong: &'a [Finding],
 }
 
@@ -169,8 +169,8 @@ impl de::Error for Failure {
 /// What serde expects, without names of Rust types.
 fn in_words(expected: &dyn de::Expected) -> String {
     match expected.to_string().as_str() {
-        "u8" | "u16" | "u32" | "u64" => "a whole number from 0 to 4294967295".to_owned(),
-        "i8" | "i16" | "i32" | "i64" => "a whole number".to_owned(),
+        "u8" | "u16" | "u32" | "u64" => "an integer from 0 to 4294967295".to_owned(),
+        "i8" | "i16" | "i32" | "i64" => "an integer".to_owned(),
         other => other.to_owned(),
     }
 }
@@ -181,7 +181,7 @@ fn value_in_words(found: de::Unexpected<'_>) -> String {
         de::Unexpected::Unsigned(number) => number.to_string(),
         de::Unexpected::Float(number) => number.to_string(),
         de::Unexpected::Bool(value) => value.to_string(),
-        de::Unexpected::Str(text) => format!("the text {text:?}"),
+        de::Unexpected::Str(text) => format!("the string {text:?}"),
         de::Unexpected::Seq => "a list".to_owned(),
         de::Unexpected::Map => "a map".to_owned(),
         de::Unexpected::Unit => "nothing".to_owned(),
@@ -262,7 +262,7 @@ impl Decoder<'_> {
 macro_rules! integers {
     ($($method:ident)*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
-            let value = self.integer().ok_or_else(|| self.expected("a whole number", String::new()))?;
+            let value = self.integer().ok_or_else(|| self.expected("an integer", String::new()))?;
             visitor.visit_i64(value).map_err(|failure| self.locate(failure))
         }
     )*};
@@ -315,7 +315,7 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
             Value::Bool(value) => format!("quote it: \"{value}\""),
             _ => String::new(),
         };
-        Err(self.expected("text", quoted))
+        Err(self.expected("a string", quoted))
     }
 
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
@@ -366,7 +366,7 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
         let named: Vec<_> = variants.iter().copied().filter(|variant| !variant.is_empty()).collect();
         let one_of = format!("one of {}", named.join(", "));
         let text = self.node.text().ok_or_else(|| self.expected(&one_of, String::new()))?;
-        // In Istio's API, a gateway's protocol is a text in any case.
+        // In Istio's API, a gateway's protocol is a string in any case.
         let is_meant =
             |variant: &&&str| **variant == text || (name == "GatewayProtocol" && variant.eq_ignore_ascii_case(text));
         if let Some(variant) = variants.iter().find(is_meant) {
@@ -374,7 +374,9 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
         }
         let unsupported = self.state.schema.unsupported(name, text);
         if let (Some(row), Some(first)) = (unsupported.filter(|row| row.is_ignored), variants.first()) {
-            let (line, field, message) = (self.node.line, self.path.to_string(), row.message(text));
+            let line = self.node.line;
+            let field = self.path.to_string();
+            let message = row.message(text);
             self.state.findings.borrow_mut().push(Finding {
                 line,
                 field,

@@ -2,14 +2,14 @@
 //!
 //! ```text
 //! const UNSUPPORTED: &'static [Unsupported] = &[
-//!     Unsupported::refused("Protocol", &["SCTP"], "proxies forward TCP only"),
+//!     Unsupported::rejected("Protocol", &["SCTP"], "proxies forward TCP only"),
 //!     Unsupported::ignored("ServicePort", &["nodePort"], "the mesh has no nodes"),
 //! ];
 //! ```
 //!
-//! The error or warning shows the reason, and so does `docs/mesh.md`.
+//! The error or warning shows the reason, and so does the kind's page in `docs/reference/kinds/`.
 
-/// Fields of a struct, or values of an enum, that are left out of the Rust type for one reason.
+/// Fields of a struct, or values of an enum, that are omitted of the Rust type for one reason.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Unsupported {
     /// The name of the Rust type.
@@ -23,8 +23,8 @@ pub(crate) struct Unsupported {
 }
 
 impl Unsupported {
-    /// A resource with one of `names` is refused.
-    pub(crate) const fn refused(of: &'static str, names: &'static [&'static str], reason: &'static str) -> Self {
+    /// A resource with one of `names` is rejected.
+    pub(crate) const fn rejected(of: &'static str, names: &'static [&'static str], reason: &'static str) -> Self {
         Self { of, names, reason, is_ignored: false }
     }
 

@@ -21,7 +21,7 @@ const LABEL_BYTES_MAX: usize = 63;
 /// The longest duration. No timeout or interval needs more than a day.
 const SPAN_MAX: std::time::Duration = std::time::Duration::from_hours(24);
 
-/// Checks one resource and collects its mistakes.
+/// Checks one resource and collects its errors.
 pub struct Check {
     id: Id,
     issues: Vec<Issue>,
@@ -33,7 +33,7 @@ impl Check {
         Self { id: id.clone(), issues: Vec::new(), warnings: Vec::new() }
     }
 
-    /// The mistakes, and the warnings.
+    /// The errors, and the warnings.
     pub(super) fn into_issues(self) -> [Vec<Issue>; 2] {
         [self.issues, self.warnings]
     }
@@ -43,12 +43,12 @@ impl Check {
         &self.id
     }
 
-    /// Notes a mistake in `field`. The suggestion says what to do; it may be empty.
+    /// Notes an error in `field`. The suggestion says what to do; it may be empty.
     pub(crate) fn issue(&mut self, field: impl Display, message: impl Into<String>, suggestion: impl Into<String>) {
         self.issues.push(Issue::new(&self.id, field, message, suggestion));
     }
 
-    /// Notes that `field` is accepted, but has no effect, or another one than it seems.
+    /// Records that `field` is accepted, but has no effect, or another one than it seems.
     pub(crate) fn warn(&mut self, field: impl Display, message: impl Into<String>, suggestion: impl Into<String>) {
         self.warnings.push(Issue::new(&self.id, field, message, suggestion));
     }
@@ -211,7 +211,7 @@ impl Check {
         self.log_format(field, value);
     }
 
-    /// A text in Envoy's format language, such as `%RESPONSE_CODE%`. The proxy's own reader decides.
+    /// A string in Envoy's format language, such as `%RESPONSE_CODE%`. The proxy's own reader decides.
     pub(crate) fn log_format(&mut self, field: impl Display, text: &str) {
         self.accepted_by_proxy(field, xds::check_log_format(text));
     }
@@ -238,7 +238,8 @@ impl Check {
 
     /// No number or name of a port may appear twice. Ports that are not for TCP have no number here.
     pub(crate) fn port_list<'a>(&mut self, ports: impl Iterator<Item = (Option<u32>, &'a str)>) {
-        let (mut numbers, mut names) = (Vec::new(), Vec::new());
+        let mut numbers = Vec::new();
+        let mut names = Vec::new();
         for (index, (number, name)) in ports.enumerate() {
             if let Some(number) = number.filter(|number| numbers.contains(number)) {
                 self.issue(format_args!("spec.ports[{index}]"), format!("port {number} is given twice"), "keep one");
@@ -291,7 +292,7 @@ fn valid_name(name: &str) -> String {
     if is_dns_name(&lower) { format!("use {lower:?}") } else { String::new() }
 }
 
-/// A mistake in a resource, without the line of its source.
+/// An error in a resource, without the line of its source.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Issue {
     /// The resource.
@@ -309,7 +310,9 @@ pub struct Issue {
 impl Issue {
     /// An issue without a code.
     pub fn new(id: &Id, field: impl Display, message: impl Into<String>, suggestion: impl Into<String>) -> Self {
-        let (field, message, suggestion) = (field.to_string(), message.into(), suggestion.into());
+        let field = field.to_string();
+        let message = message.into();
+        let suggestion = suggestion.into();
         Self { id: id.clone(), field, message, suggestion, code: None }
     }
 }

@@ -15,14 +15,22 @@ use super::{
 use crate::document::field::message;
 
 message! {
-    /// How to recognize and reach another cluster.
+    /// Federates this cluster with another one: its trust domain, root certificates and addresses.
+    ///
+    /// `meshstore federation join` creates it in both clusters, in the namespace `meshstore-system`. Its name becomes
+    /// the `PEER` in the imported hosts `SERVICE.NAMESPACE.PEER.mesh`.
     ClusterPeer {
+        /// Required. The peer's SPIFFE trust domain. It must differ from this cluster's, from every other peer's, and
+        /// from `cluster.local`.
         trust_domain: String,
-        /// Its root certificates for the first contact, PEM. The peer itself sends later ones.
+        /// Required. The peer's root certificates in PEM, for the first connection. The peer sends later rotations
+        /// itself.
         roots: String,
-        /// Its mesh ports, `HOST:PORT`. One is enough, since it names the others.
+        /// Required. Up to 32 addresses of the peer's control plane, as `HOST:PORT`. One is enough to discover the
+        /// others.
         servers: Vec<String>,
-        /// Its east-west gateways, `HOST:PORT`, if they are behind a load balancer or NAT. By default, the peer names them.
+        /// The peer's east-west gateways as `HOST:PORT`, for when they are behind a load balancer or NAT. Default: the
+        /// addresses that the peer advertises.
         gateways: Vec<String>,
     }
 }
@@ -32,10 +40,14 @@ impl ConfigKind for ClusterPeer {
 
     fn validate(&self, check: &mut Check) {
         if check.id().namespace != PEERS_NAMESPACE {
-            check.issue("metadata.namespace", "a peer concerns the whole cluster", format!("use {PEERS_NAMESPACE}"));
+            check.issue(
+                "metadata.namespace",
+                "a ClusterPeer applies to the whole cluster",
+                format!("use {PEERS_NAMESPACE}"),
+            );
         }
         if !is_label(&check.id().name) {
-            check.issue("metadata.name", "the name of a peer is one label of host names", "use a-z, 0-9 and '-'");
+            check.issue("metadata.name", "the name of a peer must be a single DNS label", "use a-z, 0-9 and '-'");
         }
         self.check_trust(check);
         if self.servers.is_empty() {
@@ -43,7 +55,7 @@ impl ConfigKind for ClusterPeer {
         }
         for (field, addresses) in [("spec.servers", &self.servers), ("spec.gateways", &self.gateways)] {
             if addresses.len() > ADDRESSES_MAX {
-                check.issue(field, format!("at most {ADDRESSES_MAX} addresses are possible"), "");
+                check.issue(field, format!("at most {ADDRESSES_MAX} addresses are allowed"), "");
             }
             for address in addresses.iter().filter(|address| !is_host_port(address)) {
                 check.issue(field, format!("{address:?} is not an address"), "write HOST:PORT");
@@ -58,7 +70,7 @@ impl ClusterPeer {
             Err(error) => check.issue("spec.trustDomain", error.to_string(), ""),
             Ok(_) if self.trust_domain == DEFAULT_TRUST_DOMAIN => {
                 let message =
-                    format!("in policies, {DEFAULT_TRUST_DOMAIN} means the own cluster, so no peer can have it");
+                    format!("in policies, {DEFAULT_TRUST_DOMAIN} means the local cluster, so no peer can have it");
                 check.issue("spec.trustDomain", message, "bootstrap that cluster with another --trust-domain");
             }
             Ok(trust_domain) => {

@@ -1,7 +1,7 @@
-//! `Objective`: how well a service has to answer.
+//! `Objective`: a service level objective (SLO).
 //!
-//! Members compare it with the traffic that they see. A rollout may be bound to it: if a change of a `VirtualService` spends
-//! the error budget, the members set it back.
+//! Members compare it with the traffic that they see. A rollout may be bound to it: if a change of a `VirtualService`
+//! spends the error budget, the members roll it back.
 
 use std::time::Duration;
 
@@ -11,40 +11,47 @@ use super::{ConfigKind, Kind, Names, Stored, check::Check, resource::Id};
 use crate::document::{GoDuration, field::message};
 
 message! {
-    /// How well a service has to answer. It has either `availability` or `latency`.
+    /// A service level objective (SLO) for availability or latency, with an error budget and optional automatic
+    /// rollback.
+    ///
+    /// Set exactly one of `availability` and `latency`.
     Objective {
-        /// The name of a Service in the same namespace, or a host.
+        /// Required. The name of a Service in the same namespace, or a full host name.
         service: String,
+        /// An SLO on the share of successful requests.
         availability: Option<Availability>,
+        /// An SLO on the share of fast requests.
         latency: Option<Latency>,
-        /// The time in which the target holds, such as `30d`, which is the default.
+        /// The rolling window of the SLO, from `1h` to `90d`. Default: `30d`.
         window: Option<Window>,
+        /// Rolls back a route change that burns the error budget. Default: no rollback.
         rollback: Option<Rollback>,
     }
 }
 
 message! {
-    /// Good requests have a response below 500, and by gRPC the status OK.
+    /// A request is good if its status is below 500 and, for gRPC, its gRPC status is `OK`.
     Availability {
-        /// The share of good requests, in percent, such as 99.9.
+        /// Required. The percentage of good requests, above 0 and below 100, such as 99.9.
         target: f64,
     }
 }
 
 message! {
-    /// Good requests are answered in time.
+    /// A request is good if it completes within the threshold.
     Latency {
-        /// One of 1, 5, 10, 25, 50, 100, 250 and 500 milliseconds, 1, 2.5, 5, 10, 30 and 60 seconds. Proxies count by these.
+        /// Required. A bucket boundary of the latency histogram: 1, 5, 10, 25, 50, 100, 250 or 500 milliseconds, or 1,
+        /// 2.5, 5, 10, 30 or 60 seconds.
         threshold: Option<GoDuration>,
-        /// The share of good requests, in percent, such as 99.
+        /// Required. The percentage of good requests, above 0 and below 100, such as 99.
         target: f64,
     }
 }
 
 message! {
-    /// Sets a `VirtualService` back if a change of it spends the error budget.
+    /// Automatic rollback of a `VirtualService` whose last change burns the error budget.
     Rollback {
-        /// `NAME` in the same namespace, or `NAMESPACE/NAME`.
+        /// Required. `NAME` in the same namespace, or `NAMESPACE/NAME`.
         virtual_service: String,
     }
 }
@@ -71,7 +78,7 @@ impl Serialize for Window {
 
 impl<'de> Deserialize<'de> for Window {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        /// A type of its own, so that `docs/mesh.md` can tell durations from other text.
+        /// The decoder recognizes this name, and suggests a unit for a bare number.
         #[derive(Deserialize)]
         struct DurationText(String);
         let DurationText(text) = DurationText::deserialize(deserializer)?;
@@ -93,7 +100,7 @@ impl ConfigKind for Objective {
         match (&self.availability, &self.latency) {
             (Some(Availability { target }), None) => validate_target("spec.availability.target", *target, check),
             (None, Some(latency)) => latency.validate(check),
-            _ => check.issue("spec", "exactly one of availability and latency is required", "write two objectives"),
+            _ => check.issue("spec", "exactly one of availability and latency is required", "write two SLOs"),
         }
         if let Some(Window(window)) = self.window
             && !(WINDOW_MIN..=WINDOW_MAX).contains(&window)
@@ -117,12 +124,12 @@ impl Latency {
     fn validate(&self, check: &mut Check) {
         validate_target("spec.latency.target", self.target, check);
         let Some(GoDuration(threshold)) = self.threshold else {
-            return check.issue("spec.latency.threshold", "a latency objective needs a threshold", "for example 250ms");
+            return check.issue("spec.latency.threshold", "a latency SLO needs a threshold", "for example 250ms");
         };
         if !THRESHOLDS_MS.map(Duration::from_millis).contains(&threshold) {
             let next = THRESHOLDS_MS.map(Duration::from_millis).into_iter().find(|known| *known > threshold);
             let next = next.unwrap_or(Duration::from_mins(1));
-            let message = "proxies do not count requests by this threshold";
+            let message = "the threshold is not a bucket boundary of the latency histogram";
             check.issue("spec.latency.threshold", message, format!("use {next:?}"));
         }
     }
@@ -161,7 +168,7 @@ impl Objective {
             (Some(Availability { target }), _) => format!("{target} % of requests succeed in {window}"),
             (None, Some(Latency { threshold, target })) => {
                 let threshold = threshold.map(|GoDuration(threshold)| threshold).unwrap_or_default();
-                format!("{target} % of requests are answered within {threshold:?} in {window}")
+                format!("{target} % of requests complete within {threshold:?} in {window}")
             }
             (None, None) => String::new(),
         }
@@ -179,15 +186,16 @@ pub struct ObjectiveSettings {
     pub target: f64,
     /// The time in which the target holds.
     pub window: Duration,
-    /// Namespace and name of a `VirtualService` that is set back to its earlier state if a change of it burns the error budget.
+    /// Namespace and name of a `VirtualService` that is rolled back to its earlier state if a change of it burns the
+    /// error budget.
     pub rollback: Option<(String, String)>,
 }
 
-/// Which requests an objective counts as good.
+/// Which requests an SLO counts as good.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Goal {
     /// Those with a response below 500, and by gRPC with the status OK.
     Availability,
-    /// Those that are answered within this time.
+    /// Those that complete within this time.
     Latency(Duration),
 }

@@ -1,6 +1,6 @@
-//! `RegistrationEntry`: which programs beside a proxy get an identity of their own. The term is SPIRE's.
+//! `RegistrationEntry`: which processes on a proxy's host get their own SPIFFE identity. The term is SPIRE's.
 //!
-//! - An entry names the proxies that may hand out the identity. No other proxy can.
+//! - An entry names the proxies that may issue the identity. No other proxy can.
 //! - The identity is a service account of the entry's namespace.
 
 use types::{Namespace, SYSTEM_NAMESPACE, ServiceAccount, SpiffeId};
@@ -9,14 +9,14 @@ use super::{ConfigKind, Names, check::Check};
 use crate::document::field::message;
 
 message! {
-    /// An identity for programs that make their own TLS connections.
+    /// Issues a SPIFFE identity through the Workload API to processes that handle TLS themselves, as in SPIRE.
     RegistrationEntry {
-        /// The identity: a service account of this namespace.
+        /// Required. The service account in this namespace whose identity is issued.
         service_account: String,
-        /// What the kernel has to say of a program: `unix:uid:ID`, `unix:user:NAME`, `unix:gid:ID`, `unix:group:NAME`,
-        /// `unix:path:/PROGRAM`. All have to hold.
+        /// Required. Up to 8 workload attestation selectors, which must all match: `unix:uid:ID`, `unix:user:NAME`,
+        /// `unix:gid:ID`, `unix:group:NAME` or `unix:path:/PROGRAM`. A path also needs a user.
         selectors: Vec<String>,
-        /// The service accounts of the proxies that may hand out the identity, `NAMESPACE/SERVICE_ACCOUNT`.
+        /// Required. The proxies that may issue the identity, as `NAMESPACE/SERVICE_ACCOUNT`.
         proxies: Vec<String>,
     }
 }
@@ -32,8 +32,9 @@ impl ConfigKind for RegistrationEntry {
 
     fn validate(&self, check: &mut Check) {
         if check.id().namespace == SYSTEM_NAMESPACE {
-            let message =
-                format!("programs get no identity of {SYSTEM_NAMESPACE}: that is the cluster's own namespace");
+            let message = format!(
+                "workloads cannot have an identity in {SYSTEM_NAMESPACE}: it is the cluster's system namespace"
+            );
             check.issue("metadata.namespace", message, "use another namespace");
         }
         if ServiceAccount::parse(&self.service_account).is_err() {
@@ -42,7 +43,7 @@ impl ConfigKind for RegistrationEntry {
         }
         self.validate_selectors(check);
         if self.proxies.is_empty() {
-            let message = "no proxy may hand out the identity";
+            let message = "no proxy may issue the identity";
             check.issue("spec.proxies", message, "name the service accounts of proxies: [default/web]");
         }
         for (index, proxy) in self.proxies.iter().enumerate().filter(|(_, proxy)| account(proxy).is_none()) {
@@ -66,7 +67,7 @@ impl RegistrationEntry {
         if !has("unix:uid:") && !has("unix:user:") {
             let (message, suggestion) = if has("unix:path:") {
                 (
-                    "every user can make a program do what it wants, so a path needs a user",
+                    "any user can run a program and control it, so a path selector needs a user selector",
                     "add unix:uid:ID or unix:user:NAME",
                 )
             } else if has("unix:") {
@@ -78,7 +79,7 @@ impl RegistrationEntry {
         }
     }
 
-    /// Whether proxies of this account may hand out the identity.
+    /// Whether proxies of this account may issue the identity.
     pub fn is_for(&self, proxy: &SpiffeId) -> bool {
         self.proxies.iter().filter_map(|name| account(name)).any(|(namespace, name)| proxy.has_account(namespace, name))
     }
@@ -96,7 +97,7 @@ fn is_valid(selector: &str) -> bool {
     };
     selector.len() <= SELECTOR_BYTES_MAX
         && match kind {
-            // In one spelling only, since selectors are compared as texts.
+            // Only the canonical spelling, since selectors are compared as strings.
             "uid" | "gid" => value.parse::<u32>().is_ok_and(|id| id.to_string() == value),
             "user" | "group" => !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_graphic() && byte != b':'),
             "path" => value.starts_with('/') && !value.ends_with('/'),

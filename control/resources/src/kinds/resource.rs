@@ -80,17 +80,25 @@ pub enum UnreadableResource {
     /// A controller has only sent invalid versions of it.
     #[error("it has never been valid: {0}")]
     NeverValid(String),
-    /// A policy that this release would refuse, and so cannot enforce as it is meant.
+    /// A policy that this release would reject, and so cannot enforce as it is meant.
     #[error("it is not valid: {0}")]
     Invalid(String),
 }
 
 message! {
-    /// The fields of Kubernetes' `ObjectMeta` that people write.
+    /// The fields of Kubernetes' `ObjectMeta` that the mesh stores.
     Metadata {
+        /// Required. Unique within the kind and namespace: lower-case letters, digits, `-` and `.`, at most 253
+        /// characters.
         name: String,
+        /// The namespace of the resource. Cluster-scoped kinds have none. Default: the namespace that the command
+        /// names, else `default`.
         namespace: String,
+        /// Kubernetes labels. Selectors match those of a `WorkloadEntry` or `Namespace`, and one of them ties an
+        /// `EndpointSlice` to its Service.
         labels: BTreeMap<String, String>,
+        /// Free-form metadata. The mesh reads `istio.io/dry-run` on an `AuthorizationPolicy` and
+        /// `networking.istio.io/exportTo` on a Service.
         annotations: BTreeMap<String, String>,
     }
 }
@@ -130,11 +138,11 @@ pub(crate) type Content = (Metadata, Spec);
 
 /// Fields that no kind supports.
 pub(crate) const UNSUPPORTED: &[Unsupported] = &[
-    Unsupported::refused("Metadata", &["generateName"], "applying a file twice must not create two resources"),
+    Unsupported::rejected("Metadata", &["generateName"], "apply must be idempotent, so a resource needs a fixed name"),
     Unsupported::ignored(
         "Metadata",
         &["finalizers", "ownerReferences", "deletionTimestamp", "deletionGracePeriodSeconds"],
-        "only a command deletes a resource, and it does so at once",
+        "there is no garbage collection, and deletion is immediate",
     ),
 ];
 
@@ -149,7 +157,7 @@ const WRITTEN_BY_SERVERS: &[Ignored] = &[
     ("Metadata", "uid", &[]),
 ];
 
-/// Reads a document that a person wrote. Mistakes are added to `findings`.
+/// Reads a document that a person wrote. Errors are added to `findings`.
 pub(crate) fn decode_document<S: ConfigKind>(
     node: &Node,
     findings: &mut Vec<Finding>,
@@ -200,7 +208,8 @@ pub(crate) fn read_document<S: ConfigKind>(json: &[u8], spec: fn(S) -> Spec) -> 
 
 /// Writes canonical JSON.
 pub(crate) fn write_document<S: ConfigKind>(metadata: Metadata, spec: &S) -> serde_json::Result<String> {
-    let (api_version, kind) = (S::KIND.api_version(), S::KIND.name().to_owned());
+    let api_version = S::KIND.api_version();
+    let kind = S::KIND.name().to_owned();
     let document = Document { api_version, kind, metadata, spec };
     if !S::FIELDS_AT_TOP {
         return serde_json::to_string(&document);
@@ -220,7 +229,7 @@ impl Resource {
         Self { id, labels: BTreeMap::new(), annotations: BTreeMap::new(), spec }
     }
 
-    /// Reads a document of `kind`. Mistakes are added to `findings`.
+    /// Reads a document of `kind`. Errors are added to `findings`.
     pub(crate) fn decode(
         kind: Kind,
         node: &Node,
@@ -243,7 +252,7 @@ impl Resource {
         Ok(Self { id: named, labels: metadata.labels, annotations: metadata.annotations, spec })
     }
 
-    /// Validates it by itself. Returns the mistakes, and the warnings.
+    /// Validates it by itself. Returns the errors, and the warnings.
     pub fn validate(&self) -> [Vec<super::Issue>; 2] {
         let mut check = super::Check::new(&self.id);
         check.metadata(self);
@@ -251,7 +260,7 @@ impl Resource {
         check.into_issues()
     }
 
-    /// Replaces what nobody may read, for the mesh API.
+    /// Redacts confidential values, for the mesh API.
     pub fn hide_secrets(&mut self) {
         self.spec.hide_secrets();
         self.annotations.remove(LAST_APPLIED);

@@ -1,9 +1,9 @@
 //! `TelemetryBackend`: where members send traces, metrics and access logs.
 //!
-//! - `Telemetry` resources name a back end by its name, which is unique in the mesh.
+//! - `Telemetry` resources name a backend by its name, which is unique in the mesh.
 //! - Headers may hold tokens. They are encrypted in the store, and the mesh API does not show them.
-//! - A file lies below the folder `telemetry` in the data directory of each member. So an administrator of the mesh cannot
-//!   write to other files of the servers.
+//! - A file lies below the directory `telemetry` in the data directory of each member. So an administrator of the mesh
+//!   cannot write to other files of the servers.
 
 use std::{
     collections::BTreeMap,
@@ -19,58 +19,74 @@ use crate::document::{
 };
 
 message! {
-    /// Where members send telemetry. It has exactly one of `otlp`, `prometheusRemoteWrite` and `file`.
+    /// Exports traces, metrics and access logs by OTLP, by Prometheus remote write, or to a file.
+    ///
+    /// Set exactly one of `otlp`, `prometheusRemoteWrite` and `file`. Proxies report to the control plane, which
+    /// exports. `Telemetry` resources refer to a backend by its name, which must be unique across namespaces.
     TelemetryBackend {
-        /// OpenTelemetry's protocol, by gRPC.
+        /// Exports by the OpenTelemetry protocol (OTLP) over gRPC.
         otlp: Option<Otlp>,
-        /// Takes only metrics.
+        /// Exports metrics by Prometheus remote write, version 1.
         prometheus_remote_write: Option<RemoteWrite>,
+        /// Writes JSON lines to a file on each control plane member.
         file: Option<FileTarget>,
-        /// What it gets. Unset means all that it can take.
+        /// What to export. Default: everything that the backend supports.
         signals: Vec<Signal>,
-        /// The time between two sets of metrics. By default 15 seconds.
+        /// The time between exports of metrics. Default: `15s`.
         metrics_interval: Option<GoDuration>,
-        /// For one request to it. By default 10 seconds.
+        /// The timeout of one export request. Default: `10s`.
         timeout: Option<GoDuration>,
+        /// The buffer for data that is not exported yet. Default: 16 MiB.
         queue: Option<Queue>,
     }
 }
 
 message! {
+    /// An OTLP receiver.
     Otlp {
-        /// For example `http://collector.example.com:4317`.
+        /// Required. An `http` or `https` URL, such as `http://collector.example.com:4317`.
         endpoint: String,
-        /// For example a token. They are not shown again.
+        /// Headers for each request, such as credentials. They are stored encrypted and never shown.
         headers: BTreeMap<String, Confidential>,
     }
 }
 
 message! {
+    /// A Prometheus remote write receiver.
     RemoteWrite {
-        /// For example `http://prometheus.example.com:9090/api/v1/write`.
+        /// Required. An `http` or `https` URL, such as `http://prometheus.example.com:9090/api/v1/write`.
         url: String,
-        /// For example a token. They are not shown again.
+        /// Headers for each request, such as credentials. They are stored encrypted and never shown.
         headers: BTreeMap<String, Confidential>,
     }
 }
 
 message! {
+    /// A file on each control plane member.
     FileTarget {
-        /// Below the folder `telemetry` in the data directory of each member.
+        /// Required. A relative path below the directory `telemetry` in the member's data directory.
         path: String,
     }
 }
 
 message! {
-    /// What waits while the back end does not answer.
+    /// The export buffer of each control plane member.
     Queue {
-        /// In each member. If more waits, the oldest is dropped. By default 16 MiB.
+        /// Required. Its size in bytes, from 64 KiB to 1 GiB. When it is full, the oldest data is dropped.
         max_bytes: u32,
     }
 }
 
 choice! {
-    Signal { Traces = "traces", Metrics = "metrics", Logs = "logs", }
+    /// A type of telemetry.
+    Signal {
+        /// Spans of sampled requests.
+        Traces = "traces",
+        /// The metrics of the whole mesh.
+        Metrics = "metrics",
+        /// Access logs.
+        Logs = "logs",
+    }
 }
 
 impl Signal {
@@ -84,7 +100,7 @@ impl Signal {
     }
 }
 
-/// Envoys log under this name for the dashboard, so no back end can have it.
+/// Envoys log under this name for the dashboard, so no backend can have it.
 pub const DASHBOARD: &str = "meshstore";
 
 const METRICS_INTERVAL: Duration = Duration::from_secs(15);
@@ -107,7 +123,11 @@ impl ConfigKind for TelemetryBackend {
 
     fn validate(&self, check: &mut Check) {
         if check.id().name == DASHBOARD {
-            check.issue("metadata.name", format!("{DASHBOARD} is the name of the mesh's own log"), "use another name");
+            check.issue(
+                "metadata.name",
+                format!("{DASHBOARD} is reserved for the dashboard's access log"),
+                "use another name",
+            );
         }
         let Self { otlp, prometheus_remote_write, file, .. } = self;
         let targets = [otlp.is_some(), prometheus_remote_write.is_some(), file.is_some()];
@@ -124,7 +144,7 @@ impl ConfigKind for TelemetryBackend {
             self::url("spec.prometheusRemoteWrite.url", url, example, check);
             self::headers("spec.prometheusRemoteWrite.headers", headers, check);
             for (index, signal) in self.signals.iter().enumerate().filter(|(_, signal)| **signal != Signal::Metrics) {
-                let message = format!("Prometheus takes no {}", signal.name());
+                let message = format!("Prometheus does not accept {}", signal.name());
                 check.issue(format_args!("spec.signals[{index}]"), message, "use otlp or file");
             }
         }
@@ -198,7 +218,11 @@ fn url(field: &str, text: &str, example: &str, check: &mut Check) {
             && url.authority().is_some_and(|name| !name.as_str().contains('@'))
     });
     if valid.is_none() {
-        check.issue(field, format!("{text:?} is not a URL for this"), format!("write {example}"));
+        check.issue(
+            field,
+            format!("{text:?} is not an http or https URL without credentials"),
+            format!("write {example}"),
+        );
     }
 }
 
@@ -214,11 +238,11 @@ fn headers(field: &str, headers: &BTreeMap<String, Confidential>, check: &mut Ch
     }
 }
 
-/// A path that stays below its folder.
+/// A path that stays below its directory.
 fn file(field: impl Display, path: &str, check: &mut Check) {
     let mut parts = Path::new(path).components();
     if path.is_empty() || path.ends_with('/') || !parts.all(|part| matches!(part, Component::Normal(_))) {
-        let message = format!("{path:?} is not a file below the folder of a member's telemetry");
+        let message = format!("{path:?} is not a relative path within the member's telemetry directory");
         check.issue(field, message, "write a name, such as \"traces.json\"");
     }
 }
@@ -242,7 +266,7 @@ pub struct BackendSettings {
     pub metrics_interval: Duration,
 }
 
-/// Where a back end is.
+/// Where a backend is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BackendTarget {
     /// OTLP by gRPC.
@@ -261,7 +285,7 @@ pub enum BackendTarget {
     },
     /// A file on each member, with one JSON object in a line.
     File {
-        /// Its path below the member's folder for telemetry.
+        /// Its path below the member's directory for telemetry.
         path: PathBuf,
     },
 }

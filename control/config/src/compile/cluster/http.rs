@@ -1,4 +1,4 @@
-//! How a proxy speaks HTTP to the endpoints of a cluster.
+//! A cluster's upstream HTTP protocol options.
 
 use std::collections::HashMap;
 
@@ -47,13 +47,13 @@ const HTTP_OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptio
 #[derive(Clone, Copy)]
 pub(super) enum Version {
     Fixed(Protocol),
-    /// That of each request.
+    /// The version of each downstream request.
     OfClient,
 }
 
 impl Version {
     pub(super) fn of(destination: &Destination<'_>) -> Self {
-        // A host outside of the mesh may not know HTTP/2, so it needs a rule of its own.
+        // A host outside the mesh may not know HTTP/2, so it needs a rule of its own.
         let by_mesh = destination.snapshot.settings.h2_upgrade_policy == H2UpgradePolicy::Upgrade
             && destination.host.is_service();
         match (destination.port.protocol, &destination.policy.pool) {
@@ -86,7 +86,8 @@ impl Version {
 /// The `typed_extension_protocol_options` of a cluster. Routes may send requests to any port, so one for TCP has them if the
 /// policy says something about HTTP.
 pub(super) fn options(version: Version, policy: &Policy) -> HashMap<String, Any> {
-    let (tcp, http) = (policy.pool.tcp.clone().unwrap_or_default(), policy.pool.http.clone().unwrap_or_default());
+    let tcp = policy.pool.tcp.clone().unwrap_or_default();
+    let http = policy.pool.http.clone().unwrap_or_default();
     let common = CommonOptions {
         idle_timeout: span(http.idle_timeout.or(tcp.idle_timeout)),
         max_connection_duration: span(tcp.max_connection_duration),
@@ -106,7 +107,7 @@ pub(super) fn options(version: Version, policy: &Policy) -> HashMap<String, Any>
     [(HTTP_OPTIONS.to_owned(), any(&options))].into()
 }
 
-/// With TLS, each host of a wildcard is asked for its own name and must prove it, unless the rule has names.
+/// With TLS to a wildcard host, takes the SNI and the expected SAN from each request, unless the rule sets them.
 pub(super) fn name_server_by_request(cluster: &mut Cluster, policy: &Policy) {
     let tls = policy.tls.as_ref().filter(|tls| matches!(tls.mode, ClientTlsMode::Simple | ClientTlsMode::Mutual));
     let (Some(tls), Some(options)) = (tls, cluster.typed_extension_protocol_options.get_mut(HTTP_OPTIONS)) else {

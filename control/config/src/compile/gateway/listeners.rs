@@ -1,7 +1,7 @@
 //! What the listeners of the Gateway API add to a port of a gateway proxy.
 //!
 //! - They share a port with Istio's servers if both are for plain HTTP, or both for TLS. Otherwise the servers keep it.
-//! - Each HTTPS listener has a route table of its own, which answers requests for the other listeners with status 421.
+//! - Each HTTPS listener has its own route table, which responds with status 421 to requests for the other listeners.
 
 use proto::envoy::{
     config::{core::v3::TransportSocket, listener::v3::Filter, route::v3::RouteConfiguration},
@@ -91,7 +91,7 @@ pub(super) fn add_chains(
 pub(super) fn route_tables(port: GatewayPort<'_>, listeners: &[Listener<'_>]) -> Vec<RouteConfiguration> {
     let table = |listener: &Listener<'_>| {
         let mut hosts = port.gateways.resolver().listener_routes(listener, listeners);
-        // A listener for TLS counts only where it takes hosts from this one.
+        // A TLS listener matters only where its hostname overrides part of this one's.
         let counts = |other: &&Listener<'_>| {
             other.protocol == listener.protocol || covers(listener.spec.hostname(), other.spec.hostname())
         };
@@ -109,7 +109,8 @@ fn table_name(port: GatewayPort<'_>, listener: &Listener<'_>) -> String {
 
 /// `None` if TLS passes through.
 fn transport_socket(gateways: Gateways<'_>, listener: &Listener<'_>) -> Option<TransportSocket> {
-    let (termination, mesh) = (listener.termination.as_ref()?, &gateways.snapshot.settings);
+    let termination = listener.termination.as_ref()?;
+    let mesh = &gateways.snapshot.settings;
     let protocol = if listener.protocol == ListenerProtocol::Https { Protocol::Http } else { Protocol::Tcp };
     let settings = ServerTls {
         mode: termination.mode,
@@ -124,18 +125,18 @@ fn transport_socket(gateways: Gateways<'_>, listener: &Listener<'_>) -> Option<T
     })
 }
 
-/// The certificates of a listener with their private keys, and the authorities of its clients.
+/// The certificates of a listener with their private keys, and the CA certificates of its clients.
 pub(super) fn secrets(listener: &Listener<'_>) -> Vec<Secret> {
     let Some(termination) = &listener.termination else { return Vec::new() };
     let certificates = termination.secrets.iter().filter_map(|(id, secret)| {
         let certificate = secret.certificate()?;
         Some(tls::certificate_secret(&names::secret(id), certificate.chain, certificate.key))
     });
-    let authorities = termination
-        .authorities
+    let ca_certificates = termination
+        .ca_certificates
         .clone()
-        .map(|pem| tls::authorities_secret(&listener_name(listener), pem, termination.revocations.clone()));
-    certificates.chain(authorities).collect()
+        .map(|pem| tls::ca_secret(&listener_name(listener), pem, termination.revocations.clone()));
+    certificates.chain(ca_certificates).collect()
 }
 
 /// `Gateway/default/edge/https`

@@ -1,4 +1,4 @@
-//! Translates a rule to entries of a virtual service. By that, one compiler makes the routes of both APIs.
+//! Translates a rule to entries of a virtual service. That way, one compiler makes the routes of both APIs.
 //!
 //! - A rule whose backends differ only in their weights becomes one entry with several destinations.
 //! - Otherwise each backend gets an entry of its own, for its share of the requests. So a backend can have any filter, and the
@@ -10,8 +10,8 @@ use resources::{
     GoDuration, Id, Kind, Percent, StringMatch,
     kinds::{
         gateway_api::{
-            Backend, Cors, Filter, Header, HeaderModifier, MatchType, Mirror, PathModifier, Place, Rank, Redirect,
-            Rewrite, Rule, Scheme,
+            AttachmentPoint, Backend, Cors, Filter, Header, HeaderModifier, MatchType, Mirror, PathModifier, Rank,
+            Redirect, Rewrite, Rule, Scheme,
         },
         virtual_service::{
             CorsPolicy, HeaderOperations, HttpDestination, HttpDirectResponse, HttpMatch, HttpMirror, HttpRedirect,
@@ -35,7 +35,7 @@ pub(super) struct Entry {
 /// Where requests arrive.
 #[derive(Clone, Copy)]
 pub(super) struct Arrival {
-    pub(super) place: Place,
+    pub(super) place: AttachmentPoint,
     pub(super) scheme: Scheme,
     pub(super) port: u16,
 }
@@ -53,15 +53,16 @@ pub(super) struct Translation<'a> {
 /// What happens to some of the requests of a rule.
 struct Share<'a> {
     below: Option<u32>,
-    /// Empty if there is no valid backend.
+    /// Empty if there is not a valid backend.
     destinations: Vec<HttpDestination>,
-    /// Those of the backend.
+    /// The backend's own filters.
     filters: &'a [Filter],
 }
 
 impl<'a> Translation<'a> {
     pub(super) fn entries(&self) -> Vec<Entry> {
-        let (shares, mut entries) = (self.shares(), Vec::new());
+        let shares = self.shares();
+        let mut entries = Vec::new();
         for matched in &self.rule.matches {
             for alternative in matched.alternatives() {
                 for share in &shares {
@@ -83,7 +84,8 @@ impl<'a> Translation<'a> {
         if let Some(destinations) = plain.collect() {
             return vec![Share { below: None, destinations, filters: &[] }];
         }
-        let (mut sum, total) = (0, backends.iter().map(|backend| u64::from(backend.weight)).sum::<u64>());
+        let mut sum = 0;
+        let total = backends.iter().map(|backend| u64::from(backend.weight)).sum::<u64>();
         let share = |backend: &Backend<'a>| {
             sum += u64::from(backend.weight);
             let below = u32::try_from(sum * MILLION / total).ok().filter(|_| sum < total);
@@ -210,7 +212,7 @@ fn modify(operations: &mut HeaderOperations, modifier: &HeaderModifier) {
     }
 }
 
-/// The first value of each name. Values are plain text, but in a virtual service `%` starts a variable.
+/// The first value of each name. Values are plaintext, but in a virtual service `%` starts a variable.
 fn by_name(headers: &[Header]) -> BTreeMap<String, String> {
     headers.iter().rev().map(|Header { name, value }| (name.to_ascii_lowercase(), value.replace('%', "%%"))).collect()
 }
@@ -237,7 +239,7 @@ fn new_prefix(modifier: &PathModifier, matched: &HttpMatch) -> Option<String> {
 }
 
 fn cors_policy(cors: &Cors) -> CorsPolicy {
-    // With credentials, browsers take a star for the name of a header.
+    // With credentials, browsers treat `*` as a literal header name.
     let exposed = cors.expose_headers.iter().filter(|name| *name != "*" || !cors.allow_credentials);
     CorsPolicy {
         allow_origins: cors.allow_origins.iter().map(|origin| origin_match(origin)).collect(),

@@ -22,7 +22,7 @@ use resources::{
 };
 use types::TrustDomain;
 
-use super::{authorities_name, certificate_name, common, file_source, san};
+use super::{ca_secret_name, certificate_name, common, file_source, san};
 use crate::compile::wire::{boolean, exactly, from_ads, starting_with, transport_socket};
 
 /// The TLS settings of a sidecar's inbound port. Clients need a certificate of the trust domain.
@@ -30,7 +30,7 @@ pub(crate) fn downstream(trust_domain: &TrustDomain, protocol: Protocol, mesh: &
     istio_mutual(&ServerTls::default(), trust_domain, protocol, mesh)
 }
 
-/// The same for a gateway, whose settings may name the clients.
+/// The mesh mTLS settings of a gateway server, which may restrict the clients.
 pub(crate) fn istio_mutual(
     settings: &ServerTls,
     trust_domain: &TrustDomain,
@@ -45,7 +45,7 @@ pub(crate) fn istio_mutual(
     socket(CommonTlsContext { tls_params, ..common(names, alpn(protocol)) }, true)
 }
 
-/// The TLS settings of a gateway towards clients outside of the mesh.
+/// The TLS settings of a gateway towards clients outside the mesh.
 pub(crate) fn edge(settings: &ServerTls, protocol: Protocol, mesh: &MeshConfig) -> TransportSocket {
     let secrets = settings.certificate_secrets();
     let files = settings.certificate_files().into_iter().filter(|_| secrets.is_empty());
@@ -59,7 +59,7 @@ pub(crate) fn edge(settings: &ServerTls, protocol: Protocol, mesh: &MeshConfig) 
         tls_certificates: files.map(certificate).collect(),
         tls_certificate_sds_secret_configs: secrets.into_iter().map(certificate_name).map(by_ads).collect(),
         alpn_protocols: alpn(protocol),
-        validation_context_type: settings.has_authorities().then(|| validation(settings)),
+        validation_context_type: settings.verifies_clients().then(|| validation(settings)),
         ..Default::default()
     };
     socket(common, settings.mode == TlsMode::Mutual)
@@ -112,21 +112,21 @@ fn validation(settings: &ServerTls) -> ValidationContextType {
     if settings.insecure_skip_verify {
         checks.set_trust_chain_verification(TrustChainVerification::AcceptUntrusted);
     }
-    match settings.authorities_secret().map(authorities_name).map(by_ads) {
+    match settings.ca_secret().map(ca_secret_name).map(by_ads) {
         Some(secret) => ValidationContextType::CombinedValidationContext(CombinedCertificateValidationContext {
             default_validation_context: Some(checks),
             validation_context_sds_secret_config: Some(secret),
             ..Default::default()
         }),
         None => ValidationContextType::ValidationContext(CertificateValidationContext {
-            trusted_ca: settings.authorities_file().and_then(file_source),
+            trusted_ca: settings.ca_file().and_then(file_source),
             crl: file_source(&settings.ca_crl).filter(|_| !settings.ca_crl.is_empty()),
             ..checks
         }),
     }
 }
 
-/// Istio's names have no type, and Envoy's need one. The form of a name tells it.
+/// Istio's SANs have no type, but Envoy's matchers need one, so it is inferred from the form of the name.
 fn client_name(name: &str) -> SubjectAltNameMatcher {
     let san_type = match name {
         _ if name.parse::<IpAddr>().is_ok() => SanType::IpAddress,

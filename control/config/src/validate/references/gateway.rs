@@ -43,7 +43,7 @@ pub(super) fn check_secrets(gateway: &Gateway, id: &Id, snapshot: &Snapshot, ref
     let exists = |name: &str| snapshot.all::<Secret>().any(|(secret, _)| secret.id().name == name);
     for (index, server) in gateway.servers.iter().enumerate() {
         let Some(tls) = server.tls() else { continue };
-        let ca = tls.authorities_secret().filter(|name| !exists(&format!("{name}-cacert")));
+        let ca = tls.ca_secret().filter(|name| !exists(&format!("{name}-cacert")));
         let names: BTreeSet<_> = tls.certificate_secrets().into_iter().chain(ca).collect();
         for name in names.into_iter().filter(|name| !exists(name)) {
             let message = format!("there is no Secret {name:?}, so this server accepts no connections");
@@ -57,11 +57,11 @@ fn is_plain_tcp(server: &Server) -> bool {
     server.tls().is_none() && server.protocol().is_tcp()
 }
 
-/// Why two servers of one proxy cannot listen at the same time: the field, and what the earlier one does. HTTP servers
-/// can share a port, since the host of a request tells them apart. So can TLS servers, by the server name that clients
-/// ask for.
+/// Why two servers of one proxy conflict: the field, and what the earlier one does. HTTP servers can share a port,
+/// since the `Host` header separates them. So can TLS servers, by SNI.
 fn conflict(server: &Server, earlier: &Server) -> Option<(&'static str, String)> {
-    let (one, other) = (server.port.as_ref()?, earlier.port.as_ref()?);
+    let one = server.port.as_ref()?;
+    let other = earlier.port.as_ref()?;
     let listens_at = |port: &Port| if port.target_port == 0 { port.number } else { port.target_port };
     let port = listens_at(one);
     if port != listens_at(other) || server.bind != earlier.bind {

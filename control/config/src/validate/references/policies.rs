@@ -19,8 +19,8 @@ use crate::{
     },
 };
 
-/// Warns of policies that refuse everything that their rules match: the mesh has no such provider, or another policy names a
-/// different one for the same workloads.
+/// Warns of `CUSTOM` policies that deny everything that they match: the mesh has no such provider, or another policy
+/// names a different one for the same workloads.
 pub(super) fn check_providers(mesh: &MeshIndex<'_>, references: &mut References) {
     let providers = &mesh.snapshot.settings.extension_providers;
     let policies = mesh.snapshot.all::<AuthorizationPolicy>();
@@ -29,7 +29,7 @@ pub(super) fn check_providers(mesh: &MeshIndex<'_>, references: &mut References)
     for (stored, policy, name) in &enforced {
         let field = "spec.provider.name";
         if !providers.iter().any(|provider| provider.name == **name && provider.authorizer().is_some()) {
-            let message = format!("the mesh has no provider {name:?}: what the rules match gets status 403");
+            let message = format!("the mesh has no provider {name:?}: matching requests are denied with status 403");
             let known = providers.iter().map(|provider| provider.name.as_str());
             references.unresolved(None, stored.id(), field, message, did_you_mean(name, known));
         }
@@ -38,7 +38,7 @@ pub(super) fn check_providers(mesh: &MeshIndex<'_>, references: &mut References)
             .find(|(other, theirs, _)| covers(other, theirs, stored, policy) || covers(stored, policy, other, theirs));
         if let Some((other, _, provider)) = same {
             let message = format!(
-                "{} names the provider {provider:?} for the same workloads: they refuse what the rules of both match",
+                "{} names the provider {provider:?} for the same workloads: requests that match either policy are denied",
                 other.id()
             );
             references.warn(stored.id(), field, message, "use one provider for a workload");
@@ -46,7 +46,7 @@ pub(super) fn check_providers(mesh: &MeshIndex<'_>, references: &mut References)
     }
 }
 
-/// Whether a policy holds for all workloads of another one.
+/// Whether a policy applies to all workloads of another one.
 fn covers(wide: &Arc<Stored>, policy: &AuthorizationPolicy, narrow: &Arc<Stored>, other: &AuthorizationPolicy) -> bool {
     if policy.scope().has_targets() {
         return wide.id().namespace == narrow.id().namespace && policy.scope().targets().eq(other.scope().targets());
@@ -60,7 +60,7 @@ fn covers(wide: &Arc<Stored>, policy: &AuthorizationPolicy, narrow: &Arc<Stored>
         && labels.iter().all(|(name, value)| others.get(name) == Some(value))
 }
 
-/// Finds `DENY` rules that refuse every connection to a port without HTTP, since they ask only for properties of requests.
+/// Finds `DENY` rules that deny every connection to a TCP port, since they have only HTTP conditions.
 pub(super) fn check_deny_rules(
     stored: &Stored,
     policy: &AuthorizationPolicy,
@@ -74,14 +74,14 @@ pub(super) fn check_deny_rules(
         let closed = ports.find(|(_, port)| !port.protocol.is_http() && refuses_all(rule, stored.id(), port.number));
         if let Some((host, port)) = closed {
             let message =
-                format!("this refuses every connection to port {} of {}: it is not HTTP", port.number, host.name);
+                format!("this denies every connection to port {} of {}: it is not HTTP", port.number, host.name);
             let suggestion = "name the HTTP ports in operation.ports";
             references.warn(stored.id(), format_args!("spec.rules[{index}]"), message, suggestion);
         }
     }
 }
 
-/// Whether a policy certainly holds for the workloads of a Service.
+/// Whether a policy certainly applies to the workloads of a Service.
 fn reaches(policy: &Stored, spec: &AuthorizationPolicy, host: &Host, snapshot: &Snapshot) -> bool {
     let Source::Selector(labels) = &host.source else { return false };
     applies_to(spec.scope(), policy, snapshot, host.namespace(), labels)

@@ -1,8 +1,8 @@
-//! Kubernetes' `ConfigMap`. The text `mesh` of the one named `istio` in the root namespace has the settings of the mesh, as
-//! in Istio.
+//! Kubernetes' `ConfigMap`. The text `mesh` of the one named `istio` in the root namespace has the mesh-wide settings,
+//! as in Istio.
 //!
 //! - Texts are stored as they were written, with comments. The `config` crate's snapshot has the settings.
-//! - One with the text `ca.crt` holds certificate authorities, which resources of the Gateway API refer to.
+//! - One with the text `ca.crt` holds CA certificates, which resources of the Gateway API refer to.
 //! - All others are accepted with a warning, since they are often in one file with a program's Service.
 
 mod defaults;
@@ -29,10 +29,15 @@ pub use telemetry::{Collector, FileLog, LogEncoding, json_format};
 pub use tls_algorithms::{CIPHER_SUITES, CURVES};
 
 message! {
-    /// Texts by name.
+    /// Holds the mesh-wide settings, or CA certificates for the Gateway API.
+    ///
+    /// The `ConfigMap` named `istio` in the namespace `istio-system` holds the `MeshConfig`. Any other one without the
+    /// key `ca.crt` is stored with a warning, and has no effect.
     ConfigMap {
+        /// String values by key. The mesh reads `mesh` (the `MeshConfig` as YAML) and `ca.crt` (CA certificates in
+        /// PEM).
         data: BTreeMap<String, String>,
-        /// In base64.
+        /// Base64 values by key. They are stored, but the mesh does not read them.
         binary_data: BTreeMap<String, String>,
     }
 }
@@ -41,8 +46,8 @@ message! {
 pub const DEFAULT_TRUST_DOMAIN: &str = "cluster.local";
 /// The `ConfigMap` with the settings.
 pub const NAME: &str = "istio";
-/// The name of the text with certificate authorities.
-pub const AUTHORITIES: &str = "ca.crt";
+/// The name of the text with CA certificates.
+pub const CA_CERTIFICATES: &str = "ca.crt";
 /// The name of the text with the settings.
 pub const MESH: &str = "mesh";
 
@@ -56,13 +61,11 @@ impl ConfigKind for ConfigMap {
 
     fn validate(&self, check: &mut Check) {
         if !has_settings(check.id()) {
-            if self.authorities().is_some() {
+            if self.ca_certificates().is_some() {
                 return;
             }
-            let (message, suggestion) = (
-                "the mesh does not use this ConfigMap",
-                format!("its settings are in the ConfigMap {NAME} of namespace {ROOT_NAMESPACE}"),
-            );
+            let message = "the mesh does not use this ConfigMap";
+            let suggestion = format!("its settings are in the ConfigMap {NAME} of namespace {ROOT_NAMESPACE}");
             return check.warn("metadata.name", message, suggestion);
         }
         let names = self.data.keys().map(|name| ("data", name)).filter(|(_, name)| *name != MESH);
@@ -70,13 +73,13 @@ impl ConfigKind for ConfigMap {
         for (field, name) in names.chain(binary) {
             check.warn(
                 format_args!("{field}.{name}"),
-                "the mesh does not use this text",
+                "the mesh does not use this key",
                 format!("it reads data.{MESH}"),
             );
         }
         let (settings, findings) = decode_text::<MeshConfig>(self.mesh(), MeshConfig::UNSUPPORTED);
-        let (unused, mistakes): (Vec<_>, _) = findings.into_iter().partition(|finding| finding.is_warning);
-        for Finding { field, message, suggestion, .. } in mistakes {
+        let (unused, errors): (Vec<_>, _) = findings.into_iter().partition(|finding| finding.is_warning);
+        for Finding { field, message, suggestion, .. } in errors {
             let separator = if field.is_empty() { "" } else { "." };
             check.issue(format_args!("data.{MESH}{separator}{field}"), message, suggestion);
         }
@@ -91,30 +94,31 @@ impl ConfigKind for ConfigMap {
 }
 
 impl ConfigMap {
-    /// Its certificate authorities, PEM.
-    pub fn authorities(&self) -> Option<Vec<u8>> {
-        self.data.get(AUTHORITIES).map(|text| text.clone().into_bytes())
+    /// Its CA certificates, PEM.
+    pub fn ca_certificates(&self) -> Option<Vec<u8>> {
+        self.data.get(CA_CERTIFICATES).map(|text| text.clone().into_bytes())
     }
 
-    /// The settings of the mesh.
+    /// The mesh-wide settings.
     fn mesh(&self) -> &str {
         self.data.get(MESH).map(String::as_str).unwrap_or_default()
     }
 }
 
-/// Whether this is the resource with the settings of the mesh.
+/// Whether this is the resource with the mesh-wide settings.
 pub fn has_settings(id: &Id) -> bool {
     id.kind == Kind::ConfigMap && id.namespace == ROOT_NAMESPACE && id.name == NAME
 }
 
-/// The settings of the mesh, if this is the resource that has them.
+/// The mesh-wide settings, if this is the resource that has them.
 pub fn settings(resource: &Resource) -> Option<MeshConfig> {
     let map = ConfigMap::of(&resource.spec).filter(|_| has_settings(&resource.id))?;
-    // Validation refuses settings that cannot be read, and so does `check_settings`.
+    // Validation rejects settings that cannot be read, and so does `check_settings`.
     Some(decode_text(map.mesh(), MeshConfig::UNSUPPORTED).0.unwrap_or_default())
 }
 
-/// Checks that all settings in a stored resource can be read. They are a text in it, which its JSON does not check.
+/// Checks that all settings in a stored resource can be read. They are embedded YAML, which decoding the JSON does not
+/// check.
 pub(crate) fn check_settings(resource: &Resource) -> Result<(), UnreadableResource> {
     let Some(map) = ConfigMap::of(&resource.spec).filter(|_| has_settings(&resource.id)) else { return Ok(()) };
     let (_, findings) = decode_text::<MeshConfig>(map.mesh(), MeshConfig::UNSUPPORTED);

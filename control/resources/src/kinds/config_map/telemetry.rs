@@ -22,58 +22,77 @@ use crate::{
 };
 
 message! {
-    /// A collector of OpenTelemetry. Members send to it by gRPC, without TLS.
+    /// An OpenTelemetry collector. The control plane exports to it by OTLP over gRPC, without TLS.
     Collector {
-        /// `HOST`, or `NAMESPACE/HOST` of a Service or `ServiceEntry`.
+        /// Required. The host of a Service or `ServiceEntry`, as `HOST` or `NAMESPACE/HOST`. Any other name is resolved
+        /// by DNS.
         service: String,
+        /// Required. The collector's OTLP gRPC port.
         port: u32,
     }
 }
 
 message! {
-    /// A file that each proxy writes.
+    /// An access log file that each proxy writes on its own host.
     FileLog {
-        /// `/dev/stdout`, which is the default, `/dev/stderr`, or a path below `/var/log/`.
+        /// `/dev/stdout`, `/dev/stderr`, or a path below `/var/log/`. Default: `/dev/stdout`.
         path: String,
+        /// The format of each entry. Default: `accessLogFormat` and `accessLogEncoding`.
         log_format: Option<LogFormat>,
+        /// Omits missing values instead of writing `-` or `null`.
         omit_empty_values: bool,
     }
 }
 
 message! {
-    /// In Envoy's format language. It has at most one of the fields.
+    /// An access log format with Envoy's command operators, such as `%RESPONSE_CODE%`. Set one of the fields.
     LogFormat {
+        /// The format string of a text log.
         text: String,
-        /// The fields of a JSON object.
+        /// The keys of a JSON log, each with its format string.
         labels: BTreeMap<String, String>,
     }
 }
 
 message! {
+    /// The metrics that Prometheus scrapes. It has no settings.
     Prometheus {}
 }
 
 message! {
+    /// The providers to use where no `Telemetry` resource names any: names of `extensionProviders` or of
+    /// `TelemetryBackend` resources.
     DefaultProviders {
+        /// Turns tracing on for the whole mesh, with these providers.
         tracing: Vec<String>,
+        /// Has no effect: proxies always record metrics.
         metrics: Vec<String>,
+        /// Turns access logging on for the whole mesh, with these providers.
         access_logging: Vec<String>,
     }
 }
 
 message! {
+    /// Mesh-wide tracing defaults.
     ProxyTracing {
-        /// The share of requests that get a trace, in percent. By default 1.
+        /// The percentage of requests that start a trace, unless a `Telemetry` resource sets it. 0 counts as unset.
+        /// Default: 1.
         sampling: f64,
     }
 }
 
 choice! {
-    LogEncoding { Text = "TEXT", Json = "JSON", }
+    /// The encoding of access log files.
+    LogEncoding {
+        /// One line of text for each entry.
+        Text = "TEXT",
+        /// One JSON object for each entry.
+        Json = "JSON",
+    }
 }
 
 /// Where proxies may write below. Otherwise the settings could make them write to any file of their hosts.
-const LOG_FOLDER: &str = "/var/log";
+const LOG_DIRECTORY: &str = "/var/log";
 const STREAMS: [&str; 2] = ["/dev/stdout", "/dev/stderr"];
 
 impl ExtensionProvider {
@@ -95,7 +114,11 @@ pub(super) fn validate(provider: &ExtensionProvider, field: &str, check: &mut Ch
         }
     }
     if provider.is_for_telemetry() && provider.name == DASHBOARD {
-        check.issue(format_args!("{field}.name"), format!("{DASHBOARD} is the name of the mesh's own log"), "");
+        check.issue(
+            format_args!("{field}.name"),
+            format!("{DASHBOARD} is reserved for the dashboard's access log"),
+            "",
+        );
     }
     if let Some(file) = &provider.envoy_file_access_log {
         let field = format!("{field}.envoyFileAccessLog");
@@ -113,13 +136,14 @@ pub(super) fn validate(provider: &ExtensionProvider, field: &str, check: &mut Ch
 
 pub(super) fn validate_settings(settings: &MeshConfig, check: &mut Check) {
     log_file(format_args!("data.{MESH}.accessLogFile"), &settings.access_log_file, check);
-    let (format, field) = (&settings.access_log_format, format!("data.{MESH}.accessLogFormat"));
+    let format = &settings.access_log_format;
+    let field = format!("data.{MESH}.accessLogFormat");
     match (settings.access_log_encoding, json_format(format)) {
         (LogEncoding::Text, _) => check.log_format(field, format),
         (LogEncoding::Json, Some(labels)) => labels.values().for_each(|value| check.log_format(&field, value)),
         (LogEncoding::Json, None) if format.is_empty() => {}
         (LogEncoding::Json, None) => {
-            let message = "with the encoding JSON, the format is an object whose values are texts";
+            let message = "with the encoding JSON, the format is an object whose values are strings";
             check.issue(field, message, r#"for example {"path": "%REQ(:PATH)%"}"#);
         }
     }
@@ -134,10 +158,10 @@ pub fn json_format(text: &str) -> Option<BTreeMap<String, String>> {
 
 fn log_file(field: impl Display, path: &str, check: &mut Check) {
     let is_plain = Path::new(path).components().all(|part| matches!(part, Component::RootDir | Component::Normal(_)));
-    let is_log = path.strip_prefix(LOG_FOLDER).is_some_and(|rest| rest.starts_with('/') && !rest.ends_with('/'));
+    let is_log = path.strip_prefix(LOG_DIRECTORY).is_some_and(|rest| rest.starts_with('/') && !rest.ends_with('/'));
     let is_allowed = path.is_empty() || STREAMS.contains(&path) || (is_log && is_plain);
     if !is_allowed {
         let message = format!("proxies do not log to {path:?}");
-        check.issue(field, message, format!("use {} or a path below {LOG_FOLDER}/", STREAMS.join(", ")));
+        check.issue(field, message, format!("use {} or a path below {LOG_DIRECTORY}/", STREAMS.join(", ")));
     }
 }

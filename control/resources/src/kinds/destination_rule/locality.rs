@@ -1,4 +1,5 @@
-//! Localities, and how near an endpoint is to its caller.
+//! Locality load balancing: its settings, and the distance from a client to an endpoint. Source: Istio's
+//! `LocalityLoadBalancerSetting`.
 
 use std::collections::BTreeMap;
 
@@ -18,30 +19,37 @@ const WHOLE_LABEL: &str = "istio-locality";
 const PRIORITY_LABELS_MAX: usize = 20;
 
 message! {
-    /// Which endpoints a caller prefers, by region, zone and subzone. Also that of the mesh.
+    /// Locality load balancing. Without `distribute`, clients prefer endpoints in their own subzone, then zone, then
+    /// region. That failover needs outlier detection or a `HealthCheck` to notice failures, and is off without them.
     LocalityLbSetting {
-        /// By default `true`. It has an effect for hosts with outlier detection or a `HealthCheck` only, unless `distribute` is set.
+        /// `false` turns locality load balancing off. Default: the value in the `MeshConfig`, else `true`.
         enabled: Option<bool>,
+        /// Splits traffic among localities by weight. Excludes `failover` and `failoverPriority`.
         distribute: Vec<LocalityDistribute>,
+        /// The region to prefer when the client's own region has no healthy endpoints.
         failover: Vec<LocalityFailover>,
-        /// Names of labels, or `NAME=VALUE`. The more of them an endpoint shares with the caller, from the first on, the sooner it is
-        /// used.
+        /// Up to 20 label names, or `NAME=VALUE` pairs. The more of them an endpoint shares with the client, counted
+        /// from the first, the higher its priority.
         failover_priority: Vec<String>,
     }
 }
 
 message! {
+    /// The traffic split for clients in some localities.
     LocalityDistribute {
-        /// `REGION/ZONE/SUBZONE`, where `*` means all at its end.
+        /// Required. The clients' locality, as `REGION/ZONE/SUBZONE`. It may end with `*`.
         from: String,
-        /// The share of each locality, in percent. Their sum is 100.
+        /// Required. The percentage for each destination locality. They must add up to 100.
         to: BTreeMap<String, u32>,
     }
 }
 
 message! {
+    /// The failover region for the clients of one region.
     LocalityFailover {
+        /// Required. The clients' region.
         from: String,
+        /// Required. The region that they fail over to.
         to: String,
     }
 }
@@ -72,7 +80,7 @@ impl<'a> Locality<'a> {
         Self([(); 3].map(|()| parts.next().unwrap_or_default()))
     }
 
-    /// The locality that the labels of a workload or proxy tell.
+    /// The locality in the labels of a workload or proxy.
     pub fn of_labels(labels: &'a Labels) -> Self {
         match labels.get(WHOLE_LABEL) {
             Some(whole) => Self::split(whole, '.'),
@@ -117,7 +125,8 @@ impl LocalityLbSetting {
             None => workload.label(label) == caller.get(*label).map_or("", String::as_str),
         };
         let labels = self.failover_priority.iter().skip_while(is_shared).count();
-        let (Locality(own), Locality(other)) = (Locality::of_labels(caller), workload.locality());
+        let Locality(own) = Locality::of_labels(caller);
+        let Locality(other) = workload.locality();
         let by_labels_only = !self.failover_priority.is_empty() && self.failover.is_empty();
         if by_labels_only || !self.distribute.is_empty() || own == Locality::default().0 {
             return Distance { labels, ..Distance::default() };
@@ -141,7 +150,7 @@ impl LocalityLbSetting {
             check.issue(field, "distribute excludes failover and failoverPriority", "keep one of them");
         }
         if self.failover_priority.len() > PRIORITY_LABELS_MAX {
-            let message = format!("at most {PRIORITY_LABELS_MAX} labels are possible");
+            let message = format!("at most {PRIORITY_LABELS_MAX} labels are allowed");
             check.issue(format_args!("{field}.failoverPriority"), message, "");
         }
         check_patterns(check, &format!("{field}.distribute"), self.distribute.iter().map(|entry| &entry.from));
@@ -150,12 +159,12 @@ impl LocalityLbSetting {
             check_patterns(check, &field, entry.to.keys());
             let sum: u64 = entry.to.values().copied().map(u64::from).sum();
             if sum != 100 {
-                check.issue(field, format!("the shares add up to {sum}, not to 100"), "");
+                check.issue(field, format!("the weights add up to {sum}, not to 100"), "");
             }
         }
         for (index, LocalityFailover { from, to }) in self.failover.iter().enumerate() {
             if from == to || [from, to].iter().any(|region| region.is_empty() || region.contains(['/', '*'])) {
-                let suggestion = "zones of one region take over for each other without a setting";
+                let suggestion = "failover between the zones of a region needs no setting";
                 check.issue(format_args!("{field}.failover[{index}]"), "from and to must be two regions", suggestion);
             }
         }

@@ -8,82 +8,116 @@ use crate::{
     kinds::{check::Check, config_map::CIPHER_SUITES},
 };
 
-/// A server shows one certificate for each type of key: RSA and ECDSA.
+/// A server presents one certificate for each type of key: RSA and ECDSA.
 const CERTIFICATES_MAX: usize = 2;
 const SHA256_BYTES: usize = 32;
 
 message! {
+    /// TLS settings of a gateway server. Secrets are in the namespace of the gateway proxy, and take precedence over
+    /// files. Files are PEM, on the proxy's host.
     ServerTls {
-        /// Redirects requests without TLS to HTTPS. Only for HTTP.
+        /// Redirects every plaintext request to HTTPS with status 301. Only for HTTP servers.
         https_redirect: bool,
+        /// Whether the gateway terminates TLS, and whether clients need a certificate.
         mode: TlsMode,
-        /// The name of a `Secret` in the namespace of the gateway's proxy. Secrets have precedence over files.
+        /// The `Secret` with the server certificate and key. While it is missing, the server accepts no connections.
         credential_name: String,
+        /// Up to two such secrets, one RSA and one ECDSA.
         credential_names: Vec<String>,
-        /// The `Secret` with the authorities of clients. By default that of the first certificate.
+        /// The `Secret` with the CA certificates that verify clients. Default: the first certificate's secret; a secret
+        /// named `NAME-cacert` takes precedence.
         ca_cert_credential_name: String,
-        /// This and the next three are PEM files on the gateway's machine.
+        /// The file with the server certificate chain.
         server_certificate: String,
+        /// The file with the server's private key.
         private_key: String,
+        /// The file with the CA certificates that verify clients.
         ca_certificates: String,
+        /// The file with certificate revocation lists (CRLs) for `caCertificates`.
         ca_crl: String,
+        /// Up to two certificates from files, one RSA and one ECDSA.
         tls_certificates: Vec<CertificateFiles>,
-        /// A client's certificate must have one of them.
+        /// A client certificate must have one of these subject alternative names. Default: any name.
         subject_alt_names: Vec<String>,
-        /// SHA-256 hashes of clients' public keys, in Base64. A client must fit one of these or of the next ones.
+        /// Pins client public keys by their SHA-256 hashes, in Base64. A client must match this list or
+        /// `verifyCertificateHash`.
         verify_certificate_spki: Vec<String>,
-        /// SHA-256 hashes of clients' certificates, in hexadecimal digits.
+        /// Pins client certificates by their SHA-256 hashes, in hexadecimal.
         verify_certificate_hash: Vec<String>,
-        /// Accepts any certificate that a client shows.
+        /// Accepts client certificates that fail verification.
         insecure_skip_verify: bool,
+        /// The lowest TLS version. Default: that of `tlsDefaults` in the `MeshConfig`, else TLS 1.2.
         min_protocol_version: TlsProtocol,
+        /// The highest TLS version. Default: TLS 1.3.
         max_protocol_version: TlsProtocol,
-        /// Names of OpenSSL. They count up to TLS 1.2.
+        /// Cipher suites for TLS 1.2, by their OpenSSL names. Default: those of `tlsDefaults`, else the ECDHE suites
+        /// with AES-GCM or ChaCha20-Poly1305.
         cipher_suites: Vec<String>,
     }
 }
 
 message! {
+    /// A server certificate in PEM files on the proxy's host.
     CertificateFiles {
+        /// Required. The file with the certificate chain.
         server_certificate: String,
+        /// Required. The file with the private key.
         private_key: String,
+        /// The file with the CA certificates that verify clients. Only the first one named is used.
         ca_certificates: String,
     }
 }
 
 choice! {
-    /// Who ends TLS, and who needs a certificate. `Passthrough`: the workload ends it.
+    /// How a gateway server handles TLS.
     TlsMode {
+        /// Does not terminate TLS. `tls` routes choose the destination by SNI.
         Passthrough = "PASSTHROUGH",
+        /// Terminates TLS with the server certificate.
         Simple = "SIMPLE",
+        /// Terminates TLS, and requires a client certificate from the configured CA.
         Mutual = "MUTUAL",
+        /// Terminates mesh mTLS with the gateway's own workload certificate.
         IstioMutual = "ISTIO_MUTUAL",
+        /// Does not terminate TLS and needs no routes: the SNI that sidecars send names the service, port and subset.
         AutoPassthrough = "AUTO_PASSTHROUGH",
+        /// Terminates TLS, and verifies a client certificate if the client presents one.
         OptionalMutual = "OPTIONAL_MUTUAL",
     }
 }
 
 choice! {
-    /// A version of TLS. `TLS_AUTO` means 1.2 as the minimum, and 1.3 as the maximum.
-    TlsProtocol { Auto = "TLS_AUTO", V1_0 = "TLSV1_0", V1_1 = "TLSV1_1", V1_2 = "TLSV1_2", V1_3 = "TLSV1_3", }
+    /// A TLS version.
+    TlsProtocol {
+        /// Uses the default.
+        Auto = "TLS_AUTO",
+        /// Not supported: as a minimum it means TLS 1.2, with a warning; as a maximum it is rejected.
+        V1_0 = "TLSV1_0",
+        /// Not supported, like `TLSV1_0`.
+        V1_1 = "TLSV1_1",
+        /// TLS 1.2.
+        V1_2 = "TLSV1_2",
+        /// TLS 1.3.
+        V1_3 = "TLSV1_3",
+    }
 }
 
 impl ServerTls {
-    /// Whether the gateway shows a certificate of a `Secret` or a file.
+    /// Whether the gateway presents a certificate of a `Secret` or a file.
     pub(crate) fn has_certificate(&self) -> bool {
-        self.mode == TlsMode::Simple || self.has_authorities()
+        self.mode == TlsMode::Simple || self.verifies_clients()
     }
 
-    /// Whether the gateway checks clients by authorities of a `Secret` or a file.
-    pub fn has_authorities(&self) -> bool {
+    /// Whether the gateway verifies clients with CA certificates from a `Secret` or a file.
+    pub fn verifies_clients(&self) -> bool {
         matches!(self.mode, TlsMode::Mutual | TlsMode::OptionalMutual)
     }
 
-    /// Whether a client without a certificate is refused. In Envoy, a list of accepted clients makes that so.
+    /// Whether a client without a certificate is rejected. In Envoy, a list of accepted clients makes that so.
     pub(super) fn needs_client_certificate(&self) -> bool {
         let lists = [&self.subject_alt_names, &self.verify_certificate_spki, &self.verify_certificate_hash];
         matches!(self.mode, TlsMode::Mutual | TlsMode::IstioMutual)
-            || (self.has_authorities() && lists.iter().any(|list| !list.is_empty()))
+            || (self.verifies_clients() && lists.iter().any(|list| !list.is_empty()))
     }
 
     /// The secrets with the gateway's certificates.
@@ -92,10 +126,10 @@ impl ServerTls {
         all.map(String::as_str).filter(|name| !name.is_empty()).collect()
     }
 
-    /// The secret with the authorities of clients, if the mode needs them and they are not in a file.
-    pub fn authorities_secret(&self) -> Option<&str> {
+    /// The secret with the CA certificates that verify clients, if the mode needs them and they are not in a file.
+    pub fn ca_secret(&self) -> Option<&str> {
         let named = Some(self.ca_cert_credential_name.as_str()).filter(|name| !name.is_empty());
-        named.or(self.certificate_secrets().first().copied()).filter(|_| self.has_authorities())
+        named.or(self.certificate_secrets().first().copied()).filter(|_| self.verifies_clients())
     }
 
     /// The files of each certificate and of its key.
@@ -104,8 +138,8 @@ impl ServerTls {
         listed.chain([(&*self.server_certificate, &*self.private_key)]).filter(|files| *files != ("", "")).collect()
     }
 
-    /// The file with the authorities of clients.
-    pub fn authorities_file(&self) -> Option<&str> {
+    /// The file with the CA certificates that verify clients.
+    pub fn ca_file(&self) -> Option<&str> {
         let listed = self.tls_certificates.iter().map(|files| &*files.ca_certificates);
         std::iter::once(&*self.ca_certificates).chain(listed).find(|file| !file.is_empty())
     }
@@ -119,11 +153,11 @@ impl ServerTls {
         if self.has_certificate() {
             self.check_certificates(check, field);
         } else if !self.certificate_secrets().is_empty() || !self.certificate_files().is_empty() {
-            let message = "only the modes SIMPLE, MUTUAL and OPTIONAL_MUTUAL show a certificate of a Secret or a file";
+            let message = "only the modes SIMPLE, MUTUAL and OPTIONAL_MUTUAL use a certificate from a Secret or a file";
             check.issue(format_args!("{field}.credentialName"), message, "set mode: SIMPLE, or remove it");
         }
-        if self.has_authorities() {
-            self.check_authorities(check, field);
+        if self.verifies_clients() {
+            self.check_ca_certificates(check, field);
         }
         self.check_clients(check, field);
         self.check_versions(check, field);
@@ -132,7 +166,8 @@ impl ServerTls {
     }
 
     fn check_certificates(&self, check: &mut Check, field: &str) {
-        let (secrets, files) = (self.certificate_secrets(), self.certificate_files());
+        let secrets = self.certificate_secrets();
+        let files = self.certificate_files();
         if (secrets.is_empty() && files.is_empty()) || !secrets.iter().copied().all(is_dns_name) {
             let message = "the name of a Secret with the certificate is required";
             check.issue(format_args!("{field}.credentialName"), message, "the Secret must be in the proxy's namespace");
@@ -148,27 +183,31 @@ impl ServerTls {
         }
     }
 
-    fn check_authorities(&self, check: &mut Check, field: &str) {
+    fn check_ca_certificates(&self, check: &mut Check, field: &str) {
         if !self.ca_cert_credential_name.is_empty() && !is_dns_name(&self.ca_cert_credential_name) {
             let message = "this must be the name of a Secret in the proxy's namespace";
             check.issue(format_args!("{field}.caCertCredentialName"), message, "");
         }
-        match (self.authorities_secret(), self.authorities_file()) {
+        match (self.ca_secret(), self.ca_file()) {
             (None, None) if !self.certificate_files().is_empty() => {
-                check.issue(field, "this mode needs the authorities of clients", "add caCertificates");
+                check.issue(field, "this mode needs CA certificates to verify clients", "add caCertificates");
             }
             (Some(secret), _) if !self.ca_crl.is_empty() => {
                 let suggestion = format!("put it into the Secret {secret:?} as ca.crl");
-                check.issue(format_args!("{field}.caCrl"), "the list must be where its authorities are", suggestion);
+                check.issue(
+                    format_args!("{field}.caCrl"),
+                    "the CRL must be in the same place as its CA certificates",
+                    suggestion,
+                );
             }
             (Some(secret), Some(_)) => {
-                let message = format!("the file is not used: the authorities are those of the Secret {secret:?}");
+                let message = format!("the file is not used: the CA certificates come from the Secret {secret:?}");
                 check.warn(format_args!("{field}.caCertificates"), message, "remove it");
             }
             _ => {}
         }
         if self.insecure_skip_verify {
-            let message = "the gateway accepts every certificate, and tells services what it says";
+            let message = "the gateway accepts any client certificate, and forwards its unverified details to services";
             check.warn(format_args!("{field}.insecureSkipVerify"), message, "let the services verify it");
         }
     }
@@ -195,14 +234,14 @@ impl ServerTls {
 
     fn check_versions(&self, check: &mut Check, field: &str) {
         use TlsProtocol::{V1_0, V1_1, V1_2, V1_3};
-        const OBSOLETE: &str = "gateways do not speak TLS 1.0 and 1.1, which RFC 8996 forbids";
+        const OBSOLETE: &str = "gateways do not support TLS 1.0 and 1.1, which RFC 8996 forbids";
         if matches!(self.min_protocol_version, V1_0 | V1_1) {
             check.warn(format_args!("{field}.minProtocolVersion"), OBSOLETE, "clients need TLS 1.2");
         }
         let message = match (self.min_protocol_version, self.max_protocol_version) {
             (_, V1_0 | V1_1) => OBSOLETE,
             (V1_3, V1_2) => "the maximum is below minProtocolVersion",
-            (_, V1_2) if self.mode == TlsMode::IstioMutual => "the proxies of the mesh speak TLS 1.3 to each other",
+            (_, V1_2) if self.mode == TlsMode::IstioMutual => "mesh mTLS uses TLS 1.3",
             _ => return,
         };
         check.issue(format_args!("{field}.maxProtocolVersion"), message, "remove it");
@@ -210,19 +249,20 @@ impl ServerTls {
 
     /// Istio accepts settings that the mode has no use for.
     fn warn_of_unused(&self, check: &mut Check, field: &str) {
-        let (is_mutual, is_of_mesh) = (self.has_authorities(), self.mode == TlsMode::IstioMutual);
-        let ends_tls = self.has_certificate() || is_of_mesh;
+        let is_mutual = self.verifies_clients();
+        let is_of_mesh = self.mode == TlsMode::IstioMutual;
+        let terminates_tls = self.has_certificate() || is_of_mesh;
         for (name, is_set, is_used) in [
             ("caCertCredentialName", !self.ca_cert_credential_name.is_empty(), is_mutual),
-            ("caCertificates", self.authorities_file().is_some(), is_mutual),
+            ("caCertificates", self.ca_file().is_some(), is_mutual),
             ("caCrl", !self.ca_crl.is_empty(), is_mutual),
             ("subjectAltNames", !self.subject_alt_names.is_empty(), is_mutual || is_of_mesh),
             ("verifyCertificateSpki", !self.verify_certificate_spki.is_empty(), is_mutual),
             ("verifyCertificateHash", !self.verify_certificate_hash.is_empty(), is_mutual),
             ("insecureSkipVerify", self.insecure_skip_verify, is_mutual),
-            ("minProtocolVersion", self.min_protocol_version != TlsProtocol::Auto, ends_tls),
-            ("maxProtocolVersion", self.max_protocol_version != TlsProtocol::Auto, ends_tls),
-            ("cipherSuites", !self.cipher_suites.is_empty(), ends_tls),
+            ("minProtocolVersion", self.min_protocol_version != TlsProtocol::Auto, terminates_tls),
+            ("maxProtocolVersion", self.max_protocol_version != TlsProtocol::Auto, terminates_tls),
+            ("cipherSuites", !self.cipher_suites.is_empty(), terminates_tls),
         ] {
             if is_set && !is_used {
                 let suggestion = "remove it, or set mode: MUTUAL";
@@ -236,19 +276,19 @@ impl ServerTls {
 mod tests {
     use crate::testing::problems;
     #[test]
-    fn settings_that_no_proxy_can_honour_are_refused() {
+    fn settings_that_no_proxy_can_honour_are_rejected() {
         for (tls, expected) in [
             ("mode: OPTIONAL_MUTUAL, credentialNames: [rsa, ecdsa]", ""),
             ("mode: MUTUAL, serverCertificate: /a, privateKey: /b, caCertificates: /c, caCrl: /d", ""),
             ("mode: SIMPLE, credentialNames: [a, b, c]", "at most two"),
             ("mode: SIMPLE, serverCertificate: /a", "belong together"),
-            ("mode: MUTUAL, serverCertificate: /a, privateKey: /b", "needs the authorities"),
-            ("mode: MUTUAL, credentialName: a, caCrl: /d", "where its authorities are"),
+            ("mode: MUTUAL, serverCertificate: /a, privateKey: /b", "needs CA certificates"),
+            ("mode: MUTUAL, credentialName: a, caCrl: /d", "same place as its CA certificates"),
             ("mode: MUTUAL, credentialName: a, verifyCertificateHash: [abc]", "hexadecimal"),
             ("mode: MUTUAL, credentialName: a, verifyCertificateSpki: [YWJj]", "Base64"),
             ("mode: SIMPLE, credentialName: a, maxProtocolVersion: TLSV1_1", "RFC 8996"),
             ("mode: SIMPLE, credentialName: a, cipherSuites: [AES128-SHA]", "forward secrecy"),
-            ("mode: ISTIO_MUTUAL, maxProtocolVersion: TLSV1_2", "speak TLS 1.3"),
+            ("mode: ISTIO_MUTUAL, maxProtocolVersion: TLSV1_2", "uses TLS 1.3"),
         ] {
             let text = format!(
                 "apiVersion: networking.istio.io/v1\nkind: Gateway\nmetadata: {{name: edge}}\n\

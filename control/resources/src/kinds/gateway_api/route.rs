@@ -233,7 +233,7 @@ impl TcpRoute {
 
 /// The proxies that follow a route.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Place {
+pub enum AttachmentPoint {
     /// At the listeners of a Gateway.
     Gateway,
     /// Backends need no grant here, since callers could reach them without the route.
@@ -242,8 +242,12 @@ pub enum Place {
 
 impl ParentRef {
     /// Where a route with this parent is enforced.
-    pub fn place(&self) -> Place {
-        if self.target("").id().is_some_and(|id| SERVICES.contains(&id.kind)) { Place::Sidecar } else { Place::Gateway }
+    pub fn place(&self) -> AttachmentPoint {
+        if self.target("").id().is_some_and(|id| SERVICES.contains(&id.kind)) {
+            AttachmentPoint::Sidecar
+        } else {
+            AttachmentPoint::Gateway
+        }
     }
 
     /// Whether it means the listener or port with this name and number.
@@ -261,7 +265,7 @@ impl<'a> Route<'a> {
         self.hostnames.iter().filter_map(|own| narrower(own, listener.hostname())).collect()
     }
 
-    /// Whether it asks for the listener or port of `parent` with this name and number.
+    /// Whether one of its `parentRefs` selects the listener or port of `parent` with this name and number.
     pub fn asks_for(self, parent: &Id, name: &str, port: u32) -> bool {
         let is_parent = |own: &ParentRef| own.target(&self.id.namespace).id().as_ref() == Some(parent);
         self.parent_refs.iter().any(|own| own.selects(name, port) && is_parent(own))

@@ -1,7 +1,8 @@
 //! Delegation: an entry of a root virtual service hands its requests over to the entries of another one, the delegate.
 //!
 //! - A delegate has no hosts, so it serves nothing by itself. It cannot delegate in turn.
-//! - A delegate never gets a request that the root's entry does not match. As in Istio, an entry that asks for more is left out.
+//! - A delegate never gets a request that the root's entry does not match. As in Istio, an entry that matches more is
+//!   skipped.
 //! - A setting that a delegate's entry leaves out is that of the root's entry.
 
 use super::VirtualService;
@@ -11,10 +12,12 @@ use crate::{
 };
 
 message! {
-    /// A virtual service without hosts.
+    /// Refers to a delegate: a `VirtualService` without hosts, which cannot delegate further. Its routes inherit the
+    /// settings that they omit, and are skipped if they match more than the delegating route.
     Delegate {
+        /// Required. The name of the delegate.
         name: String,
-        /// By default that of the virtual service which delegates.
+        /// Its namespace. Default: that of the delegating `VirtualService`.
         namespace: String,
     }
 }

@@ -1,4 +1,4 @@
-//! Mirrors: destinations that get copies of a route's requests.
+//! Traffic mirroring: the fields of `mirrors`, and the validation of all mirror settings.
 
 use super::{Destination, HttpRoute, validate::destination};
 use crate::{
@@ -7,9 +7,11 @@ use crate::{
 };
 
 message! {
+    /// One destination for mirrored requests.
     HttpMirror {
+        /// Required. Where the mirrored requests go.
         destination: Option<Destination>,
-        /// Unset means 100.
+        /// The share of requests to mirror. Default: 100.
         percentage: Option<Percent>,
     }
 }

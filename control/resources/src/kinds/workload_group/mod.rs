@@ -1,6 +1,7 @@
-//! Istio's `WorkloadGroup`: what the workloads that register themselves have in common.
+//! Istio's `WorkloadGroup`. Source: `networking/v1alpha3/workload_group.proto` in istio/api.
 //!
-//! - A workload belongs to the group of its namespace whose labels it has. Of several, the one with most labels counts.
+//! - A workload belongs to the group of its namespace whose labels it has. Of several, the one with the most labels
+//!   wins.
 //! - A workload of the group's service account may name the group instead, by a label. It then gets the group's labels, for its
 //!   entry and for its proxy alike. So a policy that selects the entry is never missing in the proxy.
 //! - What a workload says itself has precedence. A group never changes an identity.
@@ -24,18 +25,28 @@ pub use probe::ip;
 pub type Labels = BTreeMap<String, String>;
 
 message! {
-    /// A template for the entries of workloads, and their readiness probe.
+    /// A template and a readiness probe for workloads that register themselves.
+    ///
+    /// A workload belongs to the group in its namespace whose labels it has; of several, to that with the most labels.
+    /// A workload of the group's service account may instead name it in the label `meshstore.io/workload-group`. A
+    /// workload's own values take precedence.
     WorkloadGroup {
+        /// Labels and annotations for the members' `WorkloadEntry` resources.
         metadata: GroupMetadata,
-        /// Without an address.
+        /// Defaults for the members' entries. Its `address` has no effect, and its `serviceAccount` defaults to
+        /// `default`.
         template: WorkloadEntry,
+        /// A readiness probe. Each member's proxy runs it, and registers the workload only while it passes.
         probe: Option<Box<ReadinessProbe>>,
     }
 }
 
 message! {
+    /// Metadata for the members of a group.
     GroupMetadata {
+        /// The labels of the members. They take precedence over those of `template`.
         labels: BTreeMap<String, String>,
+        /// Annotations for the members' entries.
         annotations: BTreeMap<String, String>,
     }
 }
@@ -43,7 +54,7 @@ message! {
 impl ConfigKind for WorkloadGroup {
     const NAMES: Names = Names::networking("WorkloadGroup", "workloadgroups", &["wg"]);
 
-    const UNSUPPORTED: &'static [Unsupported] = &[Unsupported::refused(
+    const UNSUPPORTED: &'static [Unsupported] = &[Unsupported::rejected(
         "ReadinessProbe",
         &["exec"],
         "configuration must not run programs on the hosts of workloads: use httpGet, tcpSocket or grpc",

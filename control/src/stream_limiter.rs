@@ -1,4 +1,4 @@
-//! What one service account may cost: its open streams, what they keep in memory, and its log lines.
+//! Limits what one service account can consume: open streams, their memory, and log lines.
 //!
 //! Owns: the number of open streams of each account and certificate.
 //! In:   the certificate of each caller.
@@ -31,30 +31,30 @@ pub(crate) const KEYS_MAX: usize = 10_000;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Certificate {
     account: SpiffeId,
-    mark: Mark,
+    id: CertificateId,
 }
 
 /// Tells certificates of one account apart.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum Mark {
+enum CertificateId {
     Serial([u8; 16]),
-    /// For certificates of another authority.
+    /// For certificates of another CA.
     Address(Option<IpAddr>),
 }
 
 /// Counts the open streams of one method. Clones share the counts.
 #[derive(Clone, Debug)]
-pub struct StreamLimiter(Arc<Shared>);
+pub struct StreamLimiter(Arc<LimiterState>);
 
 #[derive(Debug)]
-struct Shared {
+struct LimiterState {
     limits: Limits,
     stop: CancellationToken,
-    open: Mutex<Open>,
+    open: Mutex<OpenStreams>,
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenStreams {
     last_number: u64,
     accounts: HashMap<SpiffeId, Usage>,
     /// The streams of each certificate, oldest first.
@@ -73,8 +73,8 @@ impl StreamLimiter {
     /// `stop` ends all its streams.
     pub(crate) fn new(limits: &Limits, stop: &CancellationToken) -> Self {
         let opened = RateLimiter::new(limits.stream_opens_max, Duration::from_mins(1), KEYS_MAX);
-        let open = Open { last_number: 0, accounts: HashMap::new(), certificates: HashMap::new(), opened };
-        Self(Arc::new(Shared { limits: limits.clone(), stop: stop.clone(), open: Mutex::new(open) }))
+        let open = OpenStreams { last_number: 0, accounts: HashMap::new(), certificates: HashMap::new(), opened };
+        Self(Arc::new(LimiterState { limits: limits.clone(), stop: stop.clone(), open: Mutex::new(open) }))
     }
 
     /// Counts a stream until the result is dropped.
@@ -84,13 +84,14 @@ impl StreamLimiter {
     pub fn open<T>(&self, request: &Request<T>) -> Result<OpenStream, Status> {
         let account = peer::caller(request)?;
         let info = request.extensions().get::<PeerInfo>();
-        let serial = info.and_then(|info| info.serial).map(Mark::Serial);
-        let mark = serial.unwrap_or_else(|| Mark::Address(info.map(|info| info.addr.ip())));
-        let (certificate, limits) = (Certificate { account, mark }, &self.0.limits);
+        let serial = info.and_then(|info| info.serial).map(CertificateId::Serial);
+        let id = serial.unwrap_or_else(|| CertificateId::Address(info.map(|info| info.addr.ip())));
+        let certificate = Certificate { account, id };
+        let limits = &self.0.limits;
         let mut open = self.0.open.lock();
         if let Err(wait) = open.opened.take(&certificate, 1, Instant::now()) {
             let most = limits.stream_opens_max;
-            return Err(too_much(&certificate.account, &format!("opened {most} streams within a minute"), wait));
+            return Err(rate_limited(&certificate.account, &format!("opened {most} streams within a minute"), wait));
         }
         let streams = open.accounts.get(&certificate.account).map_or(0, |usage| usage.streams);
         if streams >= limits.account_streams_max {
@@ -102,7 +103,8 @@ impl StreamLimiter {
         }
         open.accounts.entry(certificate.account.clone()).or_default().streams += 1;
         open.last_number += 1;
-        let (number, replaced) = (open.last_number, CancellationToken::new());
+        let number = open.last_number;
+        let replaced = CancellationToken::new();
         let streams = open.certificates.entry(certificate.clone()).or_default();
         streams.push_back((number, replaced.clone()));
         if streams.len() > limits.certificate_streams_max.max(1)
@@ -120,8 +122,8 @@ pub(crate) fn stopping() -> Status {
     Status::unavailable("the server is stopping")
 }
 
-/// A refusal of something that will be possible after `wait`.
-pub(crate) fn too_much(account: &SpiffeId, what: &str, wait: Duration) -> Status {
+/// The status for a rate-limited call that can be retried after `wait`.
+pub(crate) fn rate_limited(account: &SpiffeId, what: &str, wait: Duration) -> Status {
     Status::resource_exhausted(format!("{account} {what}: try again in {} s", wait.as_secs().saturating_add(1)))
 }
 
@@ -150,11 +152,12 @@ impl OpenStream {
         }
     }
 
-    /// Notes that the stream keeps `bytes` of what the client sent.
+    /// Records that the stream keeps `bytes` of what the client sent.
     pub(crate) fn keep(&mut self, bytes: usize) -> Result<(), Status> {
         let mut open = self.limiter.0.open.lock();
         let usage = open.accounts.entry(self.certificate.account.clone()).or_default();
-        let (others, max) = (usage.bytes - self.bytes, self.limiter.0.limits.account_names_bytes_max);
+        let others = usage.bytes - self.bytes;
+        let max = self.limiter.0.limits.account_names_bytes_max;
         if bytes > self.bytes && others + bytes > max {
             let text = format!(
                 "the proxies of {} subscribe to too many resources that do not exist: their names take more than {max} bytes",
@@ -188,12 +191,12 @@ impl Drop for OpenStream {
 
 /// Decides which log lines about callers are written, so that no caller fills the log. Clones share it.
 #[derive(Clone, Debug)]
-pub(crate) struct LogLimiter(Arc<Mutex<Lines>>);
+pub(crate) struct LogLimiter(Arc<Mutex<LogBudgets>>);
 
 #[derive(Debug)]
-struct Lines {
+struct LogBudgets {
     allowed: RateLimiter<SpiffeId>,
-    /// The lines that say that others are left out.
+    /// The lines that say that others are omitted.
     notices: RateLimiter<SpiffeId>,
 }
 
@@ -201,15 +204,16 @@ impl LogLimiter {
     pub(crate) fn new(limits: &Limits) -> Self {
         let hour = Duration::from_hours(1);
         let allowed = RateLimiter::new(limits.account_log_lines_max, hour, KEYS_MAX);
-        Self(Arc::new(Mutex::new(Lines { allowed, notices: RateLimiter::new(1, hour, KEYS_MAX) })))
+        Self(Arc::new(Mutex::new(LogBudgets { allowed, notices: RateLimiter::new(1, hour, KEYS_MAX) })))
     }
 
     /// Whether a line about the caller may be written now.
     pub(crate) fn allows(&self, account: &SpiffeId) -> bool {
-        let (mut lines, now) = (self.0.lock(), Instant::now());
+        let mut lines = self.0.lock();
+        let now = Instant::now();
         let allowed = lines.allowed.take(account, 1, now).is_ok();
         if !allowed && lines.notices.take(account, 1, now).is_ok() {
-            warn!(%account, "the proxies of a service account cause too many log lines, leaving most of them out");
+            warn!(%account, "the proxies of a service account cause too many log lines, suppressing most of them");
         }
         allowed
     }
@@ -236,7 +240,7 @@ mod tests {
     #[test]
     fn a_wait_that_never_ends_is_a_refusal_too() {
         let account = peer::caller(&request("a", 1)).unwrap();
-        assert_eq!(too_much(&account, "is too large", Duration::MAX).code(), tonic::Code::ResourceExhausted);
+        assert_eq!(rate_limited(&account, "is too large", Duration::MAX).code(), tonic::Code::ResourceExhausted);
     }
 
     #[test]
@@ -277,8 +281,8 @@ mod tests {
     #[test]
     fn the_streams_of_an_account_share_their_memory() {
         let limiter = StreamLimiter::new(&limits(), &CancellationToken::new());
-        let (mut first, mut second) =
-            (limiter.open(&request("a", 1)).unwrap(), limiter.open(&request("a", 2)).unwrap());
+        let mut first = limiter.open(&request("a", 1)).unwrap();
+        let mut second = limiter.open(&request("a", 2)).unwrap();
         first.keep(8).unwrap();
         assert_eq!(second.keep(3).unwrap_err().code(), tonic::Code::ResourceExhausted);
         first.keep(7).unwrap();
