@@ -1,7 +1,7 @@
 //! Why a call to a peer cluster failed, and why a part of its update was rejected.
 
 use ca::proof::ProofError;
-use control::ImportError;
+use control::federation::ImportError;
 use tls::CredentialsError;
 use types::SpiffeId;
 
