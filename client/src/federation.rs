@@ -41,7 +41,7 @@ impl Client {
     /// The peers whose proxies may lack this cluster's newest roots or revocations.
     ///
     /// # Errors
-    /// See [`ClientError`]. A peer that does not answer is not an error: it is in the list.
+    /// See [`ClientError`]. A peer that does not respond is not an error: it is in the list.
     pub async fn federation_lagging(&self) -> Result<ListLaggingResponse, ClientError> {
         rpc!(self, Retry::Always, FederationClient::list_lagging(ListLaggingRequest {}))
     }

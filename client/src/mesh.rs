@@ -53,7 +53,7 @@ impl Client {
     /// The proxies of the whole cluster: the configuration that each one runs, and its problems.
     ///
     /// # Errors
-    /// See [`ClientError`]. A member that does not answer is not an error: it is in `members` of the response.
+    /// See [`ClientError`]. A member that does not respond is not an error: it is in `members` of the response.
     pub async fn mesh_proxies(&self) -> Result<ProxiesResponse, ClientError> {
         rpc!(self, Retry::Always, ObserveClient::proxies(ObserveRequest::default()))
     }

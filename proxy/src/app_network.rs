@@ -22,8 +22,8 @@ impl AppNetwork {
     pub(crate) async fn connect(&self, address: SocketAddr) -> io::Result<TcpStream> {
         let Some(sockets) = &self.0 else { return TcpStream::connect(address).await };
         let gone = || io::Error::new(io::ErrorKind::NotConnected, "the program's network namespace is gone");
-        let (answer, socket) = oneshot::channel();
-        sockets.send(answer).await.map_err(|_| gone())?;
+        let (response, socket) = oneshot::channel();
+        sockets.send(response).await.map_err(|_| gone())?;
         // A socket belongs to the network namespace in which it was created.
         let socket = socket.await.map_err(|_| gone())?;
         TcpSocket::from_std_stream(socket.into()).connect(address).await

@@ -41,7 +41,7 @@ enum Failure {
     #[error("port {port}: {source}")]
     Io { port: u16, source: io::Error },
     #[error("port {port} {source}")]
-    Answer { port: u16, source: probe::Failure },
+    Probe { port: u16, source: probe::Failure },
     #[error("no response within {0:?}")]
     Timeout(Duration),
 }
@@ -145,7 +145,7 @@ impl HealthChecker {
         let Some(port) = port.or(self.app_ports.first().copied()) else { return Ok(()) };
         let method = method(authority((Ipv4Addr::LOCALHOST, port).into()));
         let stream = connect(&self.app, port).await?;
-        probe::run(&method, stream, Scheme::HTTP).await.map_err(|source| Failure::Answer { port, source })
+        probe::run(&method, stream, Scheme::HTTP).await.map_err(|source| Failure::Probe { port, source })
     }
 }
 

@@ -160,7 +160,7 @@ struct ObserveState {
     clients: Clients,
     history: Mutex<History>,
     sessions: Mutex<Sessions>,
-    answers: ResponseCaches,
+    responses: ResponseCaches,
 }
 
 /// The service `Observe` of a member.
@@ -195,6 +195,6 @@ pub fn service(config: Config) -> ObserveService {
         reports: Mutex::new(Reports::new(limits.proxies_max, limits.account_proxies_max)),
         history: Mutex::new(History::new(capacity)),
         sessions: Mutex::new(Sessions::new(limits.sessions_max)),
-        answers: ResponseCaches::new(limits.dashboard_queries_max),
+        responses: ResponseCaches::new(limits.dashboard_queries_max),
     }))
 }

@@ -84,9 +84,9 @@ impl Observe for ObserveService {
     async fn traffic(&self, request: Request<ObserveRequest>) -> Result<Response<TrafficResponse>, Status> {
         require_operator(&request)?;
         let request = request.into_inner();
-        let answer =
+        let response =
             if request.this_member { self.0.own_traffic(request).await } else { self.0.all_traffic(request).await };
-        Ok(Response::new(answer?))
+        Ok(Response::new(response?))
     }
 
     async fn services(&self, request: Request<ObserveRequest>) -> Result<Response<ServicesResponse>, Status> {

@@ -67,7 +67,7 @@ impl Rules {
 
     /// Redirects the connections for as long as the returned pipe is open. Blocks for some milliseconds.
     fn install(&self) -> io::Result<ChildStdin> {
-        let (answers, output) = io::pipe()?;
+        let (responses, output) = io::pipe()?;
         // In a process group of its own, Ctrl-C does not reach it.
         let mut nft = Command::new("nft")
             .arg("--interactive")
@@ -79,7 +79,7 @@ impl Rules {
             .spawn()?;
         let mut commands = nft.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
         writeln!(commands, "{}list table {}", self.command, self.table)?;
-        for line in BufReader::new(answers).lines() {
+        for line in BufReader::new(responses).lines() {
             match line? {
                 line if line.contains("Error") => return Err(io::Error::other(line)),
                 line if line == "}" => return Ok(commands),

@@ -118,8 +118,8 @@ async fn start_successor(binary: &Path, handover: &Handover) -> anyhow::Result<u
         .stdin(theirs)
         .spawn();
     let mut successor = KillOnDrop(Some(started.with_context(|| format!("cannot run {}", binary.display()))?));
-    let answer = timeout(READY_DEADLINE, tokio::task::spawn_blocking(move || hand_over(&socket, &files))).await;
-    if !answer.context("the new process did not become ready in time")??.is_ok_and(|answer| answer == READY) {
+    let response = timeout(READY_DEADLINE, tokio::task::spawn_blocking(move || hand_over(&socket, &files))).await;
+    if !response.context("the new process did not become ready in time")??.is_ok_and(|response| response == READY) {
         bail!("the new process has exited: see its log");
     }
     successor.0.take().and_then(|process| process.id()).context("the new process has exited")

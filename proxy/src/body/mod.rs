@@ -96,7 +96,7 @@ pub(crate) struct Meter {
     messages: AtomicU64,
     fault: AtomicU8,
     /// Whether the response has begun. Client and endpoint may then be silent for as long as they like.
-    answered: AtomicBool,
+    responded: AtomicBool,
     /// Whether the last attempt to read more of the body brought nothing, or an error.
     awaits_client: AtomicBool,
 }
@@ -120,8 +120,8 @@ impl Meter {
         self.awaits_client.load(Relaxed)
     }
 
-    pub(crate) fn answered(&self) {
-        self.answered.store(true, Relaxed);
+    pub(crate) fn responded(&self) {
+        self.responded.store(true, Relaxed);
     }
 
     fn blame(&self, fault: BodyFault) {
@@ -268,7 +268,7 @@ impl Upload {
         let Some(limit) = self.pause_max else { return Poll::Pending };
         let pause = self.pause.get_or_insert_with(|| Box::pin(sleep_until(Instant::now() + limit)));
         ready!(pause.as_mut().poll(cx));
-        if self.meter.answered.load(Relaxed) { Poll::Pending } else { Poll::Ready(()) }
+        if self.meter.responded.load(Relaxed) { Poll::Pending } else { Poll::Ready(()) }
     }
 
     /// The next part that the client sends.

@@ -118,7 +118,7 @@ impl Exchange {
 
     /// Tells outlier detection that the last attempt got no response. The endpoint is not charged with a request that
     /// was not sent, nor for a slow or broken upload: otherwise any client could eject endpoints.
-    pub(crate) fn unanswered(&self, failure: Failure) -> Failure {
+    pub(crate) fn note_no_response(&self, failure: Failure) -> Failure {
         if let (Ok(cluster), Some(address), None) = (&self.cluster, self.stats.upstream, &self.request)
             && !self.meter.as_ref().is_some_and(|meter| meter.awaits_client())
         {

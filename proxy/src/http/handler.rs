@@ -82,7 +82,7 @@ pub(crate) fn refuse(
 }
 
 fn finish_response(response: Response<ResponseBody>, mut report: Report) -> Response<ResponseBody> {
-    report.answered(response.status(), response.headers());
+    report.responded(response.status(), response.headers());
     if response.body().is_end_stream() {
         report.complete();
     }
@@ -271,7 +271,7 @@ async fn forward(
     let fault = exchange.meter.as_ref().and_then(|meter| meter.fault());
     let mut response = outcome.map_err(|failure| fault.map_or(failure, Failure::Body))?;
     if let Some(meter) = &exchange.meter {
-        meter.answered();
+        meter.responded();
     }
     if let Some(cookie) = cookie.flatten() {
         response.headers_mut().append(header::SET_COOKIE, cookie);

@@ -124,7 +124,7 @@ impl Report {
 
     /// The record so far, with the head of the response.
     pub(crate) fn with_response(&mut self, status: StatusCode, headers: &HeaderMap) -> Option<&Record> {
-        self.answered(status, headers);
+        self.responded(status, headers);
         let record = self.record.take()?;
         self.record = Some(Box::new(self.finish(*record, &self.measured())));
         self.record.as_deref()
@@ -214,7 +214,7 @@ impl Report {
     }
 
     /// Records the response's head.
-    pub(crate) fn answered(&mut self, status: StatusCode, headers: &HeaderMap) {
+    pub(crate) fn responded(&mut self, status: StatusCode, headers: &HeaderMap) {
         self.status = status.as_u16();
         self.grpc_status(headers);
         let elapsed = self.started.elapsed();

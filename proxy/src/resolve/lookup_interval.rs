@@ -18,7 +18,7 @@ impl LookupInterval {
     }
 
     /// The wait after a successful lookup. A time to live of 0 has no influence on it.
-    pub(super) fn answered(&mut self, ttl: Duration) -> Duration {
+    pub(super) fn responded(&mut self, ttl: Duration) -> Duration {
         self.backoff.iter_mut().for_each(Backoff::reset);
         let use_ttl = self.refresh.respect_ttl && !ttl.is_zero();
         self.jittered(if use_ttl { ttl } else { self.refresh.rate })
@@ -48,10 +48,10 @@ mod tests {
     #[test]
     fn the_time_to_live_counts_only_where_configured() {
         let mut by_ttl = LookupInterval::new(refresh());
-        assert_eq!(by_ttl.answered(300 * SECOND), 300 * SECOND);
-        assert_eq!(by_ttl.answered(Duration::ZERO), 5 * SECOND);
+        assert_eq!(by_ttl.responded(300 * SECOND), 300 * SECOND);
+        assert_eq!(by_ttl.responded(Duration::ZERO), 5 * SECOND);
         let mut regular = LookupInterval::new(Refresh { respect_ttl: false, ..refresh() });
-        assert_eq!(regular.answered(300 * SECOND), 5 * SECOND);
+        assert_eq!(regular.responded(300 * SECOND), 5 * SECOND);
     }
 
     #[test]
@@ -61,7 +61,7 @@ mod tests {
             let wait = interval.failed();
             assert!((ceiling * SECOND / 2..=ceiling * SECOND).contains(&wait), "{wait:?} is not near {ceiling} s");
         }
-        interval.answered(SECOND);
+        interval.responded(SECOND);
         assert!(interval.failed() <= SECOND);
     }
 
@@ -74,7 +74,7 @@ mod tests {
     #[test]
     fn jitter_only_adds() {
         let mut interval = LookupInterval::new(Refresh { jitter: SECOND, ..refresh() });
-        let wait = interval.answered(2 * SECOND);
+        let wait = interval.responded(2 * SECOND);
         assert!((2 * SECOND..=3 * SECOND).contains(&wait), "{wait:?}");
     }
 }

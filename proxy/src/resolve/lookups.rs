@@ -136,7 +136,7 @@ async fn look_up(host: Arc<str>, results: Arc<Results>, shared: Arc<LookupContex
             Ok(DnsResponse::Addresses(addresses, ttl)) => {
                 results.record(&host, Some(usable(dns.kind, addresses)), &shared);
                 failure.recovered();
-                interval.answered(ttl)
+                interval.responded(ttl)
             }
             Ok(DnsResponse::Nothing) => {
                 // A `LOGICAL_DNS` endpoint keeps its address and connections.
@@ -235,8 +235,8 @@ mod tests {
 
     #[test]
     fn the_order_of_a_response_counts_only_for_a_logical_endpoint() {
-        let answer = || ips(&["10.0.0.2", "10.0.0.1", "10.0.0.2"]);
-        assert_eq!(usable(DnsType::Strict, answer()), ips(&["10.0.0.1", "10.0.0.2"]));
-        assert_eq!(usable(DnsType::Logical, answer()), ips(&["10.0.0.2"]));
+        let response = || ips(&["10.0.0.2", "10.0.0.1", "10.0.0.2"]);
+        assert_eq!(usable(DnsType::Strict, response()), ips(&["10.0.0.1", "10.0.0.2"]));
+        assert_eq!(usable(DnsType::Logical, response()), ips(&["10.0.0.2"]));
     }
 }

@@ -15,7 +15,7 @@ use tokio::sync::OnceCell;
 /// How long a response is used.
 const AGE_MAX: Duration = Duration::from_secs(1);
 
-/// Answers by query.
+/// Responses by query.
 #[derive(Debug)]
 pub(crate) struct ResponseCache<Q, A> {
     max: usize,

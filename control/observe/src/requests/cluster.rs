@@ -86,8 +86,8 @@ async fn read_member(
 ) {
     let Ok(mut client) = shared.others.client(&address) else { return };
     match client.tap(request).await {
-        Ok(answer) => {
-            let mut requests = answer.into_inner();
+        Ok(response) => {
+            let mut requests = response.into_inner();
             while let Ok(Some(message)) = requests.message().await {
                 if sender.send(message).await.is_err() {
                     return;

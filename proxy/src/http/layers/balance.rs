@@ -66,7 +66,7 @@ impl Handle for Balance {
                 if let Some(spans) = &mut exchange.stats.spans {
                     spans.end(Err(failure.reason()));
                 }
-                Err(exchange.unanswered(failure))
+                Err(exchange.note_no_response(failure))
             }
         }
     }

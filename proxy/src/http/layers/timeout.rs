@@ -17,7 +17,7 @@ impl<S: Handle> Handle for WithTimeout<S> {
         let deadline = Instant::now() + limit;
         let mut response = timeout_at(deadline, self.0.handle(exchange))
             .await
-            .map_err(|_| exchange.unanswered(Failure::Timeout))??;
+            .map_err(|_| exchange.note_no_response(Failure::Timeout))??;
         response.body_mut().until(deadline);
         Ok(response)
     }
@@ -30,9 +30,9 @@ impl<S: Handle> Handle for WithTryTimeout<S> {
     async fn handle(&self, exchange: &mut Exchange) -> Outcome {
         match exchange.retry.as_ref().and_then(|policy| policy.per_try_timeout) {
             None => self.0.handle(exchange).await,
-            Some(limit) => {
-                timeout(limit, self.0.handle(exchange)).await.map_err(|_| exchange.unanswered(Failure::TryTimeout))?
-            }
+            Some(limit) => timeout(limit, self.0.handle(exchange))
+                .await
+                .map_err(|_| exchange.note_no_response(Failure::TryTimeout))?,
         }
     }
 }
