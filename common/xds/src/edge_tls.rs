@@ -76,7 +76,7 @@ pub struct ClientValidation {
 }
 
 impl EdgeTls {
-    /// Whether a context presents another certificate than the proxy's own.
+    /// Whether a context presents a certificate other than the proxy's own.
     pub(super) fn is_meant(wire: &CommonTlsContext) -> bool {
         let has_source = |secret: &SdsSecretConfig| secret.sds_config.is_some();
         !wire.tls_certificates.is_empty() || wire.tls_certificate_sds_secret_configs.iter().any(has_source)

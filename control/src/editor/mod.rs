@@ -77,7 +77,7 @@ pub struct Outcome {
     pub changes: Vec<proto::mesh::Change>,
     /// Why changes are rejected. A strict commit with any has stored nothing.
     pub problems: Vec<Problem>,
-    /// What is stored, but has no effect, or another one than it seems.
+    /// What is stored, but has no effect, or an unexpected one.
     pub warnings: Vec<Problem>,
 }
 

@@ -22,7 +22,7 @@ use crate::{
 pub enum Level {
     /// Good to know.
     Info,
-    /// Something has no effect, or another one than it seems.
+    /// Something has no effect, or an unexpected one.
     Warning,
     /// The files are rejected, or traffic will fail.
     Error,

@@ -193,7 +193,7 @@ pub(super) fn downstream_for(peer: &Peer, mut socket: TransportSocket) -> Transp
     with_roots_of(peer, socket)
 }
 
-/// The CA certificates that verify clients and their revocation lists, PEM.
+/// The CA certificates that verify clients, and their CRLs, PEM.
 pub(super) fn ca_secret(secret: &str, ca_certificates: Vec<u8>, revocations: Option<Vec<u8>>) -> Secret {
     let context = CertificateValidationContext {
         trusted_ca: inline(ca_certificates),

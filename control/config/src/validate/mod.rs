@@ -30,7 +30,7 @@ pub struct Verdict {
     /// The references of the changed resources that cannot be resolved, and those of others that the change breaks. Also the resources
     /// that an older one shadows.
     pub unresolved: Vec<Problem>,
-    /// What the changed resources say without effect, or with another one than it seems.
+    /// What the changed resources say without effect, or with an unexpected one.
     pub warnings: Vec<Problem>,
 }
 

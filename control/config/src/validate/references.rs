@@ -113,7 +113,7 @@ pub(crate) struct References {
 }
 
 impl References {
-    /// For errors that a person will read.
+    /// For errors that are shown to a user.
     pub(super) fn with_suggestions() -> Self {
         Self { suggestions_left: SUGGESTIONS_MAX, ..Self::default() }
     }
@@ -183,7 +183,7 @@ impl References {
         self.unresolved(Some(Code::NotFound), id, field, message, suggestion);
     }
 
-    /// Records that `field` of resource `id` is accepted, but has no effect, or another one than it seems.
+    /// Records that `field` of resource `id` is accepted, but has no effect, or an unexpected one.
     fn warn(&mut self, id: &Id, field: impl Display, message: impl Into<String>, suggestion: impl Into<String>) {
         self.warnings.push(Issue::new(id, field, message, suggestion));
     }

@@ -48,7 +48,7 @@ impl Check {
         self.issues.push(Issue::new(&self.id, field, message, suggestion));
     }
 
-    /// Records that `field` is accepted, but has no effect, or another one than it seems.
+    /// Records that `field` is accepted, but has no effect, or an unexpected one.
     pub(crate) fn warn(&mut self, field: impl Display, message: impl Into<String>, suggestion: impl Into<String>) {
         self.warnings.push(Issue::new(&self.id, field, message, suggestion));
     }

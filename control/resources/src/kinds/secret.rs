@@ -72,9 +72,9 @@ impl Confidential {
 
 /// The names of a certificate chain and of its key, in the order in which Istio looks for them.
 const CERTIFICATES: [(&str, &str); 2] = [("cert", "key"), ("tls.crt", "tls.key")];
-/// The names of the CA certificates that issue the certificates of clients.
+/// The keys of the CA certificates.
 const CA_CERTIFICATES: [&str; 2] = ["cacert", "ca.crt"];
-/// The names of the lists of certificates that those CA certificates have revoked.
+/// The keys of the CRLs of those CAs.
 const REVOCATIONS: [&str; 2] = ["crl", "ca.crl"];
 /// The names of an OCSP response.
 const STAPLES: [&str; 2] = ["ocsp", "tls.ocsp-staple"];
@@ -170,7 +170,7 @@ impl Secret {
         CA_CERTIFICATES.iter().find_map(|name| self.get(name))
     }
 
-    /// The revocation lists of those CA certificates, PEM.
+    /// The CRLs of those CAs, PEM.
     pub fn revocations(&self) -> Option<Vec<u8>> {
         REVOCATIONS.iter().find_map(|name| self.get(name))
     }

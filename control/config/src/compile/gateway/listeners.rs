@@ -125,7 +125,7 @@ fn transport_socket(gateways: Gateways<'_>, listener: &Listener<'_>) -> Option<T
     })
 }
 
-/// The certificates of a listener with their private keys, and the CA certificates of its clients.
+/// The certificates of a listener with their private keys, and the CA certificates that verify its clients.
 pub(super) fn secrets(listener: &Listener<'_>) -> Vec<Secret> {
     let Some(termination) = &listener.termination else { return Vec::new() };
     let certificates = termination.secrets.iter().filter_map(|(id, secret)| {

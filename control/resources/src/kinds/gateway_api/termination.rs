@@ -1,4 +1,4 @@
-//! How a listener terminates TLS: its certificates, and the CA certificates of its clients.
+//! How a listener terminates TLS: its certificates, and the CA certificates that verify its clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 
