@@ -7,7 +7,7 @@ pub struct CreateJwtSvidRequest {
     /// At least one.
     #[prost(string, repeated, tag = "2")]
     pub audience: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// What the kernel of the caller's host says of the program, for example "unix:uid:70".
+    /// The selectors from workload attestation on the caller's host, for example "unix:uid:70".
     #[prost(string, repeated, tag = "3")]
     pub selectors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -176,7 +176,8 @@ pub struct RevokeResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListIssuedRequest {
-    /// The most certificates to return; 0 means 100. A page may have fewer, even none, and still have a successor.
+    /// Maximum number of certificates to return; 0 means 100. A page may have fewer, even none, and still have a
+    /// successor.
     #[prost(int64, tag = "1")]
     pub limit: i64,
     /// `next` of the previous page; 0 starts with the newest certificate.
@@ -187,7 +188,7 @@ pub struct ListIssuedRequest {
     pub namespace: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
     pub service_account: ::prost::alloc::string::String,
-    /// Only the certificate with this serial number, also if it has expired a short time ago.
+    /// Only the certificate with this serial number, even if it has expired a short time ago.
     #[prost(string, tag = "5")]
     pub serial: ::prost::alloc::string::String,
 }
@@ -207,7 +208,7 @@ pub mod evidence {
         /// By the certificate with this serial number, which the new one replaces. Empty if it is not known.
         #[prost(string, tag = "2")]
         Certificate(::prost::alloc::string::String),
-        /// An administrator vouched for it: the SPIFFE ID. Empty for the first administrator, and if it is not known.
+        /// The SPIFFE ID of the administrator who requested it. Empty for the first administrator, and if it is not known.
         #[prost(string, tag = "3")]
         Administrator(::prost::alloc::string::String),
         /// It is the certificate of a server.
@@ -236,7 +237,6 @@ pub struct IssuedCertificate {
     /// The number of the ledger's entry.
     #[prost(uint64, tag = "6")]
     pub entry_number: u64,
-    /// Missing if an earlier release issued the certificate.
     #[prost(message, optional, tag = "7")]
     pub evidence: ::core::option::Option<Evidence>,
     /// Labels that a workload with this certificate must have.
@@ -250,7 +250,7 @@ pub struct IssuedCertificate {
     pub key_hash: ::prost::alloc::string::String,
     #[prost(string, tag = "10")]
     pub issuer_key: ::prost::alloc::string::String,
-    /// Who revoked it, and why. Empty if it is valid.
+    /// The administrator who revoked it, and the reason. Empty if it is valid.
     #[prost(string, tag = "11")]
     pub revoked: ::prost::alloc::string::String,
 }
@@ -282,11 +282,11 @@ pub mod rotate_authority_request {
     )]
     #[repr(i32)]
     pub enum Step {
-        /// Creates the next authority. The others follow by themselves.
+        /// Creates the next CA and adds its root to the trust bundle. The other steps follow automatically.
         Publish = 0,
-        /// The next authority issues from now on, also if some proxies do not know its root.
+        /// The next CA issues from now on, even if some proxies have not acknowledged its root.
         Activate = 1,
-        /// Earlier authorities are trusted no more, also if their certificates are in use.
+        /// Removes previous CAs from the trust bundle, even if their certificates are in use.
         Remove = 2,
     }
     impl Step {
@@ -317,25 +317,25 @@ pub struct RotateAuthorityResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListAuthoritiesRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TrustedAuthority {
+pub struct TrustedCa {
     /// The identifier of the issuing key, lower-case hexadecimal.
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
-    #[prost(enumeration = "trusted_authority::Phase", tag = "2")]
+    #[prost(enumeration = "trusted_ca::Phase", tag = "2")]
     pub phase: i32,
-    /// Unix seconds: when the phase began, and when the issuing certificate ends.
+    /// Unix seconds: when the phase began, and when the issuing certificate expires.
     #[prost(int64, tag = "3")]
     pub since: i64,
     #[prost(int64, tag = "4")]
     pub not_after: i64,
-    /// The proxies that do not know its root yet, or who uses its certificates: the first 20.
+    /// The first 20 proxies that have not acknowledged its root, or identities that still use its certificates.
     #[prost(string, repeated, tag = "5")]
     pub waits_for: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(int64, tag = "6")]
     pub waits_for_total: i64,
 }
-/// Nested message and enum types in `TrustedAuthority`.
-pub mod trusted_authority {
+/// Nested message and enum types in `TrustedCa`.
+pub mod trusted_ca {
     #[derive(
         Clone,
         Copy,
@@ -380,7 +380,7 @@ pub mod trusted_authority {
 pub struct ListAuthoritiesResponse {
     /// Oldest first.
     #[prost(message, repeated, tag = "1")]
-    pub authorities: ::prost::alloc::vec::Vec<TrustedAuthority>,
+    pub trusted_cas: ::prost::alloc::vec::Vec<TrustedCa>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProveRequest {
@@ -618,7 +618,7 @@ pub mod certificate_authority_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Issues a certificate to a program that the administrator vouches for.
+        /// Issues a certificate to a program without a proxy, on the administrator's request.
         pub async fn issue_certificate(
             &mut self,
             request: impl tonic::IntoRequest<super::IssueCertificateRequest>,
@@ -648,7 +648,7 @@ pub mod certificate_authority_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Revokes certificates. All proxies and servers refuse them, and close connections with them.
+        /// Revokes certificates. All proxies and servers reject them, and close connections that use them.
         pub async fn revoke(
             &mut self,
             request: impl tonic::IntoRequest<super::RevokeRequest>,
@@ -699,7 +699,7 @@ pub mod certificate_authority_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Introduces another authority, or takes its next step without waiting.
+        /// Starts a CA rotation, or forces its next step.
         pub async fn rotate_authority(
             &mut self,
             request: impl tonic::IntoRequest<super::RotateAuthorityRequest>,
@@ -729,7 +729,7 @@ pub mod certificate_authority_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Lists the trusted authorities, and what each waits for.
+        /// Lists the trusted CAs, and what each waits for.
         pub async fn list_authorities(
             &mut self,
             request: impl tonic::IntoRequest<super::ListAuthoritiesRequest>,
@@ -830,7 +830,7 @@ pub mod certificate_authority_server {
             tonic::Response<super::CreateCredentialResponse>,
             tonic::Status,
         >;
-        /// Issues a certificate to a program that the administrator vouches for.
+        /// Issues a certificate to a program without a proxy, on the administrator's request.
         async fn issue_certificate(
             &self,
             request: tonic::Request<super::IssueCertificateRequest>,
@@ -838,7 +838,7 @@ pub mod certificate_authority_server {
             tonic::Response<super::IssueCertificateResponse>,
             tonic::Status,
         >;
-        /// Revokes certificates. All proxies and servers refuse them, and close connections with them.
+        /// Revokes certificates. All proxies and servers reject them, and close connections that use them.
         async fn revoke(
             &self,
             request: tonic::Request<super::RevokeRequest>,
@@ -851,7 +851,7 @@ pub mod certificate_authority_server {
             tonic::Response<super::ListIssuedResponse>,
             tonic::Status,
         >;
-        /// Introduces another authority, or takes its next step without waiting.
+        /// Starts a CA rotation, or forces its next step.
         async fn rotate_authority(
             &self,
             request: tonic::Request<super::RotateAuthorityRequest>,
@@ -859,7 +859,7 @@ pub mod certificate_authority_server {
             tonic::Response<super::RotateAuthorityResponse>,
             tonic::Status,
         >;
-        /// Lists the trusted authorities, and what each waits for.
+        /// Lists the trusted CAs, and what each waits for.
         async fn list_authorities(
             &self,
             request: tonic::Request<super::ListAuthoritiesRequest>,
@@ -1479,7 +1479,7 @@ pub mod workload_tokens_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Tokens for workloads. Callers need their X.509-SVID as the client certificate.
+    /// JWT-SVIDs for workloads. Callers need their X.509-SVID as the client certificate.
     #[derive(Debug, Clone)]
     pub struct WorkloadTokensClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1549,7 +1549,7 @@ pub mod workload_tokens_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Issues a token (JWT-SVID) to the caller, or to a program of its host.
+        /// Issues a JWT-SVID to the caller, or to a program of its host.
         pub async fn create_jwt_svid(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateJwtSvidRequest>,
@@ -1576,7 +1576,7 @@ pub mod workload_tokens_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Returns what verifies the certificates and tokens of the trust domain.
+        /// Returns the trust bundle, which verifies the X.509-SVIDs and JWT-SVIDs of the trust domain.
         pub async fn get_bundle(
             &mut self,
             request: impl tonic::IntoRequest<super::GetBundleRequest>,
@@ -1616,7 +1616,7 @@ pub mod workload_tokens_server {
     /// Generated trait containing gRPC methods that should be implemented for use with WorkloadTokensServer.
     #[async_trait]
     pub trait WorkloadTokens: std::marker::Send + std::marker::Sync + 'static {
-        /// Issues a token (JWT-SVID) to the caller, or to a program of its host.
+        /// Issues a JWT-SVID to the caller, or to a program of its host.
         async fn create_jwt_svid(
             &self,
             request: tonic::Request<super::CreateJwtSvidRequest>,
@@ -1624,7 +1624,7 @@ pub mod workload_tokens_server {
             tonic::Response<super::CreateJwtSvidResponse>,
             tonic::Status,
         >;
-        /// Returns what verifies the certificates and tokens of the trust domain.
+        /// Returns the trust bundle, which verifies the X.509-SVIDs and JWT-SVIDs of the trust domain.
         async fn get_bundle(
             &self,
             request: tonic::Request<super::GetBundleRequest>,
@@ -1633,7 +1633,7 @@ pub mod workload_tokens_server {
             tonic::Status,
         >;
     }
-    /// Tokens for workloads. Callers need their X.509-SVID as the client certificate.
+    /// JWT-SVIDs for workloads. Callers need their X.509-SVID as the client certificate.
     #[derive(Debug)]
     pub struct WorkloadTokensServer<T> {
         inner: Arc<T>,

@@ -33,7 +33,7 @@ pub struct Invitation {
     pub trust_domain: ::prost::alloc::string::String,
     /// SHA-256 of the certificate that has issued those of the servers, hexadecimal.
     #[prost(string, tag = "3")]
-    pub authority: ::prost::alloc::string::String,
+    pub ca_cert_hash: ::prost::alloc::string::String,
     #[prost(bytes = "bytes", tag = "4")]
     pub secret: ::prost::bytes::Bytes,
 }
@@ -87,7 +87,7 @@ pub struct FollowRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Update {
     #[prost(message, optional, tag = "1")]
-    pub trust: ::core::option::Option<Trust>,
+    pub trust: ::core::option::Option<PeerTrust>,
     #[prost(message, optional, tag = "2")]
     pub topology: ::core::option::Option<Topology>,
     #[prost(message, repeated, tag = "3")]
@@ -100,7 +100,7 @@ pub struct Update {
     pub ledger_size: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Trust {
+pub struct PeerTrust {
     /// Equal for equal content. Only the sender computes digests, so clusters of different releases agree on them.
     #[prost(string, tag = "1")]
     pub digest: ::prost::alloc::string::String,
@@ -198,10 +198,10 @@ pub struct PeerStatus {
     pub trust_domain: ::prost::alloc::string::String,
     #[prost(bool, tag = "3")]
     pub connected: bool,
-    /// Why not, or what was refused of the peer's updates.
+    /// Why the link is down, or which of the peer's updates were rejected.
     #[prost(string, tag = "4")]
     pub problem: ::prost::alloc::string::String,
-    /// The age of what this cluster knows of the peer: 0 while its heartbeats arrive. Missing if it has never answered.
+    /// The age of what this cluster knows of the peer: 0 while its heartbeats arrive. Missing if it has never responded.
     #[prost(uint64, optional, tag = "5")]
     pub lag_seconds: ::core::option::Option<u64>,
     #[prost(message, repeated, tag = "6")]
@@ -845,7 +845,7 @@ pub mod invitations_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// For invited clusters, whose certificates nobody can check yet.
+    /// For invited clusters, whose certificates cannot be verified yet.
     #[derive(Debug, Clone)]
     pub struct InvitationsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -960,7 +960,7 @@ pub mod invitations_server {
             request: tonic::Request<super::AcceptRequest>,
         ) -> std::result::Result<tonic::Response<super::Introduction>, tonic::Status>;
     }
-    /// For invited clusters, whose certificates nobody can check yet.
+    /// For invited clusters, whose certificates cannot be verified yet.
     #[derive(Debug)]
     pub struct InvitationsServer<T> {
         inner: Arc<T>,

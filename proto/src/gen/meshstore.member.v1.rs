@@ -24,7 +24,7 @@ pub struct InviteResponse {
     pub expires_at: i64,
     /// The SHA-256 of the issuing certificate, in lower-case hexadecimal. The new member checks it before it sends the token.
     #[prost(string, tag = "3")]
-    pub authority: ::prost::alloc::string::String,
+    pub ca_cert_hash: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinRequest {
@@ -51,11 +51,11 @@ pub struct JoinResponse {
     /// Whether the new member stays a learner. If not, it asks to become a voter when it has caught up.
     #[prost(bool, tag = "4")]
     pub learner: bool,
-    /// Secret: the authorities that sign the certificates of workloads and of members.
+    /// Secret: the CAs that sign the certificates of workloads and of members.
     #[prost(message, optional, tag = "5")]
-    pub workloads: ::core::option::Option<Authority>,
+    pub workloads: ::core::option::Option<IssuingCa>,
     #[prost(message, optional, tag = "6")]
-    pub peers: ::core::option::Option<Authority>,
+    pub peers: ::core::option::Option<IssuingCa>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Member {
@@ -68,9 +68,9 @@ pub struct Member {
     #[prost(bool, tag = "4")]
     pub is_learner: bool,
 }
-/// The issuing key and the certificates of an authority.
+/// The issuing key and the certificates of a CA.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Authority {
+pub struct IssuingCa {
     /// DER.
     #[prost(bytes = "bytes", tag = "1")]
     pub root: ::prost::bytes::Bytes,
@@ -79,7 +79,7 @@ pub struct Authority {
     /// PKCS#8.
     #[prost(bytes = "bytes", tag = "3")]
     pub issuing_key: ::prost::bytes::Bytes,
-    /// The secret that all members share. Empty from the first release.
+    /// The secret that all members share.
     #[prost(bytes = "bytes", tag = "4")]
     pub shared_secret: ::prost::bytes::Bytes,
 }
@@ -581,7 +581,7 @@ pub mod peers_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Returns the members, and which of them the caller is. Any member can answer.
+        /// Returns the members, and which of them the caller is. Any member serves it.
         pub async fn introduce(
             &mut self,
             request: impl tonic::IntoRequest<super::IntroduceRequest>,
@@ -691,7 +691,7 @@ pub mod peers_server {
     /// Generated trait containing gRPC methods that should be implemented for use with PeersServer.
     #[async_trait]
     pub trait Peers: std::marker::Send + std::marker::Sync + 'static {
-        /// Returns the members, and which of them the caller is. Any member can answer.
+        /// Returns the members, and which of them the caller is. Any member serves it.
         async fn introduce(
             &self,
             request: tonic::Request<super::IntroduceRequest>,

@@ -18,7 +18,7 @@ pub struct ApplyRequest {
     /// The namespace of resources without one; empty means "default".
     #[prost(string, tag = "3")]
     pub default_namespace: ::prost::alloc::string::String,
-    /// Refuses the change if a reference cannot be resolved after it. Otherwise that is a warning.
+    /// Rejects the change if a reference cannot be resolved after it. Otherwise that is a warning.
     #[prost(bool, tag = "4")]
     pub strict: bool,
 }
@@ -153,7 +153,7 @@ pub struct GetResponse {
     pub revision: i64,
     #[prost(message, repeated, tag = "2")]
     pub resources: ::prost::alloc::vec::Vec<Resource>,
-    /// The stored resources of the whole mesh that the answering member cannot read; at most 100.
+    /// The stored resources of the whole mesh that the responding member cannot read; at most 100.
     #[prost(message, repeated, tag = "3")]
     pub unreadable: ::prost::alloc::vec::Vec<Problem>,
     /// The DNS domain of Services, by default "cluster.local".
@@ -184,7 +184,7 @@ pub struct DeleteRequest {
     /// Refuses to delete what other resources refer to. Otherwise that is a warning.
     #[prost(bool, tag = "5")]
     pub strict: bool,
-    /// A resource that does not exist is no problem.
+    /// A resource that does not exist is not a problem.
     #[prost(bool, tag = "6")]
     pub ignore_not_found: bool,
 }
@@ -238,7 +238,7 @@ pub struct CheckVerdict {
     /// The rules that decided, in order, as access logs name them.
     #[prost(string, repeated, tag = "3")]
     pub rules: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The rules because of which an external authorizer is asked, which may still refuse the request.
+    /// The CUSTOM rules that send the request to external authorization, which may still deny it.
     #[prost(string, repeated, tag = "4")]
     pub asking: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The rules that audit the request.
@@ -297,7 +297,7 @@ pub mod register_request {
         /// Renews the registration.
         #[prost(message, tag = "2")]
         KeepAlive(super::KeepAlive),
-        /// Ends the registration. The response comes when the workload is removed.
+        /// Deregisters the workload. The response comes when the workload is removed.
         #[prost(message, tag = "3")]
         Leave(super::Leave),
     }
@@ -332,10 +332,10 @@ pub struct Workload {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegisterResponse {
-    /// The workload stays registered for this many seconds without a message; 0 after it has left.
+    /// The workload stays registered for this many seconds without a message; 0 after it has deregistered.
     #[prost(int64, tag = "1")]
     pub ttl_seconds: i64,
-    /// The store revision at which the workload left.
+    /// The store revision at which the workload deregistered.
     #[prost(int64, tag = "2")]
     pub left_revision: i64,
 }
@@ -408,7 +408,7 @@ pub mod probe {
     pub enum Request {
         #[prost(message, tag = "7")]
         Http(super::HttpProbe),
-        /// The service that gRPC's health service is asked for.
+        /// The service name for the gRPC health check.
         #[prost(string, tag = "8")]
         GrpcService(::prost::alloc::string::String),
     }
@@ -1018,8 +1018,8 @@ pub mod workloads_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// The first message registers the workload. It stays registered until it leaves, or until its lease expires. After the end
-        /// of the stream, any member continues the registration.
+        /// The first message registers the workload. It stays registered until it deregisters, or until its lease expires.
+        /// After the end of the stream, any member continues the registration.
         pub async fn register(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::RegisterRequest>,
@@ -1167,8 +1167,8 @@ pub mod workloads_server {
             >
             + std::marker::Send
             + 'static;
-        /// The first message registers the workload. It stays registered until it leaves, or until its lease expires. After the end
-        /// of the stream, any member continues the registration.
+        /// The first message registers the workload. It stays registered until it deregisters, or until its lease expires.
+        /// After the end of the stream, any member continues the registration.
         async fn register(
             &self,
             request: tonic::Request<tonic::Streaming<super::RegisterRequest>>,
@@ -1578,14 +1578,14 @@ pub struct ProxyReport {
     pub node: ::prost::alloc::string::String,
     /// The proxy's own workload.
     #[prost(message, optional, tag = "2")]
-    pub workload: ::core::option::Option<Party>,
-    /// When the proxy's certificate ends, in seconds of Unix time; 0 without a certificate.
+    pub workload: ::core::option::Option<TrafficPeer>,
+    /// When the proxy's certificate expires, in seconds of Unix time; 0 without a certificate.
     #[prost(int64, tag = "3")]
     pub certificate_not_after: i64,
     /// What the proxy cannot do, for example "cannot listen on 0.0.0.0:80: in use".
     #[prost(string, repeated, tag = "4")]
     pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The proxy was asked to stop.
+    /// The proxy is shutting down.
     #[prost(bool, tag = "5")]
     pub stopping: bool,
     /// The traffic since the last report.
@@ -1594,13 +1594,13 @@ pub struct ProxyReport {
     /// HOST:PORT of the proxy's metrics; empty if it serves none.
     #[prost(string, tag = "7")]
     pub metrics_address: ::prost::alloc::string::String,
-    /// Endpoints of other workloads that the proxy avoids now.
+    /// Endpoints that the proxy does not use now: ejected by outlier detection, unreachable, or failing health checks.
     #[prost(message, repeated, tag = "8")]
-    pub avoided: ::prost::alloc::vec::Vec<AvoidedEndpoint>,
+    pub unhealthy: ::prost::alloc::vec::Vec<UnhealthyEndpoint>,
 }
 /// An endpoint that gets no requests from a proxy.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AvoidedEndpoint {
+pub struct UnhealthyEndpoint {
     /// The host name of the service.
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
@@ -1612,10 +1612,10 @@ pub struct AvoidedEndpoint {
     pub reason: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReportEnd {}
+pub struct ReportResponse {}
 /// A workload or a service. Unknown fields are empty.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Party {
+pub struct TrafficPeer {
     #[prost(string, tag = "1")]
     pub namespace: ::prost::alloc::string::String,
     /// By its certificate.
@@ -1634,7 +1634,7 @@ pub struct Party {
     #[prost(string, tag = "6")]
     pub workload: ::prost::alloc::string::String,
 }
-/// Traffic between a proxy's workload and another party.
+/// Traffic between a proxy's workload and a peer.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReportedEdge {
     /// The proxy's workload was called. Otherwise it was the caller.
@@ -1642,7 +1642,7 @@ pub struct ReportedEdge {
     pub inbound: bool,
     /// The other end.
     #[prost(message, optional, tag = "2")]
-    pub peer: ::core::option::Option<Party>,
+    pub peer: ::core::option::Option<TrafficPeer>,
     /// The host name of the called service.
     #[prost(string, tag = "3")]
     pub service: ::prost::alloc::string::String,
@@ -1711,7 +1711,7 @@ pub struct Traffic {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ObserveRequest {
-    /// Only what the answering member knows. Members ask each other so.
+    /// Only what the responding member knows. Set in requests between members.
     #[prost(bool, tag = "1")]
     pub this_member: bool,
     /// The rest is for Traffic. Unix time in seconds; 0 means now.
@@ -1738,10 +1738,10 @@ pub struct ObservedMember {
     /// HOST:PORT of its mesh port.
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
-    /// Why its answer is missing or out of date; empty if all is well.
+    /// Why its response is missing or out of date; empty if all is well.
     #[prost(string, tag = "3")]
     pub problem: ::prost::alloc::string::String,
-    /// The URLs of its client port; empty if it did not answer.
+    /// The URLs of its client port; empty if it did not respond.
     #[prost(string, repeated, tag = "4")]
     pub urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -1759,13 +1759,13 @@ pub struct ObservedProxy {
     pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Seconds since the connection broke; 0 while the proxy is connected.
     #[prost(uint64, tag = "5")]
-    pub gone_seconds: u64,
+    pub disconnected_seconds: u64,
     #[prost(bool, tag = "6")]
     pub stopping: bool,
     #[prost(string, tag = "7")]
     pub metrics_address: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "8")]
-    pub avoided: ::prost::alloc::vec::Vec<AvoidedEndpoint>,
+    pub unhealthy: ::prost::alloc::vec::Vec<UnhealthyEndpoint>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProxiesResponse {
@@ -1776,11 +1776,11 @@ pub struct ProxiesResponse {
     pub members: ::prost::alloc::vec::Vec<ObservedMember>,
     #[prost(message, repeated, tag = "3")]
     pub proxies: ::prost::alloc::vec::Vec<ObservedProxy>,
-    /// The back ends for telemetry, at each member.
+    /// The telemetry backends, at each member.
     #[prost(message, repeated, tag = "4")]
     pub backends: ::prost::alloc::vec::Vec<BackendState>,
 }
-/// A back end for telemetry at one member.
+/// A telemetry backend at one member.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackendState {
     #[prost(string, tag = "1")]
@@ -1804,13 +1804,13 @@ pub struct BackendState {
     #[prost(uint64, tag = "8")]
     pub dropped: u64,
 }
-/// Traffic from one party to another.
+/// Traffic from one peer to another.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Edge {
     #[prost(message, optional, tag = "1")]
-    pub source: ::core::option::Option<Party>,
+    pub source: ::core::option::Option<TrafficPeer>,
     #[prost(message, optional, tag = "2")]
-    pub destination: ::core::option::Option<Party>,
+    pub destination: ::core::option::Option<TrafficPeer>,
     #[prost(bool, tag = "3")]
     pub mutual_tls: bool,
     /// Only the called side reported it.
@@ -1895,9 +1895,9 @@ pub struct LoggedRequest {
     #[prost(int64, tag = "1")]
     pub time: i64,
     #[prost(message, optional, tag = "2")]
-    pub source: ::core::option::Option<Party>,
+    pub source: ::core::option::Option<TrafficPeer>,
     #[prost(message, optional, tag = "3")]
-    pub destination: ::core::option::Option<Party>,
+    pub destination: ::core::option::Option<TrafficPeer>,
     #[prost(bool, tag = "4")]
     pub mutual_tls: bool,
     /// The called side's proxy reports it.
@@ -1921,7 +1921,7 @@ pub struct LoggedRequest {
     /// Envoy's response flags; "-" without one.
     #[prost(string, tag = "12")]
     pub response_flags: ::prost::alloc::string::String,
-    /// Why a proxy refused it, for example the policy.
+    /// Why a proxy rejected it, for example the policy.
     #[prost(string, tag = "13")]
     pub details: ::prost::alloc::string::String,
     #[prost(uint64, tag = "14")]
@@ -1944,13 +1944,13 @@ pub struct LoggedRequest {
     pub trace_id: ::prost::alloc::string::String,
     #[prost(string, tag = "22")]
     pub user_agent: ::prost::alloc::string::String,
-    /// The back ends that get it, by their names in Telemetry resources. Empty: it is only tapped.
+    /// The backends that get it, by their names in Telemetry resources. Empty: it is only tapped.
     #[prost(string, repeated, tag = "23")]
     pub providers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// Which requests a proxy sends for taps. It replaces the earlier order.
+/// Which requests a proxy sends for taps. It replaces the previous configuration.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct TapOrder {
+pub struct TapConfig {
     /// Those that match one of them; none without a filter.
     #[prost(message, repeated, tag = "1")]
     pub filters: ::prost::alloc::vec::Vec<TapFilter>,
@@ -1982,7 +1982,7 @@ pub struct TapRequest {
     /// The most in a second of the whole cluster; 0 means 100.
     #[prost(uint32, tag = "2")]
     pub rate_max: u32,
-    /// Only of the proxies of the answering member. Members ask each other so.
+    /// Only of the proxies of the responding member. Set in requests between members.
     #[prost(bool, tag = "3")]
     pub this_member: bool,
 }
@@ -1997,13 +1997,13 @@ pub struct SignInResponse {
     /// Valid once, for a few minutes.
     #[prost(string, tag = "1")]
     pub token: ::prost::alloc::string::String,
-    /// The URLs of the answering member's client port.
+    /// The URLs of the responding member's client port.
     #[prost(string, repeated, tag = "2")]
     pub urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ObjectivesRequest {
-    /// Only what the answering member computes. Members ask each other so.
+    /// Only what the responding member computes. Set in requests between members.
     #[prost(bool, tag = "1")]
     pub this_member: bool,
 }
@@ -2024,12 +2024,12 @@ pub struct ObjectiveState {
     /// For example "99.9 % of requests succeed in 30 days".
     #[prost(string, tag = "4")]
     pub goal: ::prost::alloc::string::String,
-    /// Shares from 0 to 1. `seen` is that of the whole window so far.
+    /// Fractions from 0 to 1. `seen` is that of the whole window so far.
     #[prost(double, tag = "5")]
     pub target: f64,
     #[prost(double, tag = "6")]
     pub seen: f64,
-    /// The share of the error budget that is left; below 0 when it is overspent.
+    /// The fraction of the error budget that is left; below 0 when it is overspent.
     #[prost(double, tag = "7")]
     pub budget_left: f64,
     #[prost(uint64, tag = "8")]
@@ -2135,7 +2135,7 @@ pub mod observe_client {
         pub async fn report(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ProxyReport>,
-        ) -> std::result::Result<tonic::Response<super::ReportEnd>, tonic::Status> {
+        ) -> std::result::Result<tonic::Response<super::ReportResponse>, tonic::Status> {
             self.inner
                 .ready()
                 .await
@@ -2228,13 +2228,13 @@ pub mod observe_client {
                 .insert(GrpcMethod::new("meshstore.mesh.v1.Observe", "Services"));
             self.inner.unary(req, path, codec).await
         }
-        /// A proxy sends single requests: those that a Telemetry resource logs to a back end, and those that somebody taps. The
-        /// responses say what is tapped. Callers need their X.509-SVID.
+        /// A proxy streams access log entries: those that a Telemetry resource logs to a backend, and those that a tap
+        /// matches. The responses carry the tap filters. Callers need their X.509-SVID.
         pub async fn log_requests(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::LoggedRequests>,
         ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::TapOrder>>,
+            tonic::Response<tonic::codec::Streaming<super::TapConfig>>,
             tonic::Status,
         > {
             self.inner
@@ -2254,7 +2254,8 @@ pub mod observe_client {
                 .insert(GrpcMethod::new("meshstore.mesh.v1.Observe", "LogRequests"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Returns requests of the whole cluster as they end. Callers need the certificate of the administrator or of a member.
+        /// Returns requests of the whole cluster as they complete. Callers need the certificate of the administrator or of a
+        /// member.
         pub async fn tap(
             &mut self,
             request: impl tonic::IntoRequest<super::TapRequest>,
@@ -2301,7 +2302,7 @@ pub mod observe_client {
                 .insert(GrpcMethod::new("meshstore.mesh.v1.Observe", "SignIn"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns the state of all objectives. Callers need the certificate of the administrator or of a member.
+        /// Returns the state of all SLOs. Callers need the certificate of the administrator or of a member.
         pub async fn objectives(
             &mut self,
             request: impl tonic::IntoRequest<super::ObjectivesRequest>,
@@ -2345,7 +2346,7 @@ pub mod observe_server {
         async fn report(
             &self,
             request: tonic::Request<tonic::Streaming<super::ProxyReport>>,
-        ) -> std::result::Result<tonic::Response<super::ReportEnd>, tonic::Status>;
+        ) -> std::result::Result<tonic::Response<super::ReportResponse>, tonic::Status>;
         /// Returns the proxies of the whole cluster. Callers need the certificate of the administrator or of a member.
         async fn proxies(
             &self,
@@ -2366,12 +2367,12 @@ pub mod observe_server {
         >;
         /// Server streaming response type for the LogRequests method.
         type LogRequestsStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::TapOrder, tonic::Status>,
+                Item = std::result::Result<super::TapConfig, tonic::Status>,
             >
             + std::marker::Send
             + 'static;
-        /// A proxy sends single requests: those that a Telemetry resource logs to a back end, and those that somebody taps. The
-        /// responses say what is tapped. Callers need their X.509-SVID.
+        /// A proxy streams access log entries: those that a Telemetry resource logs to a backend, and those that a tap
+        /// matches. The responses carry the tap filters. Callers need their X.509-SVID.
         async fn log_requests(
             &self,
             request: tonic::Request<tonic::Streaming<super::LoggedRequests>>,
@@ -2385,7 +2386,8 @@ pub mod observe_server {
             >
             + std::marker::Send
             + 'static;
-        /// Returns requests of the whole cluster as they end. Callers need the certificate of the administrator or of a member.
+        /// Returns requests of the whole cluster as they complete. Callers need the certificate of the administrator or of a
+        /// member.
         async fn tap(
             &self,
             request: tonic::Request<super::TapRequest>,
@@ -2395,7 +2397,7 @@ pub mod observe_server {
             &self,
             request: tonic::Request<super::SignInRequest>,
         ) -> std::result::Result<tonic::Response<super::SignInResponse>, tonic::Status>;
-        /// Returns the state of all objectives. Callers need the certificate of the administrator or of a member.
+        /// Returns the state of all SLOs. Callers need the certificate of the administrator or of a member.
         async fn objectives(
             &self,
             request: tonic::Request<super::ObjectivesRequest>,
@@ -2487,7 +2489,7 @@ pub mod observe_server {
                         T: Observe,
                     > tonic::server::ClientStreamingService<super::ProxyReport>
                     for ReportSvc<T> {
-                        type Response = super::ReportEnd;
+                        type Response = super::ReportResponse;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
@@ -2661,7 +2663,7 @@ pub mod observe_server {
                         T: Observe,
                     > tonic::server::StreamingService<super::LoggedRequests>
                     for LogRequestsSvc<T> {
-                        type Response = super::TapOrder;
+                        type Response = super::TapConfig;
                         type ResponseStream = T::LogRequestsStream;
                         type Future = BoxFuture<
                             tonic::Response<Self::ResponseStream>,
