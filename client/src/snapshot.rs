@@ -56,8 +56,8 @@ impl Snapshot {
 }
 
 fn incomplete(status: &Status) -> ClientError {
-    match crate::error::Failure::of(status) {
-        crate::error::Failure::Answered => ClientError::from_server(status),
+    match crate::error::FailureKind::of(status) {
+        crate::error::FailureKind::Answered => ClientError::from_server(status),
         _ => ClientError::Unavailable { text: format!("the snapshot is incomplete: {}", status.message()) },
     }
 }

@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::{
-    EntryNumber, Labels, Ledger, LedgerCommand, LedgerView,
+    EntryNumber, Labels, LedgerCommand, LedgerView,
     ledger::CreateToken,
     testing::{START, TestCa, TestLog, csr, genesis, id, time},
 };

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::duration::{DurationError, parse_duration, show_duration};
 
 /// Why a text is not a value of a limit.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LimitError {
     /// The limit is a number or a size, and the text is malformed or out of range.
     #[error("{0:?} is not a number such as 100, or a size in KiB, MiB or GiB")]

@@ -35,7 +35,7 @@ pub enum ServerVerification {
     /// By the CAs that this machine trusts. The host name must match.
     System,
     /// Not at all. An attacker on the network path can read and change the traffic.
-    SkipVerification,
+    Unchecked,
 }
 
 /// For clients of servers outside the mesh. `identity`: PEM files of our chain and key, presented if the server asks
@@ -72,7 +72,7 @@ pub fn client_config_for(
             Arc::new(trusted(pem::certificates(authorities, origin)?, revocations, origin)?)
         }
         ServerVerification::System => system()?,
-        ServerVerification::SkipVerification => Arc::new(SkipVerification),
+        ServerVerification::Unchecked => Arc::new(Unchecked),
     };
     let verifier = if names.is_empty() { verifier } else { Arc::new(NameVerifier { hosts, uris, verifier }) };
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
@@ -148,9 +148,9 @@ impl ServerCertVerifier for NameVerifier {
 
 /// Accepts every certificate; only that the server holds its key is checked.
 #[derive(Debug)]
-struct SkipVerification;
+struct Unchecked;
 
-impl ServerCertVerifier for SkipVerification {
+impl ServerCertVerifier for Unchecked {
     fn verify_server_cert(
         &self,
         _leaf: &CertificateDer<'_>,

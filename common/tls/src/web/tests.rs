@@ -8,7 +8,7 @@ use rcgen::{CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustls::{ClientConnection, Error, ProtocolVersion, ServerConnection};
 
 use super::{
-    server::{CHECK_INTERVAL, Reloading},
+    server::{CHECK_INTERVAL, ReloadingFiles},
     *,
 };
 use crate::{Policy, Version, testing::handshake};
@@ -139,7 +139,7 @@ fn whom_to_trust_is_a_choice() {
     let dir = tempfile::tempdir().unwrap();
     let server = server_config(ca.write(dir.path(), "server", "other.example"), &Policy::default(), &[]).unwrap();
     let shake = |trust| -> Handshake { handshake(server.clone(), client_config(&trust, None, &[]).unwrap()) };
-    assert!(shake(ServerVerification::SkipVerification).is_ok());
+    assert!(shake(ServerVerification::Unchecked).is_ok());
     assert!(shake(ServerVerification::File(ca.write_root(dir.path()))).is_err());
 }
 
@@ -251,7 +251,7 @@ fn changed_files_are_read_again_and_bad_ones_are_not_used() {
     let ca = Ca::new();
     let dir = tempfile::tempdir().unwrap();
     let files = ca.write(dir.path(), "server", "old.example");
-    let reloading = Reloading::load(files.clone()).unwrap();
+    let reloading = ReloadingFiles::load(files.clone()).unwrap();
     let shown = || reloading.current().certificates.choose(None).unwrap();
     let first = shown();
     assert!(Arc::ptr_eq(&first, &shown()));
@@ -271,7 +271,7 @@ fn changed_files_are_read_again_and_bad_ones_are_not_used() {
 }
 
 /// Makes the last look at the files one of long ago.
-fn look_again(reloading: &Reloading) {
+fn look_again(reloading: &ReloadingFiles) {
     reloading.seen.lock().at -= CHECK_INTERVAL + Duration::from_secs(1);
 }
 
@@ -282,7 +282,7 @@ fn the_host_name_that_a_client_asks_for_chooses_the_certificate() {
     let hosts = ["shop.example", "*.api.example", "not-checked.example"];
     let files: Vec<_> = (0..).zip(hosts).map(|(n, host)| ca.write(dir.path(), &format!("{n}"), host)).collect();
     let certificates: Vec<_> = files.iter().flat_map(|files| files.certificates.clone()).collect();
-    let loaded = Reloading::load(ServerFiles { certificates, ..files[0].clone() }).unwrap().current();
+    let loaded = ReloadingFiles::load(ServerFiles { certificates, ..files[0].clone() }).unwrap().current();
     for (host, expected) in [
         (Some("shop.example"), 0),
         (Some("a.api.example"), 1),
