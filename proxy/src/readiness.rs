@@ -10,7 +10,7 @@ use std::{collections::HashMap, convert::Infallible, io, net::SocketAddr, time::
 
 use http::uri::Scheme;
 use proto::mesh::{Probe, ProbesRequest, probe::Request, workloads_client::WorkloadsClient};
-use tls::web::TrustStore;
+use tls::web::ServerVerification;
 use tokio::{
     sync::watch,
     time::{Instant, sleep, sleep_until, timeout},
@@ -117,7 +117,7 @@ impl Readiness {
         if !matches!(&probe.request, Some(Request::Http(http)) if http.tls) {
             return probe::run(&method, tcp, Scheme::HTTP).await;
         }
-        let config = tls::web::client_config(&TrustStore::Unchecked, None, &[]).map_err(io::Error::other)?;
+        let config = tls::web::client_config(&ServerVerification::Unchecked, None, &[]).map_err(io::Error::other)?;
         probe::run(&method, TlsConnector::from(config).connect(address.ip().into(), tcp).await?, Scheme::HTTPS).await
     }
 }

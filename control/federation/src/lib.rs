@@ -164,7 +164,7 @@ impl Config {
     async fn own_trust(&self) -> Result<PeerTrust, Status> {
         let issuer = self.issuer.clone();
         let read = tokio::task::spawn_blocking(move || issuer.trust()).await.map_err(unavailable)?;
-        let ca::PeerTrust { roots, revocations, .. } = read.map_err(unavailable)?;
+        let ca::TrustSnapshot { roots, revocations, .. } = read.map_err(unavailable)?;
         // Each member signs lists of its own, so their bytes differ.
         let serials = Revocations::from_pem(revocations.as_bytes()).map_err(unavailable)?.serials();
         Ok(PeerTrust { digest: digest(&[roots.as_bytes(), serials.as_flattened()].concat()), roots, revocations })

@@ -26,7 +26,7 @@ use xds::{Balancing, Locality};
 use self::plan::Plan;
 use super::{
     Endpoint,
-    health_check::{EndpointHealthChecker, Verdict},
+    health_check::{EndpointHealthChecker, HealthVerdict},
 };
 
 /// The endpoints of one cluster, and how one is chosen.
@@ -82,8 +82,8 @@ impl Slot {
     fn healthy_since(&self, now: Instant) -> Option<Instant> {
         let since = match self.checker.as_ref().map(|checker| checker.verdict()) {
             None => self.joined,
-            Some(Verdict::Healthy { recovered }) => recovered.unwrap_or(self.joined),
-            Some(Verdict::Pending | Verdict::Unhealthy(_)) => return None,
+            Some(HealthVerdict::Healthy { recovered }) => recovered.unwrap_or(self.joined),
+            Some(HealthVerdict::Pending | HealthVerdict::Unhealthy(_)) => return None,
         };
         (self.healthy && !self.endpoint.health.is_ejected(now)).then_some(since)
     }
@@ -91,7 +91,7 @@ impl Slot {
     /// Why the endpoint is unhealthy at the moment, if it is.
     pub(super) fn reason(&self, now: Instant) -> Option<String> {
         match self.checker.as_ref().map(|checker| checker.verdict()) {
-            Some(Verdict::Unhealthy(failure)) => Some(format!("fails its health check: it {failure}")),
+            Some(HealthVerdict::Unhealthy(failure)) => Some(format!("fails its health check: it {failure}")),
             _ => self.endpoint.health.reason(now),
         }
     }
@@ -123,7 +123,10 @@ impl Balancer {
     }
 
     fn has_pending(&self) -> bool {
-        self.slots.iter().flat_map(|slot| &slot.checker).any(|checker| matches!(checker.verdict(), Verdict::Pending))
+        self.slots
+            .iter()
+            .flat_map(|slot| &slot.checker)
+            .any(|checker| matches!(checker.verdict(), HealthVerdict::Pending))
     }
 
     /// Chooses an endpoint. `None` if none is healthy.

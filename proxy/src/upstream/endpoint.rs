@@ -25,7 +25,7 @@ use crate::{
 pub(crate) struct Connector {
     pub(crate) settings: ConnectionSettings,
     /// `Err`: why no connection can be made, such as a missing file.
-    pub(crate) tls: Result<Option<(TlsConnector, ServerName<'static>)>, TlsOriginationError>,
+    pub(crate) tls: Result<Option<(TlsConnector, ServerName<'static>)>, Arc<TlsOriginationError>>,
     /// Closes connections to endpoints whose certificates are revoked.
     pub(crate) credentials: Credentials,
     /// The network namespace of the endpoints. Only the workload's own ports may be in another one.
