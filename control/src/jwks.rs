@@ -87,8 +87,8 @@ async fn refresh(
         let now = Instant::now();
         let due: Vec<_> = urls.iter().filter(|url| known.get(*url).is_none_or(|due| due.at <= now)).cloned().collect();
         let fetch = |url: String| async move { (fetcher.keys(&url).await, url) };
-        let mut fetches = stream::iter(due).map(fetch).buffer_unordered(PARALLEL);
-        while let Some((fetched, url)) = fetches.next().await {
+        let mut results = stream::iter(due).map(fetch).buffer_unordered(PARALLEL);
+        while let Some((fetched, url)) = results.next().await {
             let mut backoff = known.remove(&url).map_or_else(|| first_backoff.clone(), |due| due.backoff);
             let pause = match fetched {
                 Ok(keys) => {

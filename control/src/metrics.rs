@@ -105,7 +105,7 @@ impl Metrics {
         sizes.up_to.iter_mut().zip(SIZES).filter(|(_, most)| bytes <= *most).for_each(|(count, _)| *count += 1);
     }
 
-    /// A proxy rejected (NACKed) a response.
+    /// A proxy rejected a response (NACK).
     pub(crate) fn rejected(&self, resource_type: ResourceType) {
         self.counts.rejections.add(resource_type);
     }

@@ -39,7 +39,7 @@ const WILDCARD: &str = "*";
 /// A request of either protocol.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Request {
-    /// The nonce of the response that this request ACKs or NACKs.
+    /// The nonce of the response that this request accepts or rejects.
     pub(super) nonce: String,
     /// Why the client rejected that response.
     pub(super) error: Option<String>,

@@ -220,7 +220,7 @@ fn only_a_valid_allow_lets_a_request_pass() {
         let response = OkHttpResponse { headers: vec![option("a b", "1", None)], ..Default::default() };
         reply(&CheckResponse { http_response: Some(HttpResponse::OkResponse(response)), ..Default::default() })
     };
-    let unavailable = || Err(AuthzError::Unavailable("it is away".to_owned()));
+    let no_response = || Err(AuthzError::Unavailable("it is away".to_owned()));
     let malformed = || AuthzResponse { body: b"x".as_slice().into(), ..reply(&CheckResponse::default()) };
     let unavailable = || {
         let mut reply = reply(&CheckResponse::default());
@@ -234,11 +234,11 @@ fn only_a_valid_allow_lets_a_request_pass() {
     assert_eq!(denial(&strict, Ok(reply(&CheckResponse::default()))), None);
     assert_eq!(denial(&strict, Ok(denied(0))), expected(403, "no", "ext_authz_denied[rule]"));
     assert_eq!(denial(&strict, Ok(denied(401))), expected(401, "no", "ext_authz_denied[rule]"));
-    assert_eq!(denial(&strict, unavailable()), expected(503, "", "ext_authz_error[rule]: it is away"));
+    assert_eq!(denial(&strict, no_response()), expected(503, "", "ext_authz_error[rule]: it is away"));
     assert_eq!(denial(&strict, Ok(malformed())).map(|(status, ..)| status), Some(503));
     assert_eq!(denial(&strict, Ok(unavailable())).map(|(status, ..)| status), Some(503));
     assert_eq!(denial(&strict, Ok(invalid())).map(|(status, ..)| status), Some(500));
-    assert_eq!(denial(&open, unavailable()), None);
+    assert_eq!(denial(&open, no_response()), None);
     assert_eq!(denial(&open, Ok(denied(0))).map(|(status, ..)| status), Some(403));
     assert_eq!(denial(&open, Ok(invalid())).map(|(status, ..)| status), Some(500));
     assert_eq!(denial(&dry_run, Ok(denied(0))), None);
