@@ -86,6 +86,7 @@ fmt: ## Formats all code
 lint: setup $(dashboard) ## Formatters and linters for Rust, the dashboard and the workflow; warnings are errors
 	control/dashboard/node_modules/.bin/tsc --project control/dashboard
 	$(TOOLS)/actionlint
+	cd control/dashboard && node_modules/.bin/biome ci --error-on-warnings
 	cargo fmt --all --check
 	cargo clippy $(CARGO_FLAGS) --all-targets -- -D warnings
 

@@ -1,4 +1,4 @@
-//! The gRPC services: Istio's certificate service, and the administration of the authority.
+//! The gRPC services: Istio's certificate service, and the administration of the CA.
 //!
 //! - A caller is identified by its join token, or by the client certificate of its connection.
 //! - Administration requires the administrator's identity.
@@ -38,16 +38,16 @@ pub use proofs::proof_service;
 pub use tokens::token_service;
 
 use crate::{
-    authority::SignError,
     csr::CSR_BYTES_MAX,
     issuer::{IssueError, Issuer, LaggingProxies},
     ledger::Refusal,
     log::LogError,
     registration_policy::RegistrationPolicy,
+    signer::SignError,
     token::JoinToken,
 };
 
-/// Longest accepted message: a certificate signing request, and room for Istio's metadata.
+/// Longest accepted message: a certificate signing request, and space for Istio's metadata.
 const MESSAGE_BYTES_MAX: usize = 2 * CSR_BYTES_MAX;
 
 /// Istio's certificate service: issues certificates for join tokens, and renews them. `policy`: which proxies get
@@ -60,12 +60,12 @@ pub fn certificate_service(
     service.max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// The administration of the authority. `proxies`: see [`LaggingProxies`].
-pub fn authority_service(
+/// The administration of the CA. `proxies`: see [`LaggingProxies`].
+pub fn ca_admin_service(
     issuer: Arc<Issuer>,
     proxies: LaggingProxies,
 ) -> CertificateAuthorityServer<impl CertificateAuthority> {
-    CertificateAuthorityServer::new(AuthorityService(issuer, proxies)).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    CertificateAuthorityServer::new(CaAdminService(issuer, proxies)).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 struct CertificateService {
@@ -92,7 +92,7 @@ impl IstioCertificateService for CertificateService {
                 self.issuer.issue_to_program(identity, evidence, csr, ttl).await
             }
             (Some(_), _, Some(_)) => {
-                return Err(Status::permission_denied("a join token is for its own identity only"));
+                return Err(Status::permission_denied("a join token is valid only for its own identity"));
             }
             (Some(token), _, None) => self.issuer.join(&token, connection.addr.ip(), csr, ttl).await,
             (None, Some(id), None) => self.issuer.renew(id, connection.serial, csr, ttl).await,
@@ -107,10 +107,10 @@ impl IstioCertificateService for CertificateService {
     }
 }
 
-struct AuthorityService(Arc<Issuer>, LaggingProxies);
+struct CaAdminService(Arc<Issuer>, LaggingProxies);
 
 #[tonic::async_trait]
-impl CertificateAuthority for AuthorityService {
+impl CertificateAuthority for CaAdminService {
     async fn create_join_token(
         &self,
         request: Request<CreateJoinTokenRequest>,
@@ -200,7 +200,7 @@ impl CertificateAuthority for AuthorityService {
     }
 }
 
-impl AuthorityService {
+impl CaAdminService {
     fn require_admin<T>(&self, request: &Request<T>) -> Result<SpiffeId, Status> {
         let id = request.extensions().get().map(peer_id).transpose()?.flatten();
         let peer = id.ok_or_else(|| {
@@ -210,7 +210,7 @@ impl AuthorityService {
         if peer.is_administrator() && *peer.trust_domain() == trust_domain {
             return Ok(peer);
         }
-        info!(spiffe_id = %peer, "refused: only the administrator may administer the certificate authority");
+        info!(spiffe_id = %peer, "denied: only an administrator may manage the CA");
         Err(Status::permission_denied(
             "only an administrator may do this: use the credentials that 'meshstore cluster bootstrap' wrote",
         ))
@@ -245,7 +245,7 @@ fn bearer_token<T>(request: &Request<T>) -> Result<Option<JoinToken>, Status> {
     text.and_then(JoinToken::parse).map(Some).ok_or_else(|| status(IssueError::Unauthenticated))
 }
 
-/// The answer to the caller. Internal errors are logged here, and not sent.
+/// The response to the caller. Internal errors are logged here, and not sent.
 fn status(error: IssueError) -> Status {
     match error {
         IssueError::Csr(error) => Status::invalid_argument(error.to_string()),
@@ -260,9 +260,9 @@ fn status(error: IssueError) -> Status {
         }
         IssueError::OtherAccount { .. } => Status::permission_denied(error.to_string()),
         IssueError::Refused(refusal) => refused(&refusal),
-        IssueError::Sign(_) | IssueError::Ledger(_) | IssueError::Authority(_) | IssueError::Interrupted => {
+        IssueError::Sign(_) | IssueError::Ledger(_) | IssueError::CaSigner(_) | IssueError::Interrupted => {
             tracing::error!(%error, "cannot issue certificates");
-            Status::internal("the certificate authority failed: see the server's log")
+            Status::internal("the CA failed: see the server's log")
         }
     }
 }
@@ -279,16 +279,16 @@ fn refused(refusal: &Refusal) -> Status {
             Status::permission_denied(refusal.to_string())
         }
         Refusal::Malformed(_) => Status::invalid_argument(refusal.to_string()),
-        Refusal::NoAuthority
+        Refusal::NoCa
         | Refusal::ClockAhead { .. }
         | Refusal::WrongIssuer
         | Refusal::SerialTaken
         | Refusal::TokenExists => Status::unavailable(refusal.to_string()),
-        Refusal::AuthorityExists
+        Refusal::CaExists
         | Refusal::IssuerExpires(_)
         | Refusal::RotationUnderWay
-        | Refusal::TooManyAuthorities
-        | Refusal::AuthorityActive
+        | Refusal::TooManyCas
+        | Refusal::CaActive
         | Refusal::ServersRevoked
         | Refusal::KeyRevoked
         | Refusal::StepTaken => Status::failed_precondition(refusal.to_string()),

@@ -2,12 +2,13 @@
 //!
 //! Owns: the time and the random numbers in ledger commands, and the limits on concurrent requests.
 //!
-//! - A request is answered only after this member has applied its ledger entry.
+//! - A request gets its response only after this member has applied its ledger entry.
 //! - A request with an unknown token is refused without a log entry.
-//! - One identity gets so many certificates in a time; see [`rates`].
-//! - When too many requests are under way, further ones are refused at once. Signing runs outside the async workers, on at
-//!   most as many threads as there are cores.
+//! - Each identity is rate limited; see [`rates`].
+//! - When too many requests are in flight, further ones are refused at once. Signing runs outside the async workers, on
+//!   at most as many threads as there are cores.
 
+mod admin;
 mod credential;
 mod invite;
 mod labels;
@@ -21,7 +22,6 @@ mod server_identity;
 mod tokens;
 mod trust;
 mod trust_feed;
-mod vouching;
 
 use std::{fmt, net::IpAddr, num::NonZero, sync::Arc, thread, time::Duration};
 
@@ -34,20 +34,20 @@ pub use credential::{Certificate, Credential};
 pub use ledger_clock::keep_ledger_time;
 pub(crate) use proving::Proof;
 pub use revocation::Revoked;
-pub use rotation::{AuthorityStatus, LaggingProxies, keep_authorities};
+pub use rotation::{CaStatus, LaggingProxies, LaggingUnknown, run_rotation};
 pub use server_identity::{ServerIdentity, ServerIdentityError};
-pub use trust::Trust;
+pub use trust::TrustSnapshot;
 pub use trust_feed::publish_trust;
 
-use self::rates::Rates;
+use self::rates::IssueRateLimits;
 use crate::{
-    authority::{Authority, AuthorityError, SignError, generate, random_serial},
     csr::{self, CsrError},
     ledger::{
-        Caller, CreateToken, EntryNumber, Genesis, Issue, Labels, LedgerAnswer, LedgerCommand, LedgerError, LedgerView,
-        Profile, Refusal, TrustedAuthority, WITH_LABELS, is_server,
+        Caller, CreateToken, EntryNumber, Genesis, Issue, Labels, LedgerCommand, LedgerError, LedgerResponse,
+        LedgerView, Profile, Refusal, TrustedCa, WITH_LABELS, is_server,
     },
     log::{Log, LogError},
+    signer::{CaError, CaSigner, SignError, generate, random_serial},
     time::Time,
     token::JoinToken,
 };
@@ -59,28 +59,28 @@ types::limits! {
     /// Limits of issuing.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct Limits {
-        /// Lifetime of workloads' certificates; a request may ask for less.
+        /// Lifetime of workload certificates (X.509-SVIDs). A request may ask for less.
         pub svid_ttl: Duration = Duration::from_hours(24),
-        /// The shortest lifetime that a request can ask for.
+        /// Shortest certificate lifetime that a request may ask for.
         pub svid_ttl_min: Duration = Duration::from_mins(1),
-        /// Lifetime of tokens (JWT-SVIDs).
+        /// Lifetime of JWT-SVIDs.
         pub jwt_svid_ttl: Duration = Duration::from_mins(5),
         /// Lifetime of administrators' certificates.
         pub admin_ttl: Duration = Duration::from_hours(365 * 24),
         /// Lifetime of hosts' certificates. A host that runs no program for this long has to join again.
         pub host_ttl: Duration = Duration::from_hours(30 * 24),
-        /// For how long an authority issues certificates, before another one replaces it.
+        /// How long a CA issues certificates before it is rotated automatically.
         pub ca_ttl: Duration = Duration::from_hours(365 * 24),
         /// Default lifetime of join tokens.
         pub token_ttl: Duration = Duration::from_hours(1),
-        /// The longest lifetime of a join token.
+        /// Maximum lifetime of a join token.
         pub token_ttl_max: Duration = Duration::from_hours(7 * 24),
-        /// Certificates that are being issued at once; more requests are refused.
+        /// Concurrent certificate requests; further requests are rejected.
         pub certificate_requests_max: usize = 256,
         /// Certificates that one service account, or one address with join tokens, can request from a server within a minute.
         pub certificates_per_minute: u64 = 1000,
-        /// Certificates with the full lifetime that one service account can renew from a server until the first of them
-        /// expires. The ledger keeps each for an hour longer.
+        /// Unexpired full-lifetime certificates that one service account can renew from a server. The ledger keeps each
+        /// for an hour after it expires.
         pub account_certificates_max: u64 = 10_000,
         /// Values of the label `app` that one service account can claim within a day, besides those that its join tokens allow.
         pub apps_per_day: u64 = 100,
@@ -93,7 +93,7 @@ pub enum IssueError {
     /// The certificate signing request is unusable. Do not repeat it.
     #[error(transparent)]
     Csr(#[from] CsrError),
-    /// The caller has sent something that is no join token.
+    /// The caller's credential is not a join token.
     #[error("this is not a join token: send the text that 'meshstore cluster token create' printed")]
     Unauthenticated,
     /// The join token is for another identity than the request names. The token can still be used.
@@ -113,20 +113,20 @@ pub enum IssueError {
     /// The ledger does not have what the request names.
     #[error("{0}")]
     NotFound(String),
-    /// The caller has used up a limit. Try later.
+    /// The caller has reached a rate limit. Retry later.
     #[error("{what}: try again in {seconds}s, or start the server with a greater --limit {limit}")]
     TooMany {
-        /// Who asks for too much of what.
+        /// The caller, and what it requested too often.
         what: String,
         /// How long to wait.
         seconds: u64,
         /// The limit's name.
         limit: &'static str,
     },
-    /// Too many requests are under way. Try later.
-    #[error("the server is overloaded: too many certificate requests are under way")]
+    /// Too many requests are in flight. Try later.
+    #[error("the server is overloaded: too many certificate requests are in flight")]
     Busy,
-    /// There is no leader now. Try again; a repeated request is answered with the same certificate.
+    /// There is no leader now. Try again; a repeated request returns the same certificate.
     #[error(transparent)]
     Log(#[from] LogError),
     /// The certificate is recorded in the ledger, but this member could not sign it.
@@ -137,7 +137,7 @@ pub enum IssueError {
     Ledger(#[from] LedgerError),
     /// A key or random bytes could not be generated.
     #[error(transparent)]
-    Authority(#[from] AuthorityError),
+    CaSigner(#[from] CaError),
     /// An internal task ended early.
     #[error("the request was interrupted: the server is stopping")]
     Interrupted,
@@ -147,15 +147,15 @@ pub enum IssueError {
 pub struct Issuer {
     log: Arc<dyn Log>,
     ledger: LedgerView,
-    authority: Arc<Authority>,
+    ca: Arc<CaSigner>,
     limits: Limits,
-    rates: Rates,
+    rates: IssueRateLimits,
     requests: Semaphore,
     crypto: Semaphore,
 }
 
 /// A request for a certificate whose caller is authenticated.
-struct Order {
+struct IssueRequest {
     caller: Caller,
     spiffe_id: SpiffeId,
     dns: Vec<String>,
@@ -166,11 +166,11 @@ struct Order {
 
 impl Issuer {
     /// `ledger`: a view of the ledger that `log` writes to.
-    pub fn new(log: Arc<dyn Log>, ledger: LedgerView, authority: Arc<Authority>, limits: Limits) -> Self {
+    pub fn new(log: Arc<dyn Log>, ledger: LedgerView, ca: Arc<CaSigner>, limits: Limits) -> Self {
         let cores = thread::available_parallelism().map_or(1, NonZero::get);
         let requests = Semaphore::new(limits.certificate_requests_max);
-        let rates = Rates::new(&limits);
-        Self { log, ledger, authority, limits, rates, requests, crypto: Semaphore::new(cores) }
+        let rates = IssueRateLimits::new(&limits);
+        Self { log, ledger, ca, limits, rates, requests, crypto: Semaphore::new(cores) }
     }
 
     /// The ledger of issued certificates.
@@ -219,7 +219,7 @@ impl Issuer {
             return Err(IssueError::OtherAccount { token: Box::new(spiffe_id), asked: Box::new(asked) });
         }
         let caller = if self.log.release() >= WITH_LABELS { Caller::TracedToken(hash) } else { Caller::Token(hash) };
-        self.answer_csr(caller, spiffe_id, csr, ttl).await
+        self.sign_csr(caller, spiffe_id, csr, ttl).await
     }
 
     /// Issues a new certificate to a workload or an administrator that proved its identity `id` by mTLS, with the
@@ -241,20 +241,21 @@ impl Issuer {
             Some(serial) => Caller::Certificate(id.clone(), serial),
             None => Caller::Svid(id.clone()),
         };
-        self.answer_csr(caller, id, csr, ttl).await
+        self.sign_csr(caller, id, csr, ttl).await
     }
 
-    /// Issues a certificate to another administrator, for whom the administrator `by` vouches. `name`: a DNS label; `csr`: PEM.
+    /// Issues a certificate to another administrator, at the request of the administrator `by`. `name`: a DNS label;
+    /// `csr`: PEM.
     pub async fn create_admin(&self, by: SpiffeId, name: &str, csr: String) -> Result<Certificate, IssueError> {
         let _request = self.request()?;
         let account = ServiceAccount::parse(&format!("admin-{name}")).map_err(|_| {
             IssueError::Invalid(format!(
-                "{name:?} is no name of an administrator: use lower-case letters, digits and hyphens"
+                "{name:?} is not a valid administrator name: use lower-case letters, digits and hyphens"
             ))
         })?;
         let id = SpiffeId::new(self.trust_domain()?, Namespace::system(), account);
         let caller = if self.log.release() >= WITH_LABELS { Caller::Administrator(by) } else { Caller::Admin };
-        self.answer_csr(caller, id, csr, None).await
+        self.sign_csr(caller, id, csr, None).await
     }
 
     /// Issues a certificate with a key that is generated here: for the administrator at bootstrap, or for this member.
@@ -267,8 +268,8 @@ impl Issuer {
         ttl: Duration,
     ) -> Result<Credential, IssueError> {
         let (key, pkcs8) = generate()?;
-        let spki = crate::authority::public_half(&key)?.0.into();
-        let certificate = self.order(Order { caller: Caller::Admin, spiffe_id, dns, ips, spki, ttl }).await?;
+        let spki = crate::signer::public_half(&key)?.0.into();
+        let certificate = self.order(IssueRequest { caller: Caller::Admin, spiffe_id, dns, ips, spki, ttl }).await?;
         Ok(Credential::new(certificate, pkcs8.as_ref()))
     }
 
@@ -283,9 +284,10 @@ impl Issuer {
     ) -> Result<(JoinToken, SpiffeId, Time), IssueError> {
         let ttl = self.token_ttl(ttl)?;
         let spiffe_id = SpiffeId::new(self.trust_domain()?, namespace, service_account);
-        let (token, time) = (JoinToken::random()?, Time::now());
+        let token = JoinToken::random()?;
+        let time = Time::now();
         let expires = time.plus(ttl);
-        // During an upgrade, tokens without labels are created as the previous release does.
+        // A new cluster accepts only the basic commands until its members have agreed on a cluster version.
         let labels = Some(labels).filter(|labels| !labels.is_empty() || self.log.release() >= WITH_LABELS);
         let command = CreateToken { time, token_hash: token.hash(), spiffe_id: spiffe_id.clone(), expires, labels };
         self.log.propose(LedgerCommand::CreateToken(command)).await??;
@@ -302,7 +304,7 @@ impl Issuer {
         Ok(ttl)
     }
 
-    async fn answer_csr(
+    async fn sign_csr(
         &self,
         caller: Caller,
         spiffe_id: SpiffeId,
@@ -311,7 +313,7 @@ impl Issuer {
     ) -> Result<Certificate, IssueError> {
         let ttl = self.ttl_for(&spiffe_id, ttl);
         let spki = self.compute(move || csr::public_key(&csr)).await??;
-        self.order(Order { caller, spiffe_id, dns: Vec::new(), ips: Vec::new(), spki, ttl }).await
+        self.order(IssueRequest { caller, spiffe_id, dns: Vec::new(), ips: Vec::new(), spki, ttl }).await
     }
 
     /// The lifetime of a certificate for `id`. `asked`: the requested one.
@@ -326,15 +328,15 @@ impl Issuer {
         asked.map_or(longest, |asked| asked.clamp(self.limits.svid_ttl_min.min(longest), longest))
     }
 
-    /// Records the order in the ledger, then signs the entry.
-    async fn order(&self, order: Order) -> Result<Certificate, IssueError> {
+    /// Records the request in the ledger, then signs the entry.
+    async fn order(&self, order: IssueRequest) -> Result<Certificate, IssueError> {
         let entry_number = self.commit(order).await?;
-        let authority = self.authority.clone();
-        let leaf = self.compute(move || authority.sign(entry_number)).await??;
+        let ca = self.ca.clone();
+        let leaf = self.compute(move || ca.sign(entry_number)).await??;
         let record = self.ledger.issued(entry_number)?.ok_or(SignError::NotIssued(entry_number))?;
         let serial = const_hex::encode(record.serial);
         info!(spiffe_id = %record.spiffe_id, serial, %entry_number, index = record.log_index, "certificate issued");
-        let mut roots: Vec<_> = self.ledger.authorities()?;
+        let mut roots: Vec<_> = self.ledger.trusted_cas()?;
         // The own one first.
         roots.sort_by_key(|one| one.issuer_key != record.issuer_key);
         let issuing = roots.first().filter(|one| one.issuer_key == record.issuer_key).ok_or(SignError::NotOurKey)?;
@@ -342,8 +344,8 @@ impl Issuer {
         Ok(Certificate { record, leaf, issuing, roots: roots.into_iter().map(|one| one.root).collect() })
     }
 
-    async fn commit(&self, order: Order) -> Result<EntryNumber, IssueError> {
-        // An administrator or a stopped proxy may know only the root of an earlier authority.
+    async fn commit(&self, order: IssueRequest) -> Result<EntryNumber, IssueError> {
+        // An administrator or a stopped proxy may know only the root of an earlier CA.
         let by_oldest = is_server(&order.spiffe_id);
         let mut issue = Issue {
             time: Time::now(),
@@ -360,7 +362,7 @@ impl Issuer {
         for _ in 1..SERIAL_DRAWS {
             match self.propose(issue.clone()).await {
                 Err(IssueError::Refused(Refusal::SerialTaken)) => issue.serial = random_serial()?,
-                // Another authority has become active in the meantime.
+                // Another CA has become active in the meantime.
                 Err(IssueError::Refused(Refusal::WrongIssuer)) if self.issuer_key(by_oldest)? != issue.issuer_key => {
                     issue.issuer_key = self.issuer_key(by_oldest)?;
                 }
@@ -371,26 +373,26 @@ impl Issuer {
     }
 
     fn issuer_key(&self, by_oldest: bool) -> Result<[u8; 20], IssueError> {
-        if by_oldest { self.oldest_authority().map(|one| one.issuer_key) } else { Ok(self.genesis()?.issuer_key) }
+        if by_oldest { self.oldest_ca().map(|one| one.issuer_key) } else { Ok(self.genesis()?.issuer_key) }
     }
 
-    /// The authority whose root all clients know. It signs the certificates of the servers.
+    /// The CA whose root all clients know. It signs the certificates of the servers.
     ///
     /// # Errors
-    /// [`Refusal::NoAuthority`] before genesis, or the ledger's error.
-    pub fn oldest_authority(&self) -> Result<TrustedAuthority, IssueError> {
-        self.ledger.authorities()?.into_iter().next().ok_or(IssueError::Refused(Refusal::NoAuthority))
+    /// [`Refusal::NoCa`] before genesis, or the ledger's error.
+    pub fn oldest_ca(&self) -> Result<TrustedCa, IssueError> {
+        self.ledger.trusted_cas()?.into_iter().next().ok_or(IssueError::Refused(Refusal::NoCa))
     }
 
     async fn propose(&self, issue: Issue) -> Result<EntryNumber, IssueError> {
         match self.log.propose(LedgerCommand::Issue(issue)).await?? {
-            LedgerAnswer::Issued(entry_number) => Ok(entry_number),
+            LedgerResponse::Issued(entry_number) => Ok(entry_number),
             _ => Err(IssueError::Interrupted),
         }
     }
 
     fn genesis(&self) -> Result<Genesis, IssueError> {
-        self.ledger.genesis()?.ok_or(IssueError::Refused(Refusal::NoAuthority))
+        self.ledger.genesis()?.ok_or(IssueError::Refused(Refusal::NoCa))
     }
 
     fn request(&self) -> Result<SemaphorePermit<'_>, IssueError> {
@@ -406,7 +408,7 @@ impl Issuer {
 
 impl fmt::Debug for Issuer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Issuer").field("authority", &self.authority).finish_non_exhaustive()
+        f.debug_struct("Issuer").field("authority", &self.ca).finish_non_exhaustive()
     }
 }
 

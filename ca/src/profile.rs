@@ -75,15 +75,15 @@ fn leaf_names(leaf: &Leaf<'_>) -> Vec<u8> {
     der::sequence(&names)
 }
 
-/// The two certificates of an authority.
+/// The two certificates of a CA.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tier {
     Root,
     Issuing,
 }
 
-/// The content of an authority's certificate.
-pub(crate) struct AuthorityCertificate<'a> {
+/// The content of a CA's certificate.
+pub(crate) struct CaCertificate<'a> {
     pub(crate) tier: Tier,
     pub(crate) serial: &'a Serial,
     pub(crate) trust_domain: &'a TrustDomain,
@@ -95,8 +95,8 @@ pub(crate) struct AuthorityCertificate<'a> {
     pub(crate) root_key: &'a KeyId,
 }
 
-/// The bytes to be signed of an authority's certificate.
-pub(crate) fn authority_tbs(certificate: &AuthorityCertificate<'_>) -> Vec<u8> {
+/// The bytes to be signed of a CA's certificate.
+pub(crate) fn ca_tbs(certificate: &CaCertificate<'_>) -> Vec<u8> {
     let mut constraints = vec![der::boolean_true()];
     let mut extensions = vec![key_usage(CERTIFICATE_SIGNING)];
     if certificate.tier == Tier::Issuing {
@@ -110,15 +110,15 @@ pub(crate) fn authority_tbs(certificate: &AuthorityCertificate<'_>) -> Vec<u8> {
     let name = der::sequence(&[uri(&format!("spiffe://{}", certificate.trust_domain))]);
     extensions.push(extension(SUBJECT_ALT_NAME, false, &name));
     let names = Names {
-        issuer: &authority_name(Tier::Root, certificate.root_key),
-        subject: &authority_name(certificate.tier, certificate.subject_key),
+        issuer: &ca_name(Tier::Root, certificate.root_key),
+        subject: &ca_name(certificate.tier, certificate.subject_key),
     };
     let validity = (certificate.not_before, certificate.not_after);
     tbs(certificate.serial, names, validity, certificate.spki, &extensions)
 }
 
-/// An authority's subject name. It contains the key's identifier, so that verifiers find the issuer by name alone.
-pub(crate) fn authority_name(tier: Tier, key: &KeyId) -> Vec<u8> {
+/// A CA's subject name. It contains the key's identifier, so that verifiers find the issuer by name alone.
+pub(crate) fn ca_name(tier: Tier, key: &KeyId) -> Vec<u8> {
     let title = match tier {
         Tier::Root => "meshstore root",
         Tier::Issuing => "meshstore issuing",
@@ -135,7 +135,7 @@ pub(crate) fn certificate(tbs: &[u8], signature: &[u8]) -> Vec<u8> {
     der::sequence(&[tbs.to_vec(), algorithm(), der::bit_string(0, signature)])
 }
 
-/// The key's identifier; `None` if `spki` is no public key in DER.
+/// The key's identifier; `None` if `spki` is not a public key in DER.
 pub(crate) fn key_id(spki: &[u8]) -> Option<KeyId> {
     let digest = Sha256::digest(der::public_key_bits(spki)?);
     Some(digest[..20].try_into().expect("SHA-256 has 32 bytes"))

@@ -30,14 +30,14 @@ const ECDSA_SHA256: &[u8] = &[4, 3];
 /// Why a proof does not hold.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProofError {
-    /// A certificate is no X.509 in DER.
+    /// A certificate is not X.509 in DER.
     #[error("the {0} is malformed")]
     Malformed(&'static str),
     /// None of the roots has signed the issuing certificate, or it was not valid then.
     #[error("the roots have not signed the certificate of the tree head's signer, or it was not valid at that time")]
     Signer,
     /// Another key has signed the tree head, or it was changed.
-    #[error("the signature of the tree head is wrong")]
+    #[error("the signature of the tree head is invalid")]
     Signature,
     /// The entry is that of another certificate.
     #[error("the ledger's entry is not that of this certificate")]
@@ -47,8 +47,7 @@ pub enum ProofError {
     NotIncluded,
     /// The earlier tree is not the beginning of the later one.
     #[error(
-        "the ledger was changed: its first {first} entries are not those of the earlier tree head. Was a backup restored? If not, \
-         somebody has rewritten the ledger"
+        "the ledger was changed: its first {first} entries are not those of the earlier tree head. Was a backup restored? If not, the ledger was tampered with"
     )]
     NotConsistent {
         /// The size of the earlier tree.
@@ -56,7 +55,7 @@ pub enum ProofError {
     },
 }
 
-/// A tree head that the mesh's authority has signed.
+/// A tree head that the mesh's CA has signed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignedTreeHead {
     /// The size of the tree, and its root hash.
@@ -73,7 +72,8 @@ impl SignedTreeHead {
     /// The bytes to be signed: `TreeHeadSignature` of RFC 6962, section 3.5. They cannot be taken for a certificate, which begins
     /// with 0x30.
     pub(crate) fn signed_bytes(head: &TreeHead, timestamp: u64) -> Vec<u8> {
-        let (version, tree_hash) = ([0], [1]);
+        let version = [0];
+        let tree_hash = [1];
         [&version[..], &tree_hash, &timestamp.to_be_bytes(), &head.size.to_be_bytes(), &head.root].concat()
     }
 
@@ -155,7 +155,9 @@ pub fn verify_inclusion(head: &TreeHead, index: u64, entry: &[u8], path: &[Hash]
     if index >= head.size {
         return Err(ProofError::NotIncluded);
     }
-    let (mut first, mut last, mut hash) = (index, head.size - 1, leaf(entry));
+    let mut first = index;
+    let mut last = head.size - 1;
+    let mut hash = leaf(entry);
     for sibling in path {
         if last == 0 {
             return Err(ProofError::NotIncluded);
@@ -187,10 +189,12 @@ pub fn verify_consistency(first: &TreeHead, second: &TreeHead, path: &[Hash]) ->
     // A perfect tree is a part of the later one, so that its hash is not repeated in the path.
     let start = if first.size.is_power_of_two() { Some(&first.root) } else { path.next() };
     let Some(&start) = start else { return Err(refused) };
-    let (mut one, mut other) = (first.size - 1, second.size - 1);
+    let mut one = first.size - 1;
+    let mut other = second.size - 1;
     let shared = one.trailing_ones();
     (one, other) = (one >> shared, other >> shared);
-    let (mut earlier, mut later) = (start, start);
+    let mut earlier = start;
+    let mut later = start;
     for hash in path {
         if other == 0 {
             return Err(refused);

@@ -4,15 +4,15 @@ use std::{fmt, sync::Arc};
 
 use types::SpiffeId;
 
-type Allowing = dyn Fn(&SpiffeId, &SpiffeId, &[String]) -> Option<String> + Send + Sync;
+type EntryLookup = dyn Fn(&SpiffeId, &SpiffeId, &[String]) -> Option<String> + Send + Sync;
 
 /// Decides by which registration entry a proxy may hand out an identity. By default there is none.
 #[derive(Clone)]
-pub struct RegistrationPolicy(Arc<Allowing>);
+pub struct RegistrationPolicy(Arc<EntryLookup>);
 
 impl RegistrationPolicy {
-    /// `allowing`: gets the proxy's identity, that of the program, and what the kernel says of the program. Returns the name
-    /// of the entry that allows it.
+    /// `allowing`: gets the proxy's identity, that of the program, and the program's selectors. Returns the name of the
+    /// entry that allows it.
     pub fn new(allowing: impl Fn(&SpiffeId, &SpiffeId, &[String]) -> Option<String> + Send + Sync + 'static) -> Self {
         Self(Arc::new(allowing))
     }

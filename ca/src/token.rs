@@ -7,8 +7,8 @@ use sha2::{Digest, Sha256};
 use zeroize::Zeroizing;
 
 use crate::{
-    authority::{AuthorityError, random},
     ledger::TokenId,
+    signer::{CaError, random},
 };
 
 /// Marks the text as a secret, for people and for secret scanners.
@@ -24,7 +24,7 @@ pub struct JoinToken(Zeroizing<String>);
 
 impl JoinToken {
     /// A new random token.
-    pub(crate) fn random() -> Result<Self, AuthorityError> {
+    pub(crate) fn random() -> Result<Self, CaError> {
         let bytes: Zeroizing<[u8; RANDOM_BYTES]> = Zeroizing::new(random()?);
         let mut text = Zeroizing::new(String::with_capacity(TEXT_BYTES_MAX));
         text.push_str(PREFIX);
@@ -43,7 +43,7 @@ impl JoinToken {
         &self.0
     }
 
-    /// Its name, which is no secret.
+    /// Its ID, which is not secret.
     pub fn id(&self) -> TokenId {
         TokenId::of(&self.hash())
     }
@@ -66,7 +66,8 @@ mod tests {
 
     #[test]
     fn a_token_is_long_random_and_hidden() {
-        let (one, other) = (JoinToken::random().unwrap(), JoinToken::random().unwrap());
+        let one = JoinToken::random().unwrap();
+        let other = JoinToken::random().unwrap();
         assert_ne!(one.reveal(), other.reveal());
         assert_eq!(one.reveal().len(), PREFIX.len() + 43);
         assert_eq!(JoinToken::parse(one.reveal()).unwrap().hash(), one.hash());

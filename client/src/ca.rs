@@ -1,4 +1,4 @@
-//! Administration of the certificate authority. It needs an administrator's certificate.
+//! Administration of the CA. It needs an administrator's certificate.
 //!
 //! The messages are documented in `meshstore/ca.proto`.
 
@@ -7,8 +7,8 @@ use crate::{
     transport::{Retry, rpc},
 };
 pub use proto::ca::{
-    RevokeResponse, TrustedAuthority, revoke_request::Target as RevocationTarget,
-    rotate_authority_request::Step as RotationStep, trusted_authority::Phase as AuthorityPhase,
+    RevokeResponse, TrustedCa, revoke_request::Target as RevocationTarget,
+    rotate_authority_request::Step as RotationStep, trusted_ca::Phase as CaPhase,
 };
 use proto::{
     ca::{
@@ -96,7 +96,7 @@ impl Client {
         rpc!(self, Retry::IfUnsent, CertificateAuthorityClient::revoke(request))
     }
 
-    /// Introduces another authority, or takes a step without waiting for proxies or workloads.
+    /// Introduces another CA, or takes a step without waiting for proxies or workloads.
     ///
     /// # Errors
     /// [`ClientError::Denied`] unless the caller is the administrator.
@@ -105,12 +105,12 @@ impl Client {
         rpc!(self, Retry::IfUnsent, CertificateAuthorityClient::rotate_authority(request)).map(drop)
     }
 
-    /// The authorities that the mesh trusts, oldest first.
+    /// The CAs that the mesh trusts, oldest first.
     ///
     /// # Errors
     /// [`ClientError::Denied`] unless the caller is the administrator.
-    pub async fn authorities(&self) -> Result<Vec<TrustedAuthority>, ClientError> {
+    pub async fn trusted_cas(&self) -> Result<Vec<TrustedCa>, ClientError> {
         Ok(rpc!(self, Retry::Always, CertificateAuthorityClient::list_authorities(ListAuthoritiesRequest {}))?
-            .authorities)
+            .trusted_cas)
     }
 }

@@ -1,6 +1,6 @@
 //! Leases, for keys that expire.
 //!
-//! - A [`LeaseKeeper`] renews its lease after a third of the TTL. Without a confirmed renewal, it reports the lease as lost
+//! - A [`LeaseKeepAlive`] renews its lease after a third of the TTL. Without a confirmed renewal, it reports the lease as lost
 //!   before it expires on the server.
 
 use crate::{
@@ -113,22 +113,22 @@ impl Client {
         Ok(LeaseResponse { header, revision, id: lease_id(response.id)?, ttl: seconds(response.ttl) })
     }
 
-    /// Renews a lease in the background until the returned keeper is dropped.
+    /// Renews a lease in the background until the returned handle is dropped.
     ///
     /// # Errors
     /// See [`Client::lease_keep_alive_once`]. The first renewal is made before this returns.
-    pub async fn lease_keep_alive(&self, id: LeaseId) -> Result<LeaseKeeper, ClientError> {
+    pub async fn lease_keep_alive(&self, id: LeaseId) -> Result<LeaseKeepAlive, ClientError> {
         let sent = Instant::now();
         let first = self.lease_keep_alive_once(id).await?;
         let (sender, state) = watch::channel(State::Held(first));
         let task = tokio::spawn(keep(self.clone(), id, sent, first.ttl, sender));
-        Ok(LeaseKeeper { id, state, _task: AbortOnDropHandle::new(task) })
+        Ok(LeaseKeepAlive { id, state, _task: AbortOnDropHandle::new(task) })
     }
 
     /// The remaining time of a lease, and with `keys` its attached keys. Source: etcd v3 `Lease.LeaseTimeToLive`.
     ///
     /// # Errors
-    /// See [`ClientError`]. An unknown lease is no error.
+    /// See [`ClientError`]. An unknown lease is not an error.
     pub async fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Result<TimeToLiveResponse, ClientError> {
         let request = pb::LeaseTimeToLiveRequest { id: id.get(), keys };
         let response = rpc!(self, Retry::Always, LeaseClient::lease_time_to_live(request))?;
@@ -185,13 +185,13 @@ enum State {
 
 /// Renews a lease until dropped. The lease then expires after its TTL.
 #[derive(Debug)]
-pub struct LeaseKeeper {
+pub struct LeaseKeepAlive {
     id: LeaseId,
     state: watch::Receiver<State>,
     _task: AbortOnDropHandle<()>,
 }
 
-impl LeaseKeeper {
+impl LeaseKeepAlive {
     /// The lease.
     pub fn id(&self) -> LeaseId {
         self.id
@@ -225,7 +225,8 @@ impl LeaseKeeper {
 
 /// Renews after a third of the TTL, and retries failed renewals until the TTL is over.
 async fn keep(client: Client, id: LeaseId, sent: Instant, ttl: Duration, state: watch::Sender<State>) {
-    let (mut sent, mut ttl) = (sent, ttl);
+    let mut sent = sent;
+    let mut ttl = ttl;
     loop {
         sleep_until(sent + ttl / 3).await;
         match renew_within(&client, id, sent + ttl).await {

@@ -9,8 +9,9 @@ use crate::{
 pub use proto::mesh::{
     ApplyRequest, ApplyResponse, Change, CheckRequest, CheckResponse, CheckVerdict, DeleteRequest, DeleteResponse,
     Edge, GetRequest, GetResponse, LoggedRequest, LoggedRequests, ObjectiveState, ObserveRequest, ObservedMember,
-    ObservedProxy, Party, Problem, ProxiesResponse, ProxyState, Resource, ResourceName, ServiceState, ServicesResponse,
-    SignInRequest, SignInResponse, Source, TapFilter, TapRequest, Traffic, TrafficResponse, TypeStatus, change::Action,
+    ObservedProxy, Problem, ProxiesResponse, ProxyState, Resource, ResourceName, ServiceState, ServicesResponse,
+    SignInRequest, SignInResponse, Source, TapFilter, TapRequest, Traffic, TrafficPeer, TrafficResponse, TypeStatus,
+    change::Action,
 };
 use proto::mesh::{ObjectivesRequest, mesh_client::MeshClient, observe_client::ObserveClient};
 use tonic::Streaming;
@@ -52,12 +53,12 @@ impl Client {
     /// The proxies of the whole cluster: the configuration that each one runs, and its problems.
     ///
     /// # Errors
-    /// See [`ClientError`]. A member that does not answer is no error: it is in `members` of the response.
+    /// See [`ClientError`]. A member that does not respond is not an error: it is in `members` of the response.
     pub async fn mesh_proxies(&self) -> Result<ProxiesResponse, ClientError> {
         rpc!(self, Retry::Always, ObserveClient::proxies(ObserveRequest::default()))
     }
 
-    /// Who called whom, in the whole cluster. The default request asks for the last minute.
+    /// The traffic between workloads, in the whole cluster. The default request asks for the last minute.
     ///
     /// # Errors
     /// As for [`Client::mesh_proxies`].
@@ -73,7 +74,7 @@ impl Client {
         rpc!(self, Retry::Always, ObserveClient::services(request))
     }
 
-    /// A token for the dashboard of the member that answers, and where it is.
+    /// A token for the dashboard of the member that responds, and its URLs.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -81,7 +82,7 @@ impl Client {
         rpc!(self, Retry::Always, ObserveClient::sign_in(request))
     }
 
-    /// Requests of the whole cluster as they end, until the result is dropped.
+    /// Requests of the whole cluster as they complete, until the result is dropped.
     ///
     /// # Errors
     /// As for [`Client::mesh_proxies`]. The stream ends with the server's status when the connection is lost.
@@ -89,7 +90,7 @@ impl Client {
         rpc!(self, Retry::Always, ObserveClient::tap(request))
     }
 
-    /// The state of all objectives.
+    /// The state of all SLOs.
     ///
     /// # Errors
     /// See [`ClientError`].

@@ -7,7 +7,7 @@
 //! - A change is compiled as soon as it arrives. After a change of policies for mutual TLS, the same revision is compiled
 //!   once more, when all proxies had time to follow them.
 //! - If the store has compacted the history that the watch needs, all resources are read again.
-//! - A resource that cannot be read is never dropped: a substitute refuses the traffic that it may apply to.
+//! - A resource that cannot be read is never dropped: a substitute denies the traffic that it may apply to.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,7 +22,7 @@ use types::{KeyRange, TrustDomain};
 
 use crate::{
     cipher::Cipher,
-    issuer_keys,
+    jwks,
     metrics::{Change, Metrics},
     schemas,
 };
@@ -31,7 +31,7 @@ use crate::{
 const WATCHED: &str = "/mesh/config";
 /// The delays after a failure of the store.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
-/// The time in which proxies learn a changed policy for mutual TLS.
+/// The time allowed for a changed `PeerAuthentication` to reach all proxies.
 const SETTLE: Duration = Duration::from_secs(1);
 /// The most batches of changes that are compiled together.
 const COALESCE_MAX: usize = 1024;
@@ -110,7 +110,8 @@ impl Source {
     }
 
     async fn compile(&self, snapshot: &Snapshot) {
-        let (snapshot, trust_domain) = (snapshot.clone(), self.trust_domain.clone());
+        let snapshot = snapshot.clone();
+        let trust_domain = self.trust_domain.clone();
         self.metrics.set_unreadable(snapshot.unreadable().len());
         let earlier = self.publish.borrow().clone();
         self.publish_next(move || Some(Compiled::new(snapshot, &trust_domain, earlier.as_deref()))).await;
@@ -159,8 +160,8 @@ fn apply(snapshot: &mut Snapshot, batch: WatchBatch, cipher: &Cipher, metrics: &
                     snapshot.delete(&key);
                 } else if let Some(member) = schemas::member_of_key(&key) {
                     Arc::make_mut(&mut snapshot.schema_gaps).remove(member);
-                } else if let Some(url) = issuer_keys::url_of_key(&key) {
-                    Arc::make_mut(&mut snapshot.issuer_keys).remove(url);
+                } else if let Some(url) = jwks::url_of_key(&key) {
+                    Arc::make_mut(&mut snapshot.jwks).remove(url);
                 }
             }
         }
@@ -170,9 +171,9 @@ fn apply(snapshot: &mut Snapshot, batch: WatchBatch, cipher: &Cipher, metrics: &
 
 /// Adds a value of the store.
 fn put(snapshot: &mut Snapshot, kv: &KeyValue, cipher: &Cipher) {
-    if let Some(url) = issuer_keys::url_of_key(&kv.key) {
+    if let Some(url) = jwks::url_of_key(&kv.key) {
         let keys = String::from_utf8_lossy(&kv.value).into_owned();
-        Arc::make_mut(&mut snapshot.issuer_keys).insert(url.to_owned(), keys);
+        Arc::make_mut(&mut snapshot.jwks).insert(url.to_owned(), keys);
         return;
     }
     if let Some(member) = schemas::member_of_key(&kv.key) {

@@ -27,7 +27,7 @@ pub enum ProxyError {
         source: io::Error,
     },
     /// The socket of the Workload API cannot be opened.
-    #[error("cannot open the socket {} of the workload API: {source}", .path.display())]
+    #[error("cannot open the socket {} of the Workload API: {source}", .path.display())]
     WorkloadApi {
         /// Its path.
         path: PathBuf,
@@ -40,10 +40,10 @@ pub enum ProxyError {
     /// The server does not register the workload, and another attempt cannot succeed.
     #[error("the server refused to register the workload: {}", .0.message())]
     Registration(Box<Status>),
-    /// The Envoy that runs in place of our data plane has ended.
-    #[error("Envoy has ended: {0}")]
-    EnvoyEnded(ExitStatus),
-    /// A task has failed without which the proxy must not go on.
+    /// The Envoy that runs in place of our data plane has exited.
+    #[error("Envoy has exited: {0}")]
+    EnvoyExited(ExitStatus),
+    /// A task has failed without which the proxy must not continue.
     #[error(transparent)]
     Task(#[from] TaskFailure),
 }

@@ -30,7 +30,7 @@ use crate::{
 
 /// Least time between two checks.
 const PAUSE: Duration = Duration::from_millis(50);
-/// A program that the proxy's caller starts is checked without a longer pause for this time, until it answers.
+/// A program that the proxy's caller starts is checked without a longer pause for this time, until it is healthy.
 const START: Duration = Duration::from_secs(30);
 
 /// Why a check failed.
@@ -41,8 +41,8 @@ enum Failure {
     #[error("port {port}: {source}")]
     Io { port: u16, source: io::Error },
     #[error("port {port} {source}")]
-    Answer { port: u16, source: probe::Failure },
-    #[error("there is no answer within {0:?}")]
+    Probe { port: u16, source: probe::Failure },
+    #[error("no response within {0:?}")]
     Timeout(Duration),
 }
 
@@ -79,12 +79,13 @@ impl HealthChecker {
         self.healthy.subscribe()
     }
 
-    /// Checks for ever. `refused` announces that a request found a port closed.
+    /// Checks forever. `refused` announces that a request found a port closed.
     pub(crate) async fn run(self, refused: &Notify) {
         if self.check == HealthCheck::None {
             return std::future::pending().await;
         }
-        let (mut failures, mut is_reported) = (0, false);
+        let mut failures = 0;
+        let mut is_reported = false;
         let mut starts_until = self.is_starting.then(|| Instant::now() + START);
         loop {
             let outcome = timeout(self.limits.health_timeout, self.attempt()).await;
@@ -92,7 +93,7 @@ impl HealthChecker {
                 Ok(()) => {
                     (failures, is_reported, starts_until) = (0, false, None);
                     if !self.healthy.send_replace(true) {
-                        tracing::info!("the application answers");
+                        tracing::info!("the application is healthy");
                         self.problems.set(Part::Application, None);
                     }
                 }
@@ -106,9 +107,9 @@ impl HealthChecker {
                         matches!(reason, Failure::Refused { .. }) || failures >= self.limits.health_failures;
                     if is_unhealthy && !std::mem::replace(&mut is_reported, true) {
                         self.healthy.send_replace(false);
-                        tracing::warn!(%reason, "the application does not answer: it gets no requests until it does");
+                        tracing::warn!(%reason, "the application fails its health check: it gets no requests until it passes");
                         self.problems
-                            .set(Part::Application, Some(format!("the application does not answer: {reason}")));
+                            .set(Part::Application, Some(format!("the application fails its health check: {reason}")));
                     }
                 }
             }
@@ -132,19 +133,19 @@ impl HealthChecker {
             }
             HealthCheck::Http { port, path } => {
                 let path = path.parse().unwrap_or_else(|_| PathAndQuery::from_static("/"));
-                self.ask(*port, |host| CheckMethod::Http(HttpCheck::readiness(host, path, HeaderMap::new()))).await
+                self.probe(*port, |host| CheckMethod::Http(HttpCheck::readiness(host, path, HeaderMap::new()))).await
             }
             HealthCheck::Grpc { port, service } => {
-                self.ask(*port, |authority| CheckMethod::Grpc { authority, service: service.clone() }).await
+                self.probe(*port, |authority| CheckMethod::Grpc { authority, service: service.clone() }).await
             }
         }
     }
 
-    async fn ask(&self, port: Option<u16>, method: impl FnOnce(Authority) -> CheckMethod) -> Result<(), Failure> {
+    async fn probe(&self, port: Option<u16>, method: impl FnOnce(Authority) -> CheckMethod) -> Result<(), Failure> {
         let Some(port) = port.or(self.app_ports.first().copied()) else { return Ok(()) };
         let method = method(authority((Ipv4Addr::LOCALHOST, port).into()));
         let stream = connect(&self.app, port).await?;
-        probe::run(&method, stream, Scheme::HTTP).await.map_err(|source| Failure::Answer { port, source })
+        probe::run(&method, stream, Scheme::HTTP).await.map_err(|source| Failure::Probe { port, source })
     }
 }
 
@@ -195,7 +196,7 @@ mod tests {
         let app = tokio::spawn(application(listener, status.subscribe()));
         let checking = tokio::spawn(async move { checker.run(&Notify::new()).await });
         let reported = async {
-            while !problems.all().iter().any(|problem| problem.contains("answers with status 503")) {
+            while !problems.all().iter().any(|problem| problem.contains("responds with status 503")) {
                 sleep(PAUSE).await;
             }
         };

@@ -15,34 +15,34 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse, health_check_res
 use xds::{CheckMethod, HttpCheck, grpc};
 
 const USER_AGENT: HeaderValue = HeaderValue::from_static("meshstore-health-check");
-/// The longest answer that is read.
-const ANSWER_BYTES_MAX: u16 = 16 << 10;
+/// The longest response that is read.
+const RESPONSE_BYTES_MAX: u16 = 16 << 10;
 
 /// Why a check failed. Each text follows the name of what was checked.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
     #[error("cannot be reached: {0}")]
     Io(#[from] io::Error),
-    #[error("cannot be asked: {0}")]
+    #[error("cannot be probed: {0}")]
     Request(#[from] http::Error),
     #[error("gives no response: {0}")]
     Http(#[from] hyper::Error),
-    #[error("answers with status {0}")]
+    #[error("responds with status {0}")]
     Status(StatusCode),
-    #[error("does not answer SERVING by its health service")]
+    #[error("does not report SERVING in its gRPC health service")]
     NotServing,
-    #[error("does not answer with the expected text")]
+    #[error("does not respond with the expected text")]
     Text,
-    #[error("does not answer within {0:?}")]
+    #[error("does not respond within {0:?}")]
     Timeout(Duration),
 }
 
-/// Counts the results in a row that contradict what is believed of a workload's health.
+/// Counts the consecutive results that contradict what is believed of a workload's health.
 #[derive(Debug, Default)]
-pub(crate) struct Streak(u32);
+pub(crate) struct ResultStreak(u32);
 
-impl Streak {
-    /// Notes a result. Returns true if it is the one that reaches `threshold`, so that the health changes.
+impl ResultStreak {
+    /// Records a result. Returns true if it is the one that reaches `threshold`, so that the health changes.
     pub(crate) fn reaches(&mut self, threshold: u32, contradicts: bool) -> bool {
         let is_reached = contradicts && self.0 + 1 >= threshold;
         self.0 = if contradicts && !is_reached { self.0 + 1 } else { 0 };
@@ -79,9 +79,10 @@ pub(crate) async fn run(
 async fn converse(mut io: impl AsyncRead + AsyncWrite + Unpin, send: &[u8], expect: &[u8]) -> Result<(), Failure> {
     io.write_all(send).await?;
     io.flush().await?;
-    let (mut io, mut answer) = (io.take(ANSWER_BYTES_MAX.into()), Vec::new());
-    while memchr::memmem::find(&answer, expect).is_none() {
-        if io.read_buf(&mut answer).await? == 0 {
+    let mut io = io.take(RESPONSE_BYTES_MAX.into());
+    let mut response = Vec::new();
+    while memchr::memmem::find(&response, expect).is_none() {
+        if io.read_buf(&mut response).await? == 0 {
             return Err(Failure::Text);
         }
     }
@@ -115,17 +116,18 @@ async fn exchange<F: Future>(
     }
 }
 
-/// Waits for `answer`, which needs the connection to be polled. The connection's own errors reach the answer, too.
-async fn while_connected<T>(connection: impl Future, answer: impl Future<Output = T>) -> T {
-    let (mut connection, mut answer) = (pin!(connection), pin!(answer));
+/// Waits for `response`, which needs the connection to be polled. The connection's own errors reach the response, too.
+async fn while_connected<T>(connection: impl Future, response: impl Future<Output = T>) -> T {
+    let mut connection = pin!(connection);
+    let mut response = pin!(response);
     tokio::select! {
-        answer = &mut answer => answer,
-        _ended = &mut connection => answer.await,
+        response = &mut response => response,
+        _ended = &mut connection => response.await,
     }
 }
 
 async fn is_serving(response: Response<Incoming>) -> bool {
-    let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX.into()).collect().await;
+    let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX.into()).collect().await;
     let answer = body.ok().and_then(|body| grpc::message::<HealthCheckResponse>(&body.to_bytes()));
     answer.is_some_and(|answer| answer.status() == ServingStatus::Serving)
 }
@@ -136,7 +138,7 @@ mod tests {
 
     #[test]
     fn only_results_in_a_row_change_the_health() {
-        let mut streak = Streak::default();
+        let mut streak = ResultStreak::default();
         let changes = [true, false, true, true, true].map(|contradicts| streak.reaches(2, contradicts));
         assert_eq!(changes, [false, false, false, true, false]);
     }

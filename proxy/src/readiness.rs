@@ -10,7 +10,7 @@ use std::{collections::HashMap, convert::Infallible, io, net::SocketAddr, time::
 
 use http::uri::Scheme;
 use proto::mesh::{Probe, ProbesRequest, probe::Request, workloads_client::WorkloadsClient};
-use tls::web::Trust;
+use tls::web::ServerVerification;
 use tokio::{
     sync::watch,
     time::{Instant, sleep, sleep_until, timeout},
@@ -22,12 +22,12 @@ use xds::{CheckMethod, HttpCheck};
 use crate::{
     app_network::AppNetwork,
     health::authority,
-    probe::{self, Failure, Streak},
+    probe::{self, Failure, ResultStreak},
     servers::{Link, Links},
     telemetry::{Part, Problems},
 };
 
-/// The wait before the same member is asked again.
+/// The wait before the same member is tried again.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// The readiness of one workload.
@@ -40,7 +40,7 @@ pub(crate) struct Readiness {
 }
 
 impl Readiness {
-    /// Follows the server's probes and runs them, for ever.
+    /// Follows the server's probes and runs them, forever.
     pub(crate) async fn run(self, links: Links) -> Infallible {
         let (publish, mut probes) = watch::channel(None);
         let start = Instant::now();
@@ -62,7 +62,7 @@ impl Readiness {
             let link = links.next().await;
             let on_link = async {
                 match self.receive(&link, publish).await.map_err(|status| status.code()) {
-                    // Labels that are refused here make the registration fail, too.
+                    // Labels that are rejected here make the registration fail, too.
                     Err(Code::InvalidArgument) => {
                         publish.send_replace(None);
                         std::future::pending::<()>().await;
@@ -83,7 +83,7 @@ impl Readiness {
         Ok(())
     }
 
-    /// Runs one probe again and again. The initial delay counts from `start`.
+    /// Runs one probe repeatedly. The initial delay counts from `start`.
     async fn repeat(&self, probe: Option<Probe>, start: Instant) -> Infallible {
         let Some(probe) = probe else {
             self.ready.send_replace(true);
@@ -91,7 +91,8 @@ impl Readiness {
             return std::future::pending().await;
         };
         let seconds = |seconds: u32| Duration::from_secs(seconds.into());
-        let (limit, mut streak) = (seconds(probe.timeout_seconds), Streak::default());
+        let limit = seconds(probe.timeout_seconds);
+        let mut streak = ResultStreak::default();
         let mut next = start + seconds(probe.initial_delay_seconds);
         loop {
             sleep_until(next).await;
@@ -116,7 +117,7 @@ impl Readiness {
         if !matches!(&probe.request, Some(Request::Http(http)) if http.tls) {
             return probe::run(&method, tcp, Scheme::HTTP).await;
         }
-        let config = tls::web::client_config(&Trust::Unchecked, None, &[]).map_err(io::Error::other)?;
+        let config = tls::web::client_config(&ServerVerification::Unchecked, None, &[]).map_err(io::Error::other)?;
         probe::run(&method, TlsConnector::from(config).connect(address.ip().into(), tcp).await?, Scheme::HTTPS).await
     }
 }

@@ -6,8 +6,9 @@
 //!
 //! - The workload is registered while it serves: its inbound listeners are open, it is healthy, and its group's probe passes.
 //! - The registration belongs to the workload. It moves to another member without a gap.
-//! - A workload that stops serving leaves at once. Its entry does not have to expire.
-//! - A gateway registers too, so that a Service can select it. If the server refuses that, the gateway serves all the same.
+//! - A workload that stops serving is deregistered at once. Its entry does not have to expire.
+//! - A gateway registers too, so that a Service can select it. If the server rejects that, the gateway serves all the
+//!   same.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -36,9 +37,9 @@ use crate::{
     telemetry::{Part, Problems},
 };
 
-/// First and longest wait after a refused registration.
+/// First and longest wait after a rejected registration.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(10));
-/// A new workload waits this long for the name of one that is gone. Then the name is in use, and the proxy ends.
+/// A new workload waits this long for the name of one that is gone. Then the name is in use, and the proxy exits.
 const NAME_WAIT: Duration = Duration::from_secs(30);
 /// Keep-alive messages within the registration's time to live.
 const KEEP_ALIVES: u32 = 3;
@@ -64,8 +65,8 @@ enum End {
 }
 
 impl Registration {
-    /// Keeps the workload registered while it serves. After `stop`, returns when the workload has left: the revision of
-    /// the store since when it has no entry, or 0.
+    /// Keeps the workload registered while it serves. After `stop`, returns when the workload is deregistered: the
+    /// revision of the store since when it has no entry, or 0.
     ///
     /// # Errors
     /// The server's refusal, if the workload was never registered and its settings or its token have to change.
@@ -90,13 +91,14 @@ impl Registration {
         let mut is_listed = false;
         let mut left_revision = 0;
         let mut backoff = BACKOFF;
-        let (mut was_registered, mut name_taken) = (false, None::<Instant>);
+        let mut was_registered = false;
+        let mut name_taken = None::<Instant>;
         loop {
             if !is_listed && stop.run_until_cancelled(self.until_serving(ready, true)).await.is_none() {
                 return Ok(left_revision);
             }
             let link = self.links.next().await;
-            // A request without an answer may have arrived.
+            // A request without a response may have arrived.
             is_listed = true;
             match self.keep(&link, ready, &mut was_registered, &stop).await {
                 Ok(End::Left(revision)) => (is_listed, left_revision) = (false, revision),
@@ -126,7 +128,9 @@ impl Registration {
 
     /// Waits until the workload serves, or until it does not.
     async fn until_serving(&self, ready: &watch::Receiver<bool>, wanted: bool) {
-        let (mut open, mut healthy, mut ready) = (self.open.clone(), self.healthy.clone(), ready.clone());
+        let mut open = self.open.clone();
+        let mut healthy = self.healthy.clone();
+        let mut ready = ready.clone();
         loop {
             let is_open = {
                 let open = open.borrow_and_update();
@@ -181,13 +185,13 @@ impl Registration {
         }
         send(Request::Leave(Leave {})).await?;
         let revision = loop {
-            // Responses to keep-alives may still be on their way.
+            // Responses to keep-alives may still be in flight.
             let response = next(&mut responses).await?;
             if response.ttl_seconds == 0 {
                 break response.left_revision;
             }
         };
-        tracing::info!("workload left the mesh");
+        tracing::info!("workload deregistered");
         Ok(End::Left(revision))
     }
 }
@@ -214,7 +218,8 @@ fn workload(config: &Config, server: SocketAddr) -> Workload {
     let address = config.address_towards(server);
     for port in &config.inbound {
         if port.bind.ip().is_loopback() && !address.is_loopback() {
-            let (name, any) = (&port.name, if address.is_ipv4() { "0.0.0.0" } else { "[::]" });
+            let name = &port.name;
+            let any = if address.is_ipv4() { "0.0.0.0" } else { "[::]" };
             tracing::warn!(
                 "inbound port {name} listens on {}, where other hosts do not reach it: listen on {address} or {any}",
                 port.bind

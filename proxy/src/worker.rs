@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// The state that all workers share.
-pub(crate) struct Shared {
+pub(crate) struct ProxyShared {
     pub(crate) snapshot: ArcSwap<Snapshot>,
     pub(crate) awaited_hosts: AwaitedHosts,
     pub(crate) telemetry: Arc<Telemetry>,
@@ -29,18 +29,18 @@ pub(crate) struct Shared {
     pub(crate) connections: Arc<net::ConnectionTable>,
     pub(crate) limits: Limits,
     pub(crate) mirrors: MirrorBudget,
-    /// Hosts outside of the mesh.
+    /// Hosts outside the mesh.
     pub(crate) requested_hosts: RequestedHosts,
     /// This proxy's SPIFFE ID.
     pub(crate) own_id: String,
 }
 
-impl Shared {
+impl ProxyShared {
     /// A snapshot that has all that the mesh knows about the host of `authority`, which is in lower case and may have a port.
     /// The first call of a host waits for the server.
     ///
     /// # Errors
-    /// The host may be of the mesh, and no server has answered in time.
+    /// The host may belong to the mesh, and no server has responded in time.
     pub(crate) async fn load_host(&self, authority: &str) -> Result<Arc<Snapshot>, HostFailure> {
         let snapshot = self.snapshot.load_full();
         if !snapshot.lacks(authority) {

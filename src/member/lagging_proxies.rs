@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use ca::LaggingProxies;
+use ca::{LaggingProxies, LaggingUnknown};
 use observe::ObserveService;
 use proto::mesh::ProxiesResponse;
 
@@ -23,13 +23,14 @@ pub(super) fn all_proxies(observe: ObserveService) -> federation::AllProxies {
 }
 
 /// The names of the connected proxies with older roots than those of a ledger with so many entries.
-fn without(all: ProxiesResponse, entries: u64) -> Result<Vec<String>, String> {
+fn without(all: ProxiesResponse, entries: u64) -> Result<Vec<String>, LaggingUnknown> {
     if let Some(member) = all.members.iter().find(|member| !member.problem.is_empty()) {
-        return Err(format!("member {} {}", member.name, member.problem));
+        return Err(LaggingUnknown::Member { name: member.name.clone(), problem: member.problem.clone() });
     }
     // Beside an Envoy, one stream gets the configuration and another one the roots.
     let mut versions = BTreeMap::<(String, String), i64>::new();
-    for state in all.proxies.into_iter().filter(|proxy| proxy.gone_seconds == 0).filter_map(|proxy| proxy.state) {
+    for state in all.proxies.into_iter().filter(|proxy| proxy.disconnected_seconds == 0).filter_map(|proxy| proxy.state)
+    {
         let version = versions.entry((state.spiffe_id, state.id)).or_default();
         *version = (*version).max(state.roots_version);
     }
@@ -45,9 +46,9 @@ mod tests {
 
     #[test]
     fn connected_proxies_with_older_roots_are_named() {
-        let proxy = |name: &str, roots_version, gone_seconds| ObservedProxy {
+        let proxy = |name: &str, roots_version, disconnected_seconds| ObservedProxy {
             state: Some(ProxyState { id: format!("sidecar~10.0.0.1~{name}~x"), roots_version, ..Default::default() }),
-            gone_seconds,
+            disconnected_seconds,
             ..Default::default()
         };
         let proxies =
@@ -58,7 +59,7 @@ mod tests {
         let silent =
             ObservedMember { name: "two".to_owned(), problem: "does not answer".to_owned(), ..Default::default() };
         assert_eq!(
-            entry(&ProxiesResponse { members: vec![silent], ..all }),
+            entry(&ProxiesResponse { members: vec![silent], ..all }).map_err(|error| error.to_string()),
             Err("member two does not answer".to_owned())
         );
     }

@@ -1,7 +1,7 @@
-//! Requests of proxies for programs of their hosts.
+//! Certificate requests that a proxy makes for Workload API clients on its host.
 //!
-//! - Istio's field `ImpersonatedIdentity` names the identity of the program. Our field `Selectors` holds what the kernel of
-//!   the proxy's host says of it.
+//! - Istio's field `ImpersonatedIdentity` names the identity of the program. Our field `Selectors` holds the result of
+//!   the proxy's workload attestation.
 
 use prost_types::{Struct, Value, value::Kind};
 use tonic::Status;
@@ -12,31 +12,31 @@ use crate::{ledger::Program, registration_policy::RegistrationPolicy};
 
 const IDENTITY: &str = "ImpersonatedIdentity";
 const SELECTORS: &str = "Selectors";
-/// The most selectors of a program, and the longest one. Linux has no longer paths.
+/// Maximum number of selectors of a program, and the longest one. Linux has no longer paths.
 const SELECTORS_MAX: usize = 16;
 const SELECTOR_BYTES_MAX: usize = 4200;
 
 /// A request for the identity of a program.
-pub(super) struct Asked {
+pub(super) struct ProgramRequest {
     pub(super) identity: SpiffeId,
     selectors: Vec<String>,
 }
 
-/// The program in the metadata of a request for a certificate. `None` if the caller asks for itself.
-pub(super) fn asked(metadata: &Struct) -> Option<Result<Asked, Status>> {
+/// The program in the metadata of a request for a certificate. `None` if the caller requests its own identity.
+pub(super) fn asked(metadata: &Struct) -> Option<Result<ProgramRequest, Status>> {
     let identity = text(metadata.fields.get(IDENTITY)?);
     let selectors = match metadata.fields.get(SELECTORS).and_then(|value| value.kind.as_ref()) {
         Some(Kind::ListValue(list)) => list.values.iter().map(|value| text(value).to_owned()).collect(),
         _ => Vec::new(),
     };
-    Some(Asked::new(identity, selectors))
+    Some(ProgramRequest::new(identity, selectors))
 }
 
 fn text(value: &Value) -> &str {
     if let Some(Kind::StringValue(text)) = &value.kind { text } else { "" }
 }
 
-impl Asked {
+impl ProgramRequest {
     pub(super) fn new(identity: &str, selectors: Vec<String>) -> Result<Self, Status> {
         let identity = SpiffeId::parse(identity).map_err(|error| Status::invalid_argument(error.to_string()))?;
         if selectors.len() > SELECTORS_MAX || selectors.iter().any(|one| one.len() > SELECTOR_BYTES_MAX) {
@@ -54,9 +54,9 @@ impl Asked {
     ) -> Result<(SpiffeId, Program), Status> {
         let Self { identity, selectors } = self;
         let serial =
-            serial.ok_or_else(|| Status::unauthenticated("the proxy's certificate is of another authority"))?;
+            serial.ok_or_else(|| Status::unauthenticated("the proxy's certificate was issued by another CA"))?;
         let Some(entry) = policy.allowing(&proxy, &identity, &selectors) else {
-            info!(%proxy, spiffe_id = %identity, ?selectors, "refused: nothing gives a program this identity");
+            info!(%proxy, spiffe_id = %identity, ?selectors, "denied: no RegistrationEntry or HostGrant allows this identity");
             let text = match proxy.host() {
                 Some(host) => {
                     format!("no HostGrant lets the host {host} run {identity}: see 'meshstore mesh get hostgrants'")

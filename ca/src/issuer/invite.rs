@@ -6,7 +6,7 @@ use tracing::info;
 
 use super::{IssueError, Issuer};
 use crate::{
-    ledger::{Admit, Invite, LedgerAnswer, LedgerCommand, NO_MEMBER, Refusal},
+    ledger::{Admit, Invite, LedgerCommand, LedgerResponse, NO_MEMBER, Refusal},
     time::Time,
     token::JoinToken,
 };
@@ -27,7 +27,8 @@ impl Issuer {
         for (token_hash, _) in self.ledger().open_invitations()?.into_iter().filter(|(_, open)| open.name == name) {
             self.withdraw(token_hash).await?;
         }
-        let (token, time) = (JoinToken::random()?, Time::now());
+        let token = JoinToken::random()?;
+        let time = Time::now();
         let expires = time.plus(ttl);
         let invite = Invite { time, token_hash: token.hash(), name: name.clone(), learner, expires };
         self.log.propose(LedgerCommand::Invite(invite)).await??;
@@ -62,7 +63,7 @@ impl Issuer {
     pub async fn admit(&self, token: &JoinToken, nonce: [u8; 32], member: u64) -> Result<u64, IssueError> {
         let admit = Admit { time: Time::now(), token_hash: token.hash(), nonce, member };
         match self.log.propose(LedgerCommand::Admit(admit)).await?? {
-            LedgerAnswer::Admitted(member) => Ok(member),
+            LedgerResponse::Admitted(member) => Ok(member),
             _ => Err(IssueError::Interrupted),
         }
     }

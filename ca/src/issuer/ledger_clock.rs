@@ -9,7 +9,7 @@ use tracing::{info, warn};
 
 use super::IssueError;
 use crate::{
-    ledger::{JUMP_MAX, LedgerAnswer, LedgerCommand, LedgerView, Refusal},
+    ledger::{JUMP_MAX, LedgerCommand, LedgerResponse, LedgerView, Refusal},
     log::Log,
     time::Time,
 };
@@ -31,7 +31,7 @@ pub async fn keep_ledger_time(log: Arc<dyn Log>, ledger: LedgerView) {
     }
 }
 
-/// Adds ticks until the ledger's time is near `now`. Does nothing without an authority.
+/// Adds ticks until the ledger's time is near `now`. Does nothing without a CA.
 pub(super) async fn catch_up(log: &dyn Log, ledger: &LedgerView, now: Time) -> Result<(), IssueError> {
     let mut time = ledger.time()?;
     if now.since(time) > JUMP_MAX && ledger.genesis()?.is_some() {
@@ -39,8 +39,8 @@ pub(super) async fn catch_up(log: &dyn Log, ledger: &LedgerView, now: Time) -> R
     }
     while now.since(time) > LAG_MAX && ledger.genesis()?.is_some() {
         match log.propose(LedgerCommand::Tick { time: now }).await? {
-            Ok(LedgerAnswer::Time(reached)) if reached > time => time = reached,
-            Ok(_) | Err(Refusal::NoAuthority) => return Ok(()),
+            Ok(LedgerResponse::Time(reached)) if reached > time => time = reached,
+            Ok(_) | Err(Refusal::NoCa) => return Ok(()),
             Err(refusal) => return Err(refusal.into()),
         }
     }

@@ -35,9 +35,10 @@ impl Issuer {
     /// [`IssueError::NotFound`] if the ledger does not have the certificate or the hashes for the proof.
     pub(crate) async fn prove(&self, serial: Option<[u8; 16]>, first_size: u64) -> Result<Proof, IssueError> {
         self.log.catch_up().await?;
-        let (authority, ledger) = (self.authority.clone(), self.ledger.clone());
+        let ca = self.ca.clone();
+        let ledger = self.ledger.clone();
         let prove = move || {
-            let tree_head = authority.sign_tree_head()?;
+            let tree_head = ca.sign_tree_head()?;
             let size = tree_head.head.size;
             let Some(consistency) = ledger.consistency_proof(first_size, size)?.or((first_size == 0).then(Vec::new))
             else {
@@ -54,10 +55,11 @@ impl Issuer {
                     ))
                 })?;
                 let entry_number = issued.record.entry_number;
-                let (entry, path) = (ledger.entry(entry_number)?, ledger.inclusion_proof(entry_number, size)?);
+let entry = ledger.entry(entry_number)?;
+let path = ledger.inclusion_proof(entry_number, size)?;
                 let (Some(entry), Some(path)) = (entry, path) else {
                     return Err(IssueError::NotFound(format!(
-                        "this server cannot prove entry {entry_number}: it was recorded by an earlier release. Renew the certificate"
+                        "the ledger cannot prove entry {entry_number}: its record or its hashes were pruned"
                     )));
                 };
                 Ok(Inclusion { entry_number, entry, path })

@@ -1,4 +1,4 @@
-//! How many certificates one identity can get, so that it leaves the authority and its ledger to others.
+//! Rate limits per identity, so that one caller cannot exhaust the CA or fill its ledger.
 //!
 //! - A refused request reaches neither the log nor a signing thread.
 //! - Each member counts for itself, and forgets at a restart. So an identity can get this many certificates from each.
@@ -14,7 +14,7 @@ use types::{RateLimiter, SpiffeId, host_network};
 use super::{IssueError, Limits};
 use crate::ledger::RECORD_GRACE;
 
-/// Most callers that are told apart at once.
+/// Maximum number of callers that are tracked at once.
 const CALLERS_MAX: usize = 10_000;
 const MINUTE: Duration = Duration::from_mins(1);
 const DAY: Duration = Duration::from_hours(24);
@@ -27,15 +27,15 @@ enum Requester {
     Address(IpAddr),
 }
 
-/// What each caller has left.
-pub(super) struct Rates {
+/// The token buckets of all callers.
+pub(super) struct IssueRateLimits {
     requests: Mutex<RateLimiter<Requester>>,
     /// Seconds for which the ledger keeps records.
     records: Mutex<RateLimiter<SpiffeId>>,
     apps: Mutex<RateLimiter<SpiffeId>>,
 }
 
-impl Rates {
+impl IssueRateLimits {
     pub(super) fn new(limits: &Limits) -> Self {
         let kept = limits.svid_ttl + RECORD_GRACE;
         let seconds = limits.account_certificates_max.saturating_mul(kept.as_secs());
@@ -48,7 +48,8 @@ impl Rates {
 
     /// Admits a request with a join token from this address.
     pub(super) fn admit_token(&self, address: IpAddr) -> Result<(), IssueError> {
-        let (network, now) = (host_network(address), Instant::now());
+        let network = host_network(address);
+        let now = Instant::now();
         let taken = self.requests.lock().take(&Requester::Address(network), 1, now);
         taken.map_err(|wait| too_many(format!("{address} sends too many join tokens"), wait, "certificates-per-minute"))
     }
@@ -69,10 +70,10 @@ impl Rates {
         taken.map_err(|wait| too_many(format!("{id} has too many certificates"), wait, "account-certificates-max"))
     }
 
-    /// Admits a claim of a value of the label `app`. The ledger keeps it for ever.
+    /// Admits a claim of a value of the label `app`. The ledger keeps it forever.
     pub(super) fn admit_app(&self, id: &SpiffeId) -> Result<(), IssueError> {
         let taken = self.apps.lock().take(id, 1, Instant::now());
-        taken.map_err(|wait| too_many(format!("{id} uses too many values of the label app"), wait, "apps-per-day"))
+        taken.map_err(|wait| too_many(format!("{id} uses too many values of the app label"), wait, "apps-per-day"))
     }
 }
 

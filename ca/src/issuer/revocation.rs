@@ -5,11 +5,11 @@ use types::SpiffeId;
 
 use super::{IssueError, Issuer};
 use crate::{
-    ledger::{LedgerAnswer, LedgerCommand, RevocationTarget, Revoke, WITH_LABELS},
+    ledger::{LedgerCommand, LedgerResponse, RevocationTarget, Revoke},
     time::Time,
 };
 
-/// What a revocation has ended.
+/// What a revocation has invalidated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Revoked {
     /// Certificates that were valid.
@@ -19,7 +19,7 @@ pub struct Revoked {
 }
 
 impl Issuer {
-    /// Revokes what `target` names. `administrator`: who asks for it.
+    /// Revokes what `target` names. `administrator`: the requester.
     ///
     /// # Errors
     /// [`crate::Refusal::NothingToRevoke`] if it names no valid certificate and no unused token.
@@ -29,10 +29,8 @@ impl Issuer {
         reason: String,
         administrator: &SpiffeId,
     ) -> Result<Revoked, IssueError> {
-        if self.log.release() < WITH_LABELS {
-            return Err(IssueError::Invalid("some members run an earlier release: upgrade them first".to_owned()));
-        }
-        let (ledger, wanted) = (self.ledger.clone(), target.clone());
+        let ledger = self.ledger.clone();
+        let wanted = target.clone();
         let (found, searched) = self.compute(move || ledger.find(&wanted)).await??;
         let revoke = Revoke {
             time: Time::now(),
@@ -43,7 +41,7 @@ impl Issuer {
             searched,
         };
         match self.log.propose(LedgerCommand::Revoke(revoke)).await?? {
-            LedgerAnswer::Revoked { certificates, tokens } => {
+            LedgerResponse::Revoked { certificates, tokens } => {
                 info!(%administrator, reason, certificates, tokens, "certificates revoked");
                 Ok(Revoked { certificates, tokens })
             }

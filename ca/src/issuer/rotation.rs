@@ -1,10 +1,12 @@
-//! Replaces the authority that issues certificates, while the mesh works.
+//! CA rotation: replaces the CA that issues certificates, without interrupting traffic.
 //!
-//! - A rotation takes four steps, each an entry in the ledger: the new authority is published, then active; the earlier one drains
-//!   until its certificates are replaced, and is removed.
-//! - It begins when an administrator asks for it, or by itself when the active authority is old.
-//! - No step is taken before all connected proxies know the new root. An administrator can overrule that.
-//! - All members do this. The ledger accepts each step once, whoever proposes it first.
+//! - A rotation takes four steps, each an entry in the ledger: the new CA is published, then active; the previous one
+//!   drains until its certificates are replaced, and is removed.
+//! - It begins when an administrator asks for it, or automatically when the active CA reaches the limit `ca-ttl`.
+//! - The new CA issues nothing until all connected proxies have acknowledged its root: a proxy without the root would
+//!   reject every peer with a new certificate. An administrator can force the step.
+//! - Every member runs this loop, so a rotation survives a change of leader. The ledger accepts only the first proposal
+//!   of each step.
 
 use std::{
     sync::Arc,
@@ -17,74 +19,96 @@ use tracing::{info, warn};
 
 use super::{IssueError, Issuer};
 use crate::{
-    authority::KeyStore,
-    ledger::{
-        AuthorityPhase, AuthorityStep, IssuedRecord, LedgerCommand, Refusal, StepAuthority, TrustedAuthority,
-        WITH_LABELS,
-    },
+    ledger::{AdvanceRotation, CaPhase, IssuedRecord, LedgerCommand, Refusal, RotationStep, TrustedCa},
+    signer::KeyStore,
     time::Time,
 };
 
 /// How often the next step is considered.
 const PERIOD: Duration = Duration::from_secs(1);
-/// For how long all connected proxies must have known a root before it signs anything: one that changes its server is not
-/// connected for a moment.
+/// How long all connected proxies must have acknowledged a root before it signs anything. A proxy that fails over to
+/// another member is briefly connected to none, and a single check would miss it.
 const SETTLE: Duration = Duration::from_secs(3);
-/// Looking for certificates in use reads the whole ledger: it may take this share of the time.
+/// Looking for certificates in use reads the whole ledger: after a search, the next one waits this many times its
+/// duration.
 const SEARCH_SHARE: u32 = 50;
 /// How often a rotation that does not advance is reported.
 const REPORT: Duration = Duration::from_hours(1);
 
-/// Names the connected proxies, of all members, that do not have the roots of a ledger with so many entries yet. The error says
-/// why that cannot be found out now: then nothing happens.
-pub type LaggingProxies = Arc<dyn Fn(u64) -> BoxFuture<'static, Result<Vec<String>, String>> + Send + Sync>;
+/// Lists the connected proxies, of all members, that have not acknowledged the trust bundle at a given ledger size. On
+/// an error the rotation waits, because an unreachable member may have lagging proxies.
+pub type LaggingProxies = Arc<dyn Fn(u64) -> BoxFuture<'static, Result<Vec<String>, LaggingUnknown>> + Send + Sync>;
 
-/// An authority, and what its next step waits for.
+/// Why [`LaggingProxies`] cannot tell which proxies lag.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LaggingUnknown {
+    /// A member has not reported its proxies.
+    #[error("member {name} {problem}")]
+    Member {
+        /// The member's name.
+        name: String,
+        /// What is wrong with it, such as "does not respond".
+        problem: String,
+    },
+    /// This member cannot query the peer clusters now.
+    #[error("{0}")]
+    Peers(String),
+}
+
+/// A CA, and what its next step waits for.
 #[derive(Clone, Debug)]
-pub struct AuthorityStatus {
-    /// The authority.
-    pub authority: TrustedAuthority,
-    /// The proxies that do not know its root, or the identities that use its certificates.
+pub struct CaStatus {
+    /// The CA.
+    pub ca: TrustedCa,
+    /// The proxies that have not acknowledged its root, or the identities that use its certificates.
     pub waits_for: Vec<String>,
 }
 
 /// Keeps this member's keys up to date, and takes the steps of a rotation that are due. Runs until it is dropped.
-pub async fn keep_authorities(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingProxies) {
+pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingProxies) {
     let mut ticks = interval(PERIOD);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut stored, mut known_since, mut reported) = (Vec::new(), None, None);
+    let mut stored = Vec::new();
+    let mut known_since = None;
+    let mut reported = None;
     let mut next_search = Instant::now();
     loop {
         ticks.tick().await;
         let step = async {
-            let trusted = issuer.ledger.authorities()?;
+            let trusted = issuer.ledger.trusted_cas()?;
+            // Any member may have activated a CA, and each keeps the active key on its own disk.
             if trusted != stored {
                 issuer.store_keys(&keys, trusted.clone()).await?;
                 stored.clone_from(&trusted);
             }
             let Some(latest) = trusted.last() else { return Ok(None) };
-            if latest.phase == AuthorityPhase::Published {
-                let lagging = proxies(latest.entry_number.get() + 1).await.map_err(IssueError::Invalid)?;
+            if latest.phase == CaPhase::Published {
+                // A bundle's version is a ledger size, so the first one with this root is the entry's number plus one.
+                let lagging = proxies(latest.entry_number.get() + 1)
+                    .await
+                    .map_err(|unknown| IssueError::Invalid(unknown.to_string()))?;
+                // One lagging proxy restarts the settling time.
                 let since = known_since.take().filter(|_| lagging.is_empty()).unwrap_or_else(Instant::now);
                 known_since = lagging.is_empty().then_some(since);
                 if issuer.is_known(latest, known_since) {
-                    let reason = "all connected proxies know its root".to_owned();
-                    issuer.step_authority(latest.issuer_key, AuthorityStep::Activate, reason).await?;
+                    let reason = "all connected proxies have acknowledged its root".to_owned();
+                    issuer.advance_rotation(latest.issuer_key, RotationStep::Activate, reason).await?;
                 }
                 return Ok(Some(lagging));
             }
             known_since = None;
             if let Some(reason) = issuer.is_due(latest) {
-                issuer.publish_authority(false, reason).await?;
+                issuer.publish_ca(false, reason).await?;
             }
-            let draining = trusted.iter().find(|one| one.phase == AuthorityPhase::Draining);
+            // Removing a root while one of its certificates is in use would cut that workload off.
+            let draining = trusted.iter().find(|one| one.phase == CaPhase::Draining);
             if let Some(draining) = draining.filter(|_| next_search <= Instant::now()) {
                 let begun = Instant::now();
                 let in_use = issuer.in_use(draining.issuer_key).await?;
                 next_search = Instant::now() + begun.elapsed() * SEARCH_SHARE;
                 if in_use.is_empty() {
                     let reason = "none of its certificates is in use".to_owned();
-                    issuer.step_authority(draining.issuer_key, AuthorityStep::Remove, reason).await?;
+                    issuer.advance_rotation(draining.issuer_key, RotationStep::Remove, reason).await?;
                 }
             }
             Ok::<_, IssueError>(None)
@@ -93,126 +117,133 @@ pub async fn keep_authorities(issuer: Arc<Issuer>, keys: KeyStore, proxies: Lagg
             // Another member was faster.
             Ok(None) | Err(IssueError::Refused(Refusal::StepTaken | Refusal::RotationUnderWay)) => continue,
             Ok(Some(lagging)) if lagging.is_empty() => continue,
-            Ok(Some(lagging)) => format!("these proxies do not know the new root yet: {}", lagging.join(", ")),
+            Ok(Some(lagging)) => {
+                format!("these proxies have not acknowledged the new root yet: {}", lagging.join(", "))
+            }
             Err(error) => error.to_string(),
         };
         if reported.is_none_or(|reported: Instant| reported.elapsed() > REPORT) {
             reported = Some(Instant::now());
-            warn!(problem, "the certificate authority cannot be replaced yet");
+            warn!(problem, "CA rotation cannot proceed yet");
         }
     }
 }
 
 impl Issuer {
-    /// Introduces the next authority. `asked`: an administrator wants it now; otherwise all workloads first get a new
-    /// certificate, and with it the new root. `reason`: for the ledger.
+    /// Publishes the next CA. `asked`: an administrator requested it, so it is activated as soon as possible; otherwise
+    /// all workloads first get a new certificate, and with it the new root. `reason`: for the ledger.
     ///
     /// # Errors
     /// [`Refusal::RotationUnderWay`] if there is one already; otherwise see [`IssueError`].
-    pub async fn publish_authority(&self, asked: bool, reason: String) -> Result<(), IssueError> {
-        if self.log.release() < WITH_LABELS {
-            return Err(IssueError::Invalid("some members run an earlier release: upgrade them first".to_owned()));
-        }
-        let (genesis, authority) = (self.genesis()?, Arc::clone(&self.authority));
-        let new = self.compute(move || authority.successor(&genesis, Time::now(), asked, reason)).await??;
-        let (key, reason) = (const_hex::encode(new.issuer_key), new.reason.clone());
-        self.log.propose(LedgerCommand::PublishAuthority(new)).await??;
-        info!(authority = key, reason, "a new certificate authority is published");
+    pub async fn publish_ca(&self, asked: bool, reason: String) -> Result<(), IssueError> {
+        let genesis = self.genesis()?;
+        let ca = Arc::clone(&self.ca);
+        let new = self.compute(move || ca.successor(&genesis, Time::now(), asked, reason)).await??;
+        let key = const_hex::encode(new.issuer_key);
+        let reason = new.reason.clone();
+        self.log.propose(LedgerCommand::PublishCa(new)).await??;
+        info!(ca = key, reason, "new CA published");
         Ok(())
     }
 
-    /// Continues with the authority on this member's disk if the ledger has only earlier ones, since it was restored from an
+    /// Continues with the CA on this member's disk if the ledger has only earlier ones, since it was restored from an
     /// older backup: all workloads trust the later one. A call that was interrupted can be repeated.
     ///
     /// # Errors
     /// See [`IssueError`].
-    pub async fn adopt_later_authority(&self, keys: &KeyStore) -> Result<(), IssueError> {
+    pub async fn adopt_newer_ca(&self, keys: &KeyStore) -> Result<(), IssueError> {
         let find = |active| {
-            let (authority, keys) = (Arc::clone(&self.authority), keys.clone());
-            self.compute(move || authority.later_on_disk(&keys, &active, Time::now()))
+            let ca = Arc::clone(&self.ca);
+            let keys = keys.clone();
+            self.compute(move || ca.later_on_disk(&keys, &active, Time::now()))
         };
         if find(self.genesis()?).await??.is_some() {
             // This member may only be behind.
             self.log.catch_up().await?;
             if let Some(new) = find(self.genesis()?).await?? {
-                let (later, reason) = (new.issuer_key, new.reason.clone());
-                if !self.ledger.authorities()?.iter().any(|one| one.issuer_key == later) {
-                    self.log.propose(LedgerCommand::PublishAuthority(new)).await??;
+                let later = new.issuer_key;
+                let reason = new.reason.clone();
+                if !self.ledger.trusted_cas()?.iter().any(|one| one.issuer_key == later) {
+                    self.log.propose(LedgerCommand::PublishCa(new)).await??;
                 }
-                self.step_authority(later, AuthorityStep::Activate, reason).await?;
+                self.advance_rotation(later, RotationStep::Activate, reason).await?;
             }
         }
-        for lost in self.ledger.authorities()?.into_iter().filter(TrustedAuthority::is_lost) {
-            self.step_authority(lost.issuer_key, AuthorityStep::Remove, "nobody has its key".to_owned()).await?;
+        for lost in self.ledger.trusted_cas()?.into_iter().filter(TrustedCa::is_lost) {
+            self.advance_rotation(lost.issuer_key, RotationStep::Remove, "its key is lost".to_owned()).await?;
         }
         Ok(())
     }
 
-    /// Takes the next step of an authority. `reason`: for the ledger.
+    /// Takes the next step of a CA. `reason`: for the ledger.
     ///
     /// # Errors
-    /// [`Refusal::StepTaken`] if the authority is elsewhere; otherwise see [`IssueError`].
-    pub async fn step_authority(
+    /// [`Refusal::StepTaken`] if the CA is in another phase; otherwise see [`IssueError`].
+    pub async fn advance_rotation(
         &self,
         issuer_key: [u8; 20],
-        step: AuthorityStep,
+        step: RotationStep,
         reason: String,
     ) -> Result<(), IssueError> {
-        let command = StepAuthority { time: Time::now(), issuer_key, step, reason: reason.clone() };
-        self.log.propose(LedgerCommand::StepAuthority(command)).await??;
-        let authority = const_hex::encode(issuer_key);
+        let command = AdvanceRotation { time: Time::now(), issuer_key, step, reason: reason.clone() };
+        self.log.propose(LedgerCommand::AdvanceRotation(command)).await??;
+        let ca = const_hex::encode(issuer_key);
         match step {
-            AuthorityStep::Activate => info!(authority, reason, "another certificate authority issues from now on"),
-            AuthorityStep::Remove => info!(authority, reason, "a certificate authority is no longer trusted"),
+            RotationStep::Activate => info!(ca, reason, "new CA activated"),
+            RotationStep::Remove => info!(ca, reason, "CA removed from the trust bundle"),
         }
         Ok(())
     }
 
-    /// All authorities that are trusted, oldest first, and what the next step of each waits for.
+    /// All CAs that are trusted, oldest first, and what the next step of each waits for.
     ///
     /// # Errors
     /// [`IssueError::Ledger`] if the ledger cannot be read.
-    pub async fn authorities_status(&self, proxies: &LaggingProxies) -> Result<Vec<AuthorityStatus>, IssueError> {
+    pub async fn rotation_status(&self, proxies: &LaggingProxies) -> Result<Vec<CaStatus>, IssueError> {
         let mut all = Vec::new();
-        for authority in self.ledger.authorities()? {
-            let waits_for = match authority.phase {
-                AuthorityPhase::Active => Vec::new(),
-                AuthorityPhase::Published => {
-                    proxies(authority.entry_number.get() + 1).await.unwrap_or_else(|unknown| vec![unknown])
+        for ca in self.ledger.trusted_cas()? {
+            let waits_for = match ca.phase {
+                CaPhase::Active => Vec::new(),
+                CaPhase::Published => {
+                    proxies(ca.entry_number.get() + 1).await.unwrap_or_else(|unknown| vec![unknown.to_string()])
                 }
-                AuthorityPhase::Draining => {
-                    let in_use = self.in_use(authority.issuer_key).await?;
+                CaPhase::Draining => {
+                    let in_use = self.in_use(ca.issuer_key).await?;
                     in_use.iter().map(|one| format!("{} until {}", one.spiffe_id, one.not_after.rfc3339())).collect()
                 }
             };
-            all.push(AuthorityStatus { authority, waits_for });
+            all.push(CaStatus { ca, waits_for });
         }
         Ok(all)
     }
 
-    async fn store_keys(&self, keys: &KeyStore, trusted: Vec<TrustedAuthority>) -> Result<(), IssueError> {
-        let (authority, keys) = (Arc::clone(&self.authority), keys.clone());
-        Ok(self.compute(move || authority.keep_active(&keys, &trusted)).await??)
+    async fn store_keys(&self, keys: &KeyStore, trusted: Vec<TrustedCa>) -> Result<(), IssueError> {
+        let ca = Arc::clone(&self.ca);
+        let keys = keys.clone();
+        Ok(self.compute(move || ca.keep_active(&keys, &trusted)).await??)
     }
 
-    /// Whether the authority may issue now. `known_since`: since when all connected proxies know its root.
-    fn is_known(&self, new: &TrustedAuthority, known_since: Option<Instant>) -> bool {
-        // A workload that is not connected has a new certificate, and the root with it, after the lifetime of its present one.
+    /// Whether the CA may issue now. `known_since`: since when all connected proxies have acknowledged its root.
+    fn is_known(&self, new: &TrustedCa, known_since: Option<Instant>) -> bool {
+        // A disconnected workload cannot acknowledge the root, but receives it with its next certificate. So an
+        // automatic rotation waits for one certificate lifetime.
         let published = Time::now().since(new.since);
         known_since.is_some_and(|since| since.elapsed() >= SETTLE) && (new.asked || published >= self.limits.svid_ttl)
     }
 
-    /// Why the active authority must be replaced now; `None` if it need not.
-    fn is_due(&self, active: &TrustedAuthority) -> Option<String> {
+    /// Why the active CA must be rotated now; `None` if it need not.
+    fn is_due(&self, active: &TrustedCa) -> Option<String> {
         let now = Time::now();
-        let (age, left) = (now.since(active.since), active.issuer_not_after.since(now));
+        let age = now.since(active.since);
+        let left = active.issuer_not_after.since(now);
         if age >= self.limits.ca_ttl {
             return Some("it is old".to_owned());
         }
-        (left <= age).then(|| format!("its certificate ends at {}", active.issuer_not_after.rfc3339()))
+        // Rotate once half of the remaining validity is used, so that the other half is left for draining.
+        (left <= age).then(|| format!("its certificate expires at {}", active.issuer_not_after.rfc3339()))
     }
 
-    /// The valid certificates that this authority has signed and that were not replaced, but for those of the servers.
+    /// The valid certificates that this CA has signed and that were not replaced, except for those of the servers.
     async fn in_use(&self, issuer_key: [u8; 20]) -> Result<Vec<IssuedRecord>, IssueError> {
         let ledger = self.ledger.clone();
         let search = move || ledger.in_use(issuer_key);

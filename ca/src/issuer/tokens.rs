@@ -1,6 +1,6 @@
-//! Tokens for workloads (JWT-SVIDs), and the trust domain's bundle, by which others verify tokens and certificates.
+//! JWT-SVIDs for workloads, and the trust bundle that verifies them and the X.509-SVIDs.
 //!
-//! - Tokens live for minutes and are not in the ledger. Each is logged.
+//! - JWT-SVIDs are valid for minutes and are not in the ledger. Each is logged.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -10,9 +10,9 @@ use tracing::info;
 use types::SpiffeId;
 
 use super::{IssueError, Issuer};
-use crate::{authority::AuthorityError, bundle};
+use crate::{bundle, signer::CaError};
 
-/// Most audiences of a token, and the longest one.
+/// Maximum number of audiences of a JWT-SVID, and the maximum length of one.
 const AUDIENCES_MAX: usize = 16;
 const AUDIENCE_BYTES_MAX: usize = 2048;
 
@@ -26,7 +26,7 @@ struct Claims<'a> {
 }
 
 impl Issuer {
-    /// Issues a token for `identity` to the proxy. The caller has checked that the proxy may have it. `entry`: the
+    /// Issues a JWT-SVID for `identity` to the proxy. The caller has checked that the proxy may have it. `entry`: the
     /// registration entry that allows it, unless it is the proxy's own identity.
     pub(crate) async fn issue_token(
         &self,
@@ -36,7 +36,7 @@ impl Issuer {
         entry: Option<&str>,
     ) -> Result<String, IssueError> {
         if audience.is_empty() || audience.len() > AUDIENCES_MAX {
-            return Err(IssueError::Invalid(format!("a token needs 1 to {AUDIENCES_MAX} audiences")));
+            return Err(IssueError::Invalid(format!("a JWT-SVID needs 1 to {AUDIENCES_MAX} audiences")));
         }
         if audience.iter().any(|one| one.is_empty() || one.len() > AUDIENCE_BYTES_MAX) {
             return Err(IssueError::Invalid(format!("an audience must have 1 to {AUDIENCE_BYTES_MAX} bytes")));
@@ -44,22 +44,24 @@ impl Issuer {
         self.rates.admit_request(proxy)?;
         let _request = self.request()?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        let (sub, exp) = (identity.to_string(), now + self.limits.jwt_svid_ttl.as_secs());
-        let (authority, to) = (self.authority.clone(), audience.join(" "));
-        let signed = move || authority.token_key()?.sign(&Claims { sub, aud: &audience, exp, iat: now });
+        let sub = identity.to_string();
+        let exp = now + self.limits.jwt_svid_ttl.as_secs();
+        let ca = self.ca.clone();
+        let to = audience.join(" ");
+        let signed = move || ca.token_key()?.sign(&Claims { sub, aud: &audience, exp, iat: now });
         let token = self.compute(signed).await??;
-        info!(%proxy, spiffe_id = %identity, audience = to, entry, "token issued");
+        info!(%proxy, spiffe_id = %identity, audience = to, entry, "JWT-SVID issued");
         Ok(token)
     }
 
-    /// The roots and the keys of tokens, in SPIFFE's format. Blocks: do not call it on an async worker.
+    /// The roots and the JWT signing keys, in SPIFFE's format. Blocks: do not call it on an async worker.
     ///
     /// # Errors
     /// [`IssueError`] before genesis, or if the ledger cannot be read.
     pub fn bundle(&self) -> Result<String, IssueError> {
         let trust = self.trust()?;
         let roots = TrustBundle::from_pem(trust.roots.as_bytes());
-        let roots = roots.map_err(|_| AuthorityError::Crypto("read the roots"))?;
-        Ok(bundle::write(roots.roots(), &self.authority.token_keys()?, trust.version))
+        let roots = roots.map_err(|_| CaError::Crypto("read the roots"))?;
+        Ok(bundle::write(roots.roots(), &self.ca.token_keys()?, trust.version))
     }
 }

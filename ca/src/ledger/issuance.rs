@@ -1,4 +1,5 @@
-//! The certificates in the ledger: whether an order is accepted, and every byte of the certificate that is signed for it.
+//! The certificates in the ledger: whether a request is accepted, and every byte of the certificate that is signed for
+//! it.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -8,11 +9,10 @@ use sha2::{Digest, Sha256};
 use types::SpiffeId;
 
 use super::{
-    Accepted, Caller, CheckError, EntryNumber, Issue, IssuedRecord, Labels, Ledger, LedgerAnswer, LedgerError,
-    Position, Profile, Refusal, TokenId,
-    authorities::Signer,
-    is_system,
+    Accepted, Caller, CheckError, EntryNumber, Issue, IssuedRecord, Labels, Ledger, LedgerError, LedgerResponse,
+    Position, Profile, Refusal, TokenId, is_system,
     record::{RequestId, Token, key},
+    trusted_cas::Signer,
 };
 use crate::{
     codec::Writer,
@@ -36,8 +36,8 @@ impl Ledger {
         let time = self.time_after(issue.time)?;
         check_form(issue, signer?, time)?;
         self.check_trust_domain(&issue.spiffe_id)?;
-        if let Some(entry_number) = self.earlier_answer(issue, time)? {
-            return Ok(Accepted::Repeat(LedgerAnswer::Issued(entry_number)));
+        if let Some(entry_number) = self.previous_response(issue, time)? {
+            return Ok(Accepted::Repeat(LedgerResponse::Issued(entry_number)));
         }
         self.check_caller(issue, time)?;
         if self.is_key_revoked(&Sha256::digest(&issue.spki).into())? {
@@ -51,7 +51,7 @@ impl Ledger {
 
     /// The entry of an earlier certificate for the same request, if more than half of its lifetime is left. So a client that
     /// lost the reply can repeat the request without a second certificate or token.
-    fn earlier_answer(&self, issue: &Issue, time: Time) -> Result<Option<EntryNumber>, LedgerError> {
+    fn previous_response(&self, issue: &Issue, time: Time) -> Result<Option<EntryNumber>, LedgerError> {
         let Some(entry_number) = self.rows.get(&key::request(&request_id(issue)))? else { return Ok(None) };
         let entry_number = EntryNumber::decode(&entry_number)?;
         let Some(record) = self.rows.get(&key::issued(entry_number))? else { return Ok(None) };
@@ -66,10 +66,10 @@ impl Ledger {
         let allowed = match &issue.caller {
             Caller::Admin => return Ok(()),
             Caller::Certificate(_, serial) if self.is_revoked(serial)? => Err(Refusal::CertificateRevoked),
-            // Without its serial number, nobody can say whether the certificate is revoked.
+            // Without its serial number, the ledger cannot tell whether the certificate is revoked.
             Caller::Svid(_) if self.has_revoked()? => Err(Refusal::CertificateRevoked),
             Caller::Svid(id) | Caller::Certificate(id, _) if *id == issue.spiffe_id => Ok(()),
-            Caller::Administrator(by) if may_vouch(by, &issue.spiffe_id) => Ok(()),
+            Caller::Administrator(by) if may_issue_for(by, &issue.spiffe_id) => Ok(()),
             Caller::Svid(_) | Caller::Certificate(..) | Caller::Administrator(_) => Err(not_allowed()),
             // No configuration can make a program one of the cluster's own members or administrators.
             Caller::Program(_) if is_system(&issue.spiffe_id) => Err(not_allowed()),
@@ -110,7 +110,8 @@ impl Ledger {
             Caller::Program(_) => self.put_own_app(batch, &issue.spiffe_id, &record.labels),
             Caller::Svid(_) | Caller::Admin | Caller::Administrator(_) => {}
         }
-        let (entry_number, tbs_hash) = (position.entry_number, record.tbs_hash());
+        let entry_number = position.entry_number;
+        let tbs_hash = record.tbs_hash();
         self.rows.put(batch, key::serial(&record.serial), entry_number.encode());
         self.rows.put(batch, key::request(&record.request), entry_number.encode());
         self.rows.put(batch, key::issued_expiry(record.not_after, entry_number), Bytes::new());
@@ -126,7 +127,7 @@ fn build(signer: Signer, position: Position, issue: &Issue) -> IssuedRecord {
     let not_after = position.time.plus(ttl(issue)).min(signer.not_after);
     let tbs = profile::leaf_tbs(&Leaf {
         serial: &issue.serial,
-        issuer: &profile::authority_name(profile::Tier::Issuing, &signer.key),
+        issuer: &profile::ca_name(profile::Tier::Issuing, &signer.key),
         issuer_key: &signer.key,
         not_before,
         not_after,
@@ -173,7 +174,7 @@ fn ttl(issue: &Issue) -> Duration {
 }
 
 /// Whether an administrator can get a certificate for this identity: a program's, or another administrator's.
-fn may_vouch(by: &SpiffeId, id: &SpiffeId) -> bool {
+fn may_issue_for(by: &SpiffeId, id: &SpiffeId) -> bool {
     by.is_administrator() && by.trust_domain() == id.trust_domain() && (!is_system(id) || id.is_administrator())
 }
 

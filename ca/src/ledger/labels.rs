@@ -66,7 +66,7 @@ impl fmt::Display for LabelRefusal {
                     found.as_ref().map_or_else(|| "without it".to_owned(), |found| format!("with {key}={found}"));
                 write!(
                     f,
-                    "this workload's join token allows only the label {key}={allowed}, and it came {found}: give the proxy \
+                    "this workload's join token allows only the label {key}={allowed}, but the workload registered {found}: give the proxy \
                      --labels {key}={allowed}, or another token of 'meshstore cluster token create {namespace}/{account} \
                      --labels …'"
                 )
@@ -89,7 +89,7 @@ impl fmt::Display for LabelRefusal {
 pub enum LabelVerdict {
     /// It may.
     Allowed,
-    /// It may if nobody claims this value of the label `app` before: see [`super::ClaimApp`].
+    /// It may, unless another account claims this value of the `app` label first: see [`super::ClaimApp`].
     Unclaimed(String),
     /// It may not.
     Refused(LabelRefusal),
@@ -162,14 +162,18 @@ impl LedgerView {
         for (key, allowed) in &bound {
             let found = labels.get(key);
             if found != Some(allowed) {
-                let (id, key, allowed, found) = (id.clone(), key.clone(), allowed.clone(), found.cloned());
+                let id = id.clone();
+                let key = key.clone();
+                let allowed = allowed.clone();
+                let found = found.cloned();
                 return Ok(LabelVerdict::Refused(LabelRefusal::Bound { id, key, allowed, found }));
             }
         }
         let (Some((namespace, account)), Some(app)) = (id.account(), labels.get(APP)) else {
             return Ok(LabelVerdict::Allowed);
         };
-        let (namespace, account) = (namespace.as_str(), account.as_str());
+        let namespace = namespace.as_str();
+        let account = account.as_str();
         if bound.contains_key(APP) || app == account || engine.get(SPACE, &key::app(namespace, app, account))?.is_some()
         {
             return Ok(LabelVerdict::Allowed);
@@ -187,7 +191,7 @@ fn labels_of(engine: &Engine, serial: &Serial) -> Result<Labels, LedgerError> {
     Ok(record.as_deref().map(IssuedRecord::decode).transpose()?.map(|record| record.labels).unwrap_or_default())
 }
 
-/// The first account that a value of the label `app` belongs to; `None` if it belongs to nobody.
+/// The first account that a value of the label `app` belongs to; `None` if it has no owner.
 fn first_holder(engine: &Engine, namespace: &str, app: &str) -> Result<Option<String>, LedgerError> {
     let prefix = key::app(namespace, app, "");
     let mut cursor = engine.cursor(SPACE)?;

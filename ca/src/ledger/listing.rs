@@ -11,13 +11,13 @@ use super::{
 };
 use crate::codec::{DecodeError, Reader};
 
-/// Most rows that one page reads.
+/// Maximum number of rows that one page reads.
 const ROWS_MAX: usize = 10_000;
 
 /// Which certificates to list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IssuedQuery {
-    /// The most certificates to return.
+    /// Maximum number of certificates to return.
     pub limit: usize,
     /// Only certificates of earlier entries: [`IssuedPage::next`] of the previous page.
     pub before: Option<EntryNumber>,
@@ -32,7 +32,7 @@ pub struct IssuedQuery {
 pub struct Issued {
     /// The record.
     pub record: IssuedRecord,
-    /// The caller; `None` if an earlier release wrote the record.
+    /// The caller; `None` if the entry is no longer stored.
     pub caller: Option<Caller>,
     /// Why it is not valid any more, if it was revoked.
     pub revocation: Option<Revocation>,
@@ -83,7 +83,8 @@ impl LedgerView {
         let engine = self.engine();
         let now = head(&engine)?.time;
         let end = query.before.map_or_else(|| vec![key::ISSUED + 1], key::issued);
-        let (mut page, mut rows) = (IssuedPage::default(), 0);
+        let mut page = IssuedPage::default();
+        let mut rows = 0;
         let mut cursor = engine.cursor(SPACE)?;
         cursor.seek_back(&end);
         while let Some((found, row)) = cursor.entry().filter(|(found, _)| found[0] == key::ISSUED) {

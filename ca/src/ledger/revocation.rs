@@ -15,7 +15,7 @@ use engine::{Batch, Engine};
 use types::SpiffeId;
 
 use super::{
-    CheckError, Ledger, LedgerAnswer, LedgerError, LedgerView, Refusal, SPACE, TokenId, is_server,
+    CheckError, Ledger, LedgerError, LedgerResponse, LedgerView, Refusal, SPACE, TokenId, is_server,
     record::{EntryNumber, IssuedRecord, Token, key},
     rows::Rows,
 };
@@ -27,7 +27,7 @@ use crate::{
 
 /// Longest reason and longest name of an administrator, bytes.
 const TEXT_BYTES_MAX: usize = 1024;
-/// The most certificates that a proposer names. Apply finds the others.
+/// Maximum number of certificates that a proposer names. Apply finds the others.
 const FOUND_MAX: usize = 50_000;
 /// Rows that are read at once.
 const PAGE: usize = 1000;
@@ -41,7 +41,7 @@ pub struct Revoke {
     pub target: RevocationTarget,
     /// Why, in the administrator's words.
     pub reason: String,
-    /// Who asked for it: the administrator's SPIFFE ID.
+    /// The SPIFFE ID of the administrator who requested it.
     pub administrator: String,
     /// The entries of the certificates that the proposer has found.
     pub found: Vec<EntryNumber>,
@@ -58,7 +58,7 @@ pub enum RevocationTarget {
     Serial([u8; 16]),
     /// Those of a public key, by the SHA-256 hash of its `SubjectPublicKeyInfo`.
     Key([u8; 32]),
-    /// The one that was issued for the join token with this name, and those that have renewed it.
+    /// The one that was issued for the join token with this ID, and those that have renewed it.
     Token(TokenId),
 }
 
@@ -102,9 +102,12 @@ impl Revoke {
     }
 
     pub(super) fn read(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let (time, target) = (input.time()?, RevocationTarget::read(input)?);
-        let (reason, administrator) = (input.text()?, input.text()?);
-        let (searched, found) = (EntryNumber::new(input.u64()?), input.bytes()?);
+        let time = input.time()?;
+        let target = RevocationTarget::read(input)?;
+        let reason = input.text()?;
+        let administrator = input.text()?;
+        let searched = EntryNumber::new(input.u64()?);
+        let found = input.bytes()?;
         let found = found.chunks(size_of::<u64>()).map(EntryNumber::decode).collect::<Result<_, _>>()?;
         Ok(Self { time, target, reason, administrator, found, searched })
     }
@@ -133,7 +136,10 @@ impl Revocation {
 
     fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut input = Reader::new(bytes, "revocation row");
-        let (time, reason, administrator, left) = (input.time()?, input.text()?, input.text()?, input.u32()?);
+        let time = input.time()?;
+        let reason = input.text()?;
+        let administrator = input.text()?;
+        let left = input.u32()?;
         input.finish().map(|()| Self { time, reason, administrator, left })
     }
 }
@@ -159,7 +165,9 @@ impl RevokedCertificate {
     fn decode(found: &[u8], row: &[u8]) -> Result<Self, DecodeError> {
         let serial = found[1..].try_into().map_err(|_| DecodeError("key of a revoked certificate"))?;
         let mut input = Reader::new(row, "row of a revoked certificate");
-        let (issuer_key, time, entry_number) = (input.array()?, input.time()?, EntryNumber::new(input.u64()?));
+        let issuer_key = input.array()?;
+        let time = input.time()?;
+        let entry_number = EntryNumber::new(input.u64()?);
         input.finish().map(|()| Self { serial, issuer_key, time, entry_number })
     }
 }
@@ -175,7 +183,8 @@ impl LedgerView {
 
     /// All revoked certificates.
     pub(crate) fn revoked(&self) -> Result<Vec<RevokedCertificate>, LedgerError> {
-        let (engine, mut all) = (self.engine(), Vec::new());
+        let engine = self.engine();
+        let mut all = Vec::new();
         let mut cursor = engine.cursor(SPACE)?;
         cursor.seek(&[key::REVOKED]);
         while let Some((found, row)) = cursor.entry().filter(|(found, _)| found[0] == key::REVOKED) {
@@ -188,7 +197,8 @@ impl LedgerView {
 
     /// The certificates that a revocation concerns, and the entry up to which they were searched. Reads the whole ledger.
     pub(crate) fn find(&self, target: &RevocationTarget) -> Result<(Vec<EntryNumber>, EntryNumber), LedgerError> {
-        let (engine, mut found) = (self.engine(), Vec::new());
+        let engine = self.engine();
+        let mut found = Vec::new();
         let end = EntryNumber::new(super::view::head(&engine)?.tree.size());
         let mut cursor = engine.cursor(SPACE)?;
         cursor.seek(&[key::ISSUED]);
@@ -272,7 +282,7 @@ impl Ledger {
         entry_number: EntryNumber,
         time: Time,
         revoke: Revoke,
-    ) -> Result<LedgerAnswer, LedgerError> {
+    ) -> Result<LedgerResponse, LedgerError> {
         let matching = self.matching(&revoke, time)?;
         for IssuedRecord { serial, issuer_key, .. } in &matching {
             let revoked = RevokedCertificate { serial: *serial, issuer_key: *issuer_key, time, entry_number };
@@ -284,7 +294,8 @@ impl Ledger {
             self.rows.delete(batch, key::token_expiry(*expires, hash));
         }
         let count = |length: usize| u32::try_from(length).unwrap_or(u32::MAX);
-        let (certificates, tokens) = (count(matching.len()), count(tokens.len()));
+        let certificates = count(matching.len());
+        let tokens = count(tokens.len());
         let mut left = certificates;
         if let RevocationTarget::Key(hash) = &revoke.target {
             self.rows.put(batch, key::revoked_key(hash), entry_number.encode());
@@ -295,7 +306,7 @@ impl Ledger {
             let revocation = Revocation { time, reason, administrator, left };
             self.rows.put(batch, key::revocation(entry_number), revocation.encode());
         }
-        Ok(LedgerAnswer::Revoked { certificates, tokens })
+        Ok(LedgerResponse::Revoked { certificates, tokens })
     }
 
     pub(super) fn is_revoked(&self, serial: &Serial) -> Result<bool, LedgerError> {

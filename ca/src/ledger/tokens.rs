@@ -14,16 +14,16 @@ use super::{
 };
 use crate::{codec::DecodeError, time::Time};
 
-/// Most tokens in one page, and most rows that it reads.
+/// Maximum number of tokens in one page, and most rows that it reads.
 const PAGE: usize = 1000;
 const ROWS_MAX: usize = 10_000;
 
-/// Names a join token: the first half of the hash of its secret. So it can be shown to anybody.
+/// The ID of a join token: the first half of the hash of its secret. It is not secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TokenId([u8; 16]);
 
 impl TokenId {
-    /// The name of the token with this hash.
+    /// The ID of the token with this hash.
     pub fn of(token_hash: &[u8; 32]) -> Self {
         let [first, _] = token_hash.as_chunks().0 else { unreachable!("32 bytes are two halves") };
         Self(*first)
@@ -63,8 +63,8 @@ pub struct UnusedToken {
 }
 
 impl LedgerView {
-    /// Some of the tokens that can be used at `now`, in the order of their names, and where the next page starts. `after`: the
-    /// end of the previous page.
+    /// Some of the tokens that can be used at `now`, in the order of their IDs, and where the next page starts.
+    /// `after`: the end of the previous page.
     ///
     /// # Errors
     /// [`LedgerError`] if the ledger cannot be read.
@@ -74,12 +74,14 @@ impl LedgerView {
         now: Time,
     ) -> Result<(Vec<UnusedToken>, Option<TokenId>), LedgerError> {
         let engine = self.engine();
-        let (mut found, mut rows) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut rows = 0;
         let mut cursor = engine.cursor(SPACE)?;
         cursor.seek(&after.map_or_else(|| vec![key::TOKEN], |after| key::after_token(&after.0)));
         while let Some((row_key, row)) = cursor.entry().filter(|(row_key, _)| row_key[0] == key::TOKEN) {
             let hash = row_key[1..].try_into().map_err(|_| DecodeError("token key"))?;
-            let (id, Token { spiffe_id, expires, used, labels }) = (TokenId::of(&hash), Token::decode(row)?);
+            let id = TokenId::of(&hash);
+            let Token { spiffe_id, expires, used, labels } = Token::decode(row)?;
             if !used && expires > now {
                 found.push(UnusedToken { id, spiffe_id, labels, expires });
             }
@@ -93,7 +95,7 @@ impl LedgerView {
         Ok((found, None))
     }
 
-    /// The hash of the token with this name, and its identity; `None` if there is none.
+    /// The hash of the token with this ID, and its identity; `None` if there is none.
     pub(crate) fn token_named(&self, id: TokenId) -> Result<Option<([u8; 32], SpiffeId)>, LedgerError> {
         let engine = self.engine();
         let mut cursor = engine.cursor(SPACE)?;

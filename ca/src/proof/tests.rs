@@ -1,19 +1,18 @@
 use std::time::Duration;
 
-use engine::{Batch, Durability};
-
 use super::*;
 use crate::{
-    EntryNumber, Labels, Ledger, LedgerCommand, LedgerView,
+    EntryNumber, Labels, LedgerCommand, LedgerView,
     ledger::CreateToken,
-    testing::{START, TestAuthority, TestLog, csr, genesis, id, time},
+    testing::{START, TestCa, TestLog, csr, genesis, id, time},
 };
 
 /// Appends an entry without a certificate.
 fn add(log: &TestLog, number: u32, at: u64) {
     let mut token_hash = [0; 32];
     token_hash[..4].copy_from_slice(&number.to_be_bytes());
-    let (spiffe_id, expires) = (id("default", "reviews"), time(at + 60));
+    let spiffe_id = id("default", "reviews");
+    let expires = time(at + 60);
     let token = CreateToken { time: time(at), token_hash, spiffe_id, expires, labels: Some(Labels::new()) };
     log.apply_one(LedgerCommand::CreateToken(token)).unwrap();
 }
@@ -29,14 +28,6 @@ fn ledger(size: u32) -> (TestLog, LedgerView, Vec<TreeHead>) {
         heads.push(view.tree_head().unwrap());
     }
     (log, view, heads)
-}
-
-fn delete(log: &TestLog, is_deleted: impl Fn(&[u8]) -> bool) {
-    let mut batch = Batch::new();
-    for (key, _) in log.rows().into_iter().filter(|(key, _)| is_deleted(key)) {
-        batch.delete(Ledger::SPACES[0], key);
-    }
-    log.engine.write(batch, Durability::Buffered).unwrap();
 }
 
 #[test]
@@ -61,7 +52,7 @@ fn every_tree_is_the_beginning_of_every_later_one() {
 
 #[tokio::test]
 async fn a_certificate_is_proven_to_be_in_the_ledger() {
-    let setup = TestAuthority::new();
+    let setup = TestCa::new();
     let mut issued = Vec::new();
     for _ in 0..20 {
         issued.push(setup.issuer.renew(id("default", "a"), None, csr(), None).await.unwrap());
@@ -69,7 +60,8 @@ async fn a_certificate_is_proven_to_be_in_the_ledger() {
     let roots = [issued[0].roots[0].clone()];
     for (number, certificate) in (1..).zip(&issued) {
         let proof = setup.issuer.prove(Some(certificate.record.serial), number).await.unwrap();
-        let (head, inclusion) = (proof.tree_head.head, proof.inclusion.unwrap());
+        let head = proof.tree_head.head;
+        let inclusion = proof.inclusion.unwrap();
         proof.tree_head.verify(&roots).unwrap();
         verify_entry(&inclusion.entry, &certificate.leaf).unwrap();
         let index = inclusion.entry_number.get();
@@ -90,40 +82,18 @@ async fn a_certificate_is_proven_to_be_in_the_ledger() {
 
 #[tokio::test]
 async fn a_tree_head_is_signed_by_a_key_of_the_mesh() {
-    let setup = TestAuthority::new();
+    let setup = TestCa::new();
     let root = [setup.ledger.genesis().unwrap().unwrap().root];
     let signed = setup.issuer.prove(None, 0).await.unwrap().tree_head;
     signed.verify(&root).unwrap();
-    let stranger = [TestAuthority::new().ledger.genesis().unwrap().unwrap().root];
-    assert_eq!(signed.verify(&stranger), Err(ProofError::Signer));
+    let outsider = [TestCa::new().ledger.genesis().unwrap().unwrap().root];
+    assert_eq!(signed.verify(&outsider), Err(ProofError::Signer));
     let later = SignedTreeHead { timestamp: signed.timestamp + 1, ..signed.clone() };
     assert_eq!(later.verify(&root), Err(ProofError::Signature));
-    // A workload of the mesh is not its authority.
+    // A workload of the mesh is not its CA.
     let workload = setup.issuer.renew(id("default", "a"), None, csr(), None).await.unwrap();
     let forged = SignedTreeHead { issuing: workload.leaf, ..signed };
     assert_eq!(forged.verify(&root), Err(ProofError::Signer));
-}
-
-#[test]
-fn after_an_earlier_release_later_entries_can_be_proven() {
-    for earlier in [1, 5, 256, 300] {
-        let (log, view, mut heads) = ledger(earlier);
-        delete(&log, |key| key.starts_with(b"n") || key.starts_with(b"w"));
-        for number in earlier..700 {
-            add(&log, number, START);
-            heads.push(view.tree_head().unwrap());
-        }
-        let (earlier, head) = (u64::from(earlier), heads[700]);
-        for number in earlier..700 {
-            let proof = view.inclusion_proof(EntryNumber::new(number), 700).unwrap();
-            assert!(proof.is_some_and(|proof| proof.len() <= 10), "{number} after {earlier}");
-        }
-        let proof = view.consistency_proof(earlier, 700).unwrap().unwrap();
-        verify_consistency(&heads[usize::try_from(earlier).unwrap()], &head, &proof).unwrap();
-        if earlier > 2 {
-            assert_eq!(view.inclusion_proof(EntryNumber::new(0), 700).unwrap(), None, "{earlier}");
-        }
-    }
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The open connections of a port, and which of them is evicted when there are too many.
+//! The open connections of a port, and the eviction policy at the connection limit.
 //!
 //! - A client with many connections cannot shut out others. At the limit, a new connection evicts an idle one, or one whose
 //!   client has far more connections than the new one's. Without such a connection, the new one is refused.
@@ -17,7 +17,8 @@ use crate::activity::Activity;
 
 /// Connections that are compared for an eviction.
 const CANDIDATES_MAX: usize = 128;
-/// A client keeps the connections that serve a request while it has at most this many times those of another client.
+/// A client's active connections are safe from eviction while it has at most this many times the connections of another
+/// client.
 const SHARE: usize = 2;
 /// After this time without a request, a connection is idle for sure.
 const NEW: Duration = Duration::from_secs(1);
@@ -64,9 +65,9 @@ struct Connection {
     _open: oneshot::Sender<()>,
 }
 
-/// How much is lost with a connection, the least first.
+/// The cost of evicting a connection, lowest first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Importance {
+enum EvictionRank {
     Idle,
     /// It serves a request, but its client has many more connections.
     Busy,
@@ -96,11 +97,11 @@ impl ConnectionTable {
         let client = client.into();
         let mut table = self.table.lock();
         if table.open.len() >= self.max {
-            let evicted = table.least_important(&client);
+            let evicted = table.eviction_candidate(&client);
             if table.warned.is_none_or(|time| time.elapsed() > WARNING_INTERVAL) {
                 table.warned = Some(Instant::now());
                 let loser = evicted.map_or(&client, |key| &table.open[key].client);
-                warn!(client = ?loser, limit = self.limit, "too many connections, closing one");
+                warn!(client = ?loser, limit = self.limit, "too many connections, evicting one");
             }
             table.remove(evicted?);
         }
@@ -115,7 +116,7 @@ impl ConnectionTable {
 
 impl Table {
     /// The connection that a new one of `client` evicts.
-    fn least_important(&self, client: &ClientKey) -> Option<usize> {
+    fn eviction_candidate(&self, client: &ClientKey) -> Option<usize> {
         let count = |client| self.clients.get(client).copied().unwrap_or_default();
         let own = count(client);
         let now = Instant::now();
@@ -129,9 +130,9 @@ impl Table {
             let idle_since = connection.activity.idle_since();
             let has_more = others > SHARE * (own + 1);
             let importance = match idle_since {
-                Some(since) if has_more || (others >= own && since + NEW < now) => Importance::Idle,
-                None if has_more => Importance::Busy,
-                Some(_) if others >= own => Importance::New,
+                Some(since) if has_more || (others >= own && since + NEW < now) => EvictionRank::Idle,
+                None if has_more => EvictionRank::Busy,
+                Some(_) if others >= own => EvictionRank::New,
                 _ => return None,
             };
             let order = (importance, connection.has_identity, Reverse(others), idle_since);

@@ -18,7 +18,7 @@ use hyper_util::{
 use rustls::{ClientConfig, pki_types::ServerName};
 use tls::{
     Credentials, CredentialsError, Expect, H2, Svid, UNKNOWN_AUTHORITY, handshake_error, is_refused_as_revoked,
-    web::{self, Trust},
+    web::{self, ServerVerification},
 };
 use tokio::{
     io::{AsyncRead, ReadBuf},
@@ -41,7 +41,7 @@ pub enum ConnectorError {
     #[error("{0} has no host to connect to")]
     Address(Uri),
     /// The connector's [`AddressFilter`] allows no address of the host.
-    #[error("{0} belongs to this host or to a cloud's metadata")]
+    #[error("{0} is a local address or a cloud metadata service")]
     Forbidden(IpAddr),
     /// TCP failed.
     #[error("cannot connect to {endpoint}: {source}")]
@@ -59,8 +59,8 @@ pub enum ConnectorError {
         /// The error of `rustls`.
         source: io::Error,
     },
-    /// The server did not answer in time.
-    #[error("{endpoint} did not answer within {STEP_TIMEOUT:?}")]
+    /// The server did not respond in time.
+    #[error("{endpoint} did not respond within {STEP_TIMEOUT:?}")]
     Timeout {
         /// HOST:PORT.
         endpoint: String,
@@ -69,7 +69,8 @@ pub enum ConnectorError {
 
 /// Why a client with a [`Connector`] could not connect. `tonic` and hyper wrap the [`ConnectorError`], and do not print it.
 pub fn connect_error(error: &(dyn Error + 'static)) -> String {
-    let (mut text, mut cause) = (error.to_string(), Some(error));
+    let mut text = error.to_string();
+    let mut cause = Some(error);
     while let Some(error) = cause {
         text = error.to_string();
         if error.is::<ConnectorError>() {
@@ -86,8 +87,8 @@ pub fn call_error(status: &Status) -> String {
         (Some(cause), _) => connect_error(cause),
         (None, "") => match status.code() {
             Code::Cancelled => "the call was cancelled".to_owned(),
-            Code::DeadlineExceeded => "there was no answer in time".to_owned(),
-            Code::Unimplemented => "the server is of a release that does not know this call".to_owned(),
+            Code::DeadlineExceeded => "the request timed out".to_owned(),
+            Code::Unimplemented => "the server's release does not implement this call".to_owned(),
             Code::Unavailable => "the server is not available".to_owned(),
             _ => "the server gave no reason".to_owned(),
         },
@@ -95,7 +96,7 @@ pub fn call_error(status: &Status) -> String {
     }
 }
 
-/// Says what an unknown authority usually means; other errors say enough.
+/// Says what an unknown CA usually means; other errors say enough.
 fn explain(error: &io::Error) -> String {
     match handshake_error(error) {
         Some(text) if text == UNKNOWN_AUTHORITY => {
@@ -111,7 +112,7 @@ fn explain(error: &io::Error) -> String {
 #[derive(Clone)]
 pub struct Connector {
     tls: Option<TlsConnector>,
-    /// Ends connections to servers whose certificates are revoked.
+    /// Closes connections to servers whose certificates are revoked.
     credentials: Option<Credentials>,
     filter: AddressFilter,
 }
@@ -127,7 +128,7 @@ impl Connector {
         Self { tls: Some(TlsConnector::from(config)), ..Self::plain() }
     }
 
-    /// For gRPC servers inside the mesh. Connections end when the server's certificate is revoked.
+    /// For gRPC servers inside the mesh. Connections are closed when the server's certificate is revoked.
     pub fn mesh(credentials: &Credentials, expect: Expect) -> Self {
         Self { credentials: Some(credentials.clone()), ..Self::tls(tls::client_config(credentials, expect, H2)) }
     }
@@ -140,7 +141,7 @@ impl Connector {
         if url.scheme_str() == Some("http") {
             return Ok(Self::plain());
         }
-        web::client_config(&Trust::System, None, alpn).map(Self::tls)
+        web::client_config(&ServerVerification::System, None, alpn).map(Self::tls)
     }
 
     /// Connects only to the addresses that `filter` allows.

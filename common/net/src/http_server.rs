@@ -4,8 +4,9 @@
 //!
 //! - A connection stays on the thread that accepted it. No work moves between cores.
 //! - The thread with the fewest connections accepts the next.
-//! - A connection ends with its client's certificate, so that a stream proves at any time who reads it. The client connects
-//!   again with its renewed certificate. After a revocation, the connection ends at once.
+//! - A connection is closed when its client's certificate expires, so that a long-lived stream never outlives its
+//!   authentication. The client connects again with its renewed certificate. After a revocation, the connection is
+//!   closed at once.
 
 mod preface_timeout;
 mod request_body;
@@ -52,7 +53,7 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// Timeout for the first bytes of a connection, and for the headers of an HTTP/1.1 request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// HTTP/2 flow control window of a connection without a certificate, and of its streams.
-const STRANGER_WINDOW_BYTES: u32 = 64 << 10;
+const UNAUTHENTICATED_WINDOW_BYTES: u32 = 64 << 10;
 /// How long the open requests may take after the client's certificate has expired.
 const LAST_REQUESTS: Duration = Duration::from_secs(5);
 /// The longest sleep. After it the clock is looked at again, since it may have been set.
@@ -61,11 +62,11 @@ const CLOCK_CHECK: Duration = Duration::from_mins(1);
 /// HTTP/2 limits and keepalive of connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Http2Config {
-    /// Most concurrent streams on one connection.
+    /// Maximum number of concurrent streams on one connection.
     pub streams_max: u32,
     /// Interval of pings on an idle connection. `None`: no pings.
     pub keepalive_interval: Option<Duration>,
-    /// A connection is closed if a ping is not answered for this long.
+    /// A connection is closed if a ping is not acknowledged for this long.
     pub keepalive_timeout: Duration,
 }
 
@@ -153,7 +154,7 @@ impl HttpServer {
             let listener = listener.try_clone()?;
             let (ended, outcome) = oneshot::channel();
             let work = move || {
-                // The receiver is gone when the process is ending.
+                // The receiver is gone when the process is exiting.
                 drop(ended.send(worker.run(router, listener)));
             };
             thread::Builder::new().name(format!("serve-{number}")).spawn(work)?;
@@ -203,20 +204,21 @@ impl Worker {
             Some((thread, connections)) => incoming.balanced(thread, connections),
             None => incoming,
         };
-        let (for_clients, for_strangers) = (protocols(http2), self.budget.as_ref().map(protocols_for_strangers));
+        let for_clients = protocols(http2);
+        let for_unauthenticated = self.budget.as_ref().map(unauthenticated_protocols);
         let connections = TaskTracker::new();
         while let Some(Some(accepted)) = self.stop.run_until_cancelled(incoming.next()).await {
             let connection = accepted?;
             let is_client = connection.is_client();
             let budget = self.budget.as_ref().map(|budget| budget.connection(is_client));
-            let protocols = if is_client { &for_clients } else { for_strangers.as_ref().unwrap_or(&for_clients) };
+            let protocols = if is_client { &for_clients } else { for_unauthenticated.as_ref().unwrap_or(&for_clients) };
             let time_max = self.budget.as_ref().filter(|_| !is_client).map(Budget::unauthenticated_connection_age_max);
             let peer = connection.peer();
             let proven = credentials.as_ref().zip(peer.spiffe_id.as_ref());
             let is_federated = proven.is_some_and(|(own, id)| *id.trust_domain() != own.trust_domain());
             let service = router.service(&connection, is_federated, budget);
             let live = proven.map(|(own, id)| own.live_peer_by(id.trust_domain(), peer.serial.unwrap_or_default()));
-            let until = Until { time_max, live, stop: self.stop.clone() };
+            let until = ConnectionExpiry { time_max, live, stop: self.stop.clone() };
             let serving = serve_connection::<R>(connection, service, protocols.clone(), until);
             connections.spawn(serving);
         }
@@ -242,19 +244,19 @@ fn protocols(http2: Http2Config) -> auto::Builder<TokioExecutor> {
     protocols
 }
 
-/// HTTP/2 limits of a connection that has shown no certificate to a port that asks for one.
-fn protocols_for_strangers(budget: &Budget) -> auto::Builder<TokioExecutor> {
+/// HTTP/2 limits of a connection that has presented no certificate to a port that asks for one.
+fn unauthenticated_protocols(budget: &Budget) -> auto::Builder<TokioExecutor> {
     let mut protocols =
         protocols(Http2Config { streams_max: budget.unauthenticated_streams_max(), ..Http2Config::default() });
     protocols
         .http2()
-        .initial_connection_window_size(STRANGER_WINDOW_BYTES)
-        .initial_stream_window_size(STRANGER_WINDOW_BYTES);
+        .initial_connection_window_size(UNAUTHENTICATED_WINDOW_BYTES)
+        .initial_stream_window_size(UNAUTHENTICATED_WINDOW_BYTES);
     protocols
 }
 
 /// When a connection ends.
-struct Until {
+struct ConnectionExpiry {
     /// How long it may last; `None`: until the client's certificate expires.
     time_max: Option<Duration>,
     /// The client, whose certificate may be revoked.
@@ -268,7 +270,7 @@ async fn serve_connection<R: Router>(
     mut connection: Connection,
     service: R::Service,
     protocols: auto::Builder<TokioExecutor>,
-    Until { time_max, live, stop }: Until,
+    ConnectionExpiry { time_max, live, stop }: ConnectionExpiry,
 ) {
     let peer = connection.peer().clone();
     let evicted = connection.evicted.take().expect("a connection is served once");
@@ -294,7 +296,7 @@ async fn serve_connection<R: Router>(
         () = time_is_up => {
             served.as_mut().graceful_shutdown();
             let finished = timeout(LAST_REQUESTS, served).await;
-            return debug!(peer = %peer.addr, finished = finished.is_ok(), "connection closed, its time is up");
+            return debug!(peer = %peer.addr, finished = finished.is_ok(), "connection closed, it reached its maximum age");
         }
         () = stop.cancelled() => {
             served.as_mut().graceful_shutdown();
@@ -306,7 +308,7 @@ async fn serve_connection<R: Router>(
     }
 }
 
-/// Waits until a certificate expires; for ever without one.
+/// Waits until a certificate expires; forever without one.
 async fn expiry(not_after: Option<SystemTime>) {
     let Some(not_after) = not_after else { return std::future::pending().await };
     while let Ok(left) = not_after.duration_since(SystemTime::now()) {

@@ -1,6 +1,6 @@
-//! The roots that we trust, by trust domain.
+//! Trust bundles: the trusted root certificates, by trust domain.
 //!
-//! - The roots of a trust domain vouch for its own members, and for no other domain's.
+//! - The roots of a trust domain verify its own identities, and no other domain's.
 
 use std::{collections::BTreeMap, fmt, path::Path, sync::Arc};
 
@@ -62,7 +62,7 @@ impl TrustBundle {
     fn of_roots(roots: Vec<CertificateDer<'static>>) -> Result<Self, CredentialsError> {
         let mut stated: Option<TrustDomain> = None;
         for root in &roots {
-            let found = peer::parse(root).and_then(|root| peer::authority_trust_domain(&root));
+            let found = peer::parse(root).and_then(|root| peer::ca_trust_domain(&root));
             let found = found.map_err(|error| CredentialsError::Root(error.to_string()))?;
             match &stated {
                 Some(expected) if *expected != found => {
@@ -75,7 +75,7 @@ impl TrustBundle {
         Self::new(trust_domain, roots)
     }
 
-    /// The trust domain whose members the roots vouch for.
+    /// The trust domain whose identities the roots verify.
     pub fn trust_domain(&self) -> &TrustDomain {
         &self.trust_domain
     }

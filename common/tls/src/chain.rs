@@ -1,4 +1,4 @@
-//! Checks certificates outside of handshakes.
+//! Checks certificates outside handshakes.
 
 use std::{
     path::Path,
@@ -31,7 +31,8 @@ impl TrustBundle {
         let (leaf, others) = chain.split_first().ok_or(peer::PeerError::Missing)?;
         let id = peer::leaf_id(&peer::parse(leaf)?)?;
         if id.trust_domain() != self.trust_domain() {
-            let (found, expected) = (id.trust_domain().clone(), self.trust_domain().clone());
+            let found = id.trust_domain().clone();
+            let expected = self.trust_domain().clone();
             return Err(CredentialsError::TrustDomain { found, expected });
         }
         let now = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
@@ -60,17 +61,18 @@ fn reason(error: &CertificateError) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Authority;
+    use crate::testing::TestCa;
 
     #[test]
     fn a_certificate_is_valid_by_its_own_roots_and_in_its_time() {
-        let (ours, others) = (Authority::new("cluster.local"), Authority::new("cluster.local"));
+        let ours = TestCa::new("cluster.local");
+        let others = TestCa::new("cluster.local");
         let (chain, _) = ours.issue("a", |_| ()).der();
         let now = SystemTime::now();
         assert!(ours.bundle().check(&chain, now).is_ok_and(|id| id.to_string().ends_with("/sa/a")));
         let problem = |bundle: TrustBundle, at| bundle.check(&chain, at).unwrap_err().to_string();
         assert!(problem(others.bundle(), now).contains("none of the roots has signed it"));
-        assert!(problem(Authority::new("other").bundle(), now).contains("trust domain cluster.local"));
+        assert!(problem(TestCa::new("other").bundle(), now).contains("trust domain cluster.local"));
         assert!(problem(ours.bundle(), SystemTime::UNIX_EPOCH).contains("not valid yet"));
     }
 }

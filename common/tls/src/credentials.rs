@@ -14,9 +14,9 @@ use crate::{CredentialsError, LivePeer, Revocations, Svid, TrustBundle, TrustBun
 /// Our certificate, if we have one yet, and the roots that we trust. Clones share them: a replacement through one clone
 /// counts for all, and for every configuration made from them, from the next handshake on.
 #[derive(Clone)]
-pub struct Credentials(Arc<Shared>);
+pub struct Credentials(Arc<CredentialsInner>);
 
-struct Shared {
+struct CredentialsInner {
     state: ArcSwap<State>,
     /// Told after each replacement.
     subscribers: Mutex<Vec<mpsc::Sender<()>>>,
@@ -46,7 +46,8 @@ pub(crate) struct State {
 impl State {
     fn new(bundles: TrustBundles, svid: Option<Svid>, revocations: Revocations) -> Result<Self, CredentialsError> {
         if let Some(svid) = &svid {
-            let (found, expected) = (svid.id().trust_domain(), bundles.own().trust_domain());
+            let found = svid.id().trust_domain();
+            let expected = bundles.own().trust_domain();
             if found != expected {
                 return Err(CredentialsError::TrustDomain { found: found.clone(), expected: expected.clone() });
             }
@@ -74,7 +75,7 @@ impl Credentials {
     /// [`CredentialsError::TrustDomain`] if `svid` is not of our own trust domain.
     pub fn new(bundles: impl Into<TrustBundles>, svid: Option<Svid>) -> Result<Self, CredentialsError> {
         let state = ArcSwap::from_pointee(State::new(bundles.into(), svid, Revocations::default())?);
-        Ok(Self(Arc::new(Shared { state, subscribers: Mutex::default(), live: LivePeers::default() })))
+        Ok(Self(Arc::new(CredentialsInner { state, subscribers: Mutex::default(), live: LivePeers::default() })))
     }
 
     /// Reads PEM files: our chain and key, and the roots.
@@ -93,7 +94,7 @@ impl Credentials {
 
     /// Tells of each replacement from now on.
     pub fn replacements(&self) -> Replacements {
-        // The channel has room for one message of its only sender.
+        // The channel has capacity for one message of its only sender.
         let (sender, receiver) = mpsc::channel(0);
         let mut subscribers = self.0.subscribers.lock();
         subscribers.retain(|subscriber| !subscriber.is_closed());
@@ -109,7 +110,7 @@ impl Credentials {
         self.change(|state| State::new(state.bundles.clone(), Some(svid.clone()), state.revocations.clone()))
     }
 
-    /// Shows no certificate from now on.
+    /// Presents no certificate from now on.
     pub fn forget_svid(&self) {
         let forget = |state: &State| State::new(state.bundles.clone(), None, state.revocations.clone());
         self.change(forget).expect("the bundles are the same");
@@ -121,7 +122,8 @@ impl Credentials {
     /// [`CredentialsError::TrustDomain`] if they are another domain's; nothing is replaced then.
     pub fn replace_bundle(&self, bundle: &TrustBundle) -> Result<(), CredentialsError> {
         self.change(|state| {
-            let (found, expected) = (bundle.trust_domain(), state.bundles.own().trust_domain());
+            let found = bundle.trust_domain();
+            let expected = state.bundles.own().trust_domain();
             if found != expected {
                 return Err(CredentialsError::TrustDomain { found: found.clone(), expected: expected.clone() });
             }
@@ -131,15 +133,16 @@ impl Credentials {
         })
     }
 
-    /// Replaces the revoked certificates. Open connections with them end.
+    /// Replaces the revoked certificates. Open connections that use them are closed.
     pub fn replace_revocations(&self, revocations: &Revocations) {
         let replace = |state: &State| State::new(state.bundles.clone(), state.svid.clone(), revocations.clone());
         self.change(replace).expect("bundles and certificate are the same");
         self.end_refused_peers();
     }
 
-    /// Trusts these other trust domains, and no more. Open connections end if their peers are revoked or not trusted any more.
-    /// A bundle for our own trust domain is ignored. To pass clones of the same bundles again costs nothing.
+    /// Trusts these other trust domains, and no more. Open connections are closed if their peers are revoked or not
+    /// trusted any more. A bundle for our own trust domain is ignored. To pass clones of the same bundles again costs
+    /// nothing.
     pub fn replace_federated(&self, bundles: &[TrustBundle]) {
         if self.0.state.load().bundles.has_others(bundles) {
             return;
@@ -157,8 +160,8 @@ impl Credentials {
         self.0.live.end(|federated, serial| state.refuses(federated, serial));
     }
 
-    /// Tells when a peer's certificate is revoked. `chain`: what the peer has shown. `None` if it shows no certificate of the
-    /// mesh.
+    /// Tells when a peer's certificate is revoked. `chain`: what the peer has presented. `None` if it presents no
+    /// certificate of the mesh.
     pub fn live_peer(&self, chain: &[CertificateDer<'_>]) -> Option<LivePeer> {
         let leaf = peer::parse(chain.first()?).ok()?;
         // Another trust domain chooses its own serial numbers. Its connections must end with it, whatever their length.
@@ -212,7 +215,7 @@ impl Credentials {
         self.svid().map(|svid| svid.id().clone())
     }
 
-    /// The certificate that we show now.
+    /// The certificate that we present now.
     pub fn svid(&self) -> Option<Svid> {
         self.0.state.load().svid.clone()
     }

@@ -39,7 +39,7 @@ impl LivePeer {
         poll_fn(|cx| self.poll_revoked(cx)).await;
     }
 
-    /// Ends the connection. Returns whether it was open.
+    /// Closes the connection. Returns whether it was open.
     pub(crate) fn end(&self) -> bool {
         self.0.end()
     }
@@ -75,7 +75,7 @@ impl LivePeers {
         LivePeer(state)
     }
 
-    /// Ends the connections whose trust domain and serial number `refuses` is true for.
+    /// Closes the connections whose trust domain and serial number `refuses` is true for.
     pub(crate) fn end(&self, refuses: impl Fn(Option<&TrustDomain>, &[u8; 16]) -> bool) {
         let revoked = |peer: &Weak<State>| peer.upgrade().filter(|peer| refuses(peer.federated.as_ref(), &peer.serial));
         let ended: Vec<_> = self.0.lock().iter().filter_map(revoked).collect();
@@ -92,18 +92,19 @@ mod tests {
 
     use crate::{
         ClientAuth, Credentials, Expect, H2, Revocations, TrustBundle, client_config, server_config,
-        testing::{Authority, handshake},
+        testing::{TestCa, handshake},
     };
 
     #[test]
     fn a_revoked_peer_loses_its_connection_and_gets_no_other() {
-        let authority = Authority::new("cluster.local");
-        let server = authority.credentials("server");
+        let test_ca = TestCa::new("cluster.local");
+        let server = test_ca.credentials("server");
         let client = |number: u8| {
-            let issued = authority.issue("client", |params| params.serial_number = Some([number; 16].to_vec().into()));
-            Credentials::new(authority.bundle(), Some(issued.svid())).unwrap()
+            let issued = test_ca.issue("client", |params| params.serial_number = Some([number; 16].to_vec().into()));
+            Credentials::new(test_ca.bundle(), Some(issued.svid())).unwrap()
         };
-        let (stolen, honest) = (client(1), client(2));
+        let stolen = client(1);
+        let honest = client(2);
         let connect = |client| {
             let server = server_config(&server, ClientAuth::Required, Expect::OwnTrustDomain, H2);
             handshake(server, client_config(client, Expect::OwnTrustDomain, H2)).map(drop)
@@ -122,18 +123,21 @@ mod tests {
 
     #[test]
     fn another_trust_domain_revokes_only_its_own_certificates() {
-        let (ours, theirs) = (Authority::new("east"), Authority::new("west"));
+        let ours = TestCa::new("east");
+        let theirs = TestCa::new("west");
         let server = ours.credentials("server");
-        let revoking = |authority: &Authority, serial| {
-            let mut bundle = authority.bundle();
+        let revoking = |test_ca: &TestCa, serial| {
+            let mut bundle = test_ca.bundle();
             bundle.revocations = Revocations::default().with([serial; 16]);
             bundle
         };
         server.replace_federated(&[theirs.bundle()]);
-        let live = |authority: &Authority, serial| server.live_peer_by(authority.bundle().trust_domain(), [serial; 16]);
-        let (own, stolen, honest) = (live(&ours, 1), live(&theirs, 1), live(&theirs, 2));
+        let live = |test_ca: &TestCa, serial| server.live_peer_by(test_ca.bundle().trust_domain(), [serial; 16]);
+        let own = live(&ours, 1);
+        let stolen = live(&theirs, 1);
+        let honest = live(&theirs, 2);
 
-        server.replace_federated(&[revoking(&theirs, 1), revoking(&Authority::new("east"), 1)]);
+        server.replace_federated(&[revoking(&theirs, 1), revoking(&TestCa::new("east"), 1)]);
         assert!(stolen.is_revoked() && !own.is_revoked() && !honest.is_revoked());
         assert_eq!(server.bundle().roots(), ours.bundle().roots());
         server.replace_federated(&[]);

@@ -4,8 +4,8 @@
 //!
 //! - A server reads its files again when they change, at the next handshake. It keeps the last good certificates while
 //!   the files are unusable.
-//! - A server may have several certificates; the host name that a client asks for chooses one.
-//! - Clients check host names. A server may demand client certificates of a given authority; they prove no SPIFFE ID.
+//! - A server may have several certificates; the client's SNI chooses one.
+//! - Clients check host names. A server may demand client certificates of a given CA; they prove no SPIFFE ID.
 
 mod certificates;
 mod client;
@@ -20,7 +20,7 @@ use x509_parser::time::ASN1Time;
 
 pub use self::{
     certificates::CertificateFiles,
-    client::{Trust, client_config, client_config_for},
+    client::{ServerVerification, client_config, client_config_for},
     self_signed::self_signed,
     server::{ServerFiles, server_config},
 };
@@ -46,7 +46,7 @@ fn certified(cert: &Path, key: &Path) -> Result<Arc<CertifiedKey>, CredentialsEr
     })
 }
 
-/// Checks that a server can show a certificate. `chain` and `key`: PEM.
+/// Checks that a server can present a certificate. `chain` and `key`: PEM.
 ///
 /// # Errors
 /// They cannot be read, do not belong together, or the certificate has expired.
@@ -57,12 +57,12 @@ pub fn check_certificate(chain: &[u8], key: &[u8]) -> Result<(), CredentialsErro
     if end < ASN1Time::now() { Err(CredentialsError::Expired(end.to_string())) } else { Ok(()) }
 }
 
-/// The certificates of authorities, from PEM.
+/// The certificates of CAs, from PEM.
 ///
 /// # Errors
 /// There is none, or one cannot be used.
 pub fn authorities(text: &[u8]) -> Result<RootCertStore, CredentialsError> {
-    root_store(pem::certificates(text, "the authorities")?, "the authorities")
+    root_store(pem::certificates(text, "the CA certificates")?, "the CA certificates")
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Basic types that all crates share: identities, revisions, leases, key ranges, releases, dates,
-//! limits, regular expressions, metrics, text for people.
+//! Basic types that all crates share: identities, revisions, leases, key ranges, releases, dates, limits, regular
+//! expressions, metrics, text formatting.
 //!
 //! - Every value is valid: only `parse` and `new` create one, so that no other code checks it again.
 //! - Nothing here does IO, reads a clock or uses random numbers.
@@ -32,7 +32,7 @@ pub use identity::{
     is_dns_name,
 };
 pub use key_range::KeyRange;
-pub use limits::{Limit, LimitValue, Limits, limit_name};
+pub use limits::{Limit, LimitError, LimitValue, Limits, limit_name};
 pub use network::host_network;
 pub use printable::printable;
 pub use rate_limiter::RateLimiter;

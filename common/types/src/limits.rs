@@ -1,13 +1,27 @@
-//! Limits that an operator can change by name: `--limit NAME=VALUE`.
+//! Limits that an administrator can change by name: `--limit NAME=VALUE`.
 //!
-//! - [`limits!`](crate::limits!) declares a struct of limits with their defaults. So each limit has a name, a default and a
-//!   text for people by being declared.
+//! - [`limits!`](crate::limits!) declares a struct of limits with their defaults. So each limit has a name, a default
+//!   and a description in the generated reference.
 
 use std::time::Duration;
 
-use crate::duration::{parse_duration, show_duration};
+use crate::duration::{DurationError, parse_duration, show_duration};
 
-/// A limit, as people see it.
+/// Why a text is not a value of a limit.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LimitError {
+    /// The limit is a number or a size, and the text is malformed or out of range.
+    #[error("{0:?} is not a number such as 100, or a size in KiB, MiB or GiB")]
+    Number(String),
+    /// The limit is a flag.
+    #[error("{0:?} is neither true nor false")]
+    Flag(String),
+    /// The limit is a duration.
+    #[error(transparent)]
+    Duration(#[from] DurationError),
+}
+
+/// A limit, as users see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limit {
     /// Its name, such as `head-timeout`.
@@ -26,8 +40,8 @@ pub trait Limits {
     /// Changes the limit `name`; `None` if there is none.
     ///
     /// # Errors
-    /// A text for people, if `value` does not fit.
-    fn set(&mut self, name: &str, value: &str) -> Option<Result<(), String>>;
+    /// If `value` cannot be parsed.
+    fn set(&mut self, name: &str, value: &str) -> Option<Result<(), LimitError>>;
 }
 
 /// The type of a limit: a number, a number of bytes, a time, or whether something is allowed.
@@ -35,8 +49,8 @@ pub trait LimitValue: Sized {
     /// Parses `10000`, `64KiB` or `1m30s`.
     ///
     /// # Errors
-    /// A text for people.
-    fn parse(text: &str) -> Result<Self, String>;
+    /// If `text` is not a value of this type.
+    fn parse(text: &str) -> Result<Self, LimitError>;
 
     /// `is_bytes`: the value is a number of bytes.
     fn show(&self, is_bytes: bool) -> String;
@@ -47,8 +61,8 @@ const BYTE_UNITS: [(&str, u64); 3] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB"
 macro_rules! number {
     ($($number:ty)*) => {
         $(impl LimitValue for $number {
-            fn parse(text: &str) -> Result<Self, String> {
-                let malformed = || format!("{text:?} is not a number such as 100, or a size in KiB, MiB or GiB");
+            fn parse(text: &str) -> Result<Self, LimitError> {
+                let malformed = || LimitError::Number(text.to_owned());
                 let unit = BYTE_UNITS.iter().find_map(|(name, unit)| Some((text.strip_suffix(name)?, *unit)));
                 let (digits, unit) = unit.unwrap_or((text, 1));
                 let number = digits.parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
@@ -68,8 +82,8 @@ macro_rules! number {
 number!(usize u32 u64);
 
 impl LimitValue for bool {
-    fn parse(text: &str) -> Result<Self, String> {
-        text.parse().map_err(|_| format!("{text:?} is neither true nor false"))
+    fn parse(text: &str) -> Result<Self, LimitError> {
+        text.parse().map_err(|_| LimitError::Flag(text.to_owned()))
     }
 
     fn show(&self, _is_bytes: bool) -> String {
@@ -78,8 +92,8 @@ impl LimitValue for bool {
 }
 
 impl LimitValue for Duration {
-    fn parse(text: &str) -> Result<Self, String> {
-        parse_duration(text).map_err(|error| error.to_string())
+    fn parse(text: &str) -> Result<Self, LimitError> {
+        Ok(parse_duration(text)?)
     }
 
     fn show(&self, _is_bytes: bool) -> String {
@@ -87,7 +101,7 @@ impl LimitValue for Duration {
     }
 }
 
-/// The name of a field as people write it.
+/// The name of a field on the command line.
 pub fn limit_name(field: &str) -> String {
     field.replace('_', "-")
 }
@@ -121,7 +135,7 @@ macro_rules! limits {
                 }),+]
             }
 
-            fn set(&mut self, name: &str, value: &str) -> Option<Result<(), String>> {
+            fn set(&mut self, name: &str, value: &str) -> Option<Result<(), $crate::LimitError>> {
                 $(if name == $crate::limit_name(stringify!($field)) {
                     return Some($crate::LimitValue::parse(value).map(|value| self.$field = value));
                 })+
@@ -146,7 +160,7 @@ mod tests {
             message_bytes_max: u32 = 64 << 10,
             /// Time for a message.
             message_timeout: Duration = Duration::from_mins(1),
-            /// Whether anybody may write.
+            /// Whether clients may write.
             open: bool = false,
         }
     }
@@ -158,7 +172,7 @@ mod tests {
             ("connections-max", "100", "Open connections, of everybody together."),
             ("message-bytes-max", "64KiB", "Bytes of a message."),
             ("message-timeout", "1m", "Time for a message."),
-            ("open", "false", "Whether anybody may write."),
+            ("open", "false", "Whether clients may write."),
         ];
         assert_eq!(found, expected.map(|(name, value, about)| (name.to_owned(), value.to_owned(), about)));
     }

@@ -1,6 +1,6 @@
-//! Limits how much each caller may do in some time.
+//! A rate limiter with a token bucket for each caller.
 //!
-//! - Each key has a token bucket. All of the limit can be used at once; it comes back evenly.
+//! - Each key has a token bucket. The whole limit can be used in a burst; the bucket refills at a constant rate.
 //! - A full bucket takes no memory, and the number of other buckets is bounded.
 
 use std::{
@@ -20,8 +20,8 @@ pub struct RateLimiter<K> {
 }
 
 impl<K: Clone + Eq + Hash> RateLimiter<K> {
-    /// Each key may use `max` at once, and the same amount again within `per`. At most `keys_max` buckets are kept; then the
-    /// one that is full first is forgotten.
+    /// Each key may use `max` at once, and the same amount again within `per`. At most `keys_max` buckets are kept;
+    /// then the one that is full first is evicted.
     pub fn new(max: u64, per: Duration, keys_max: usize) -> Self {
         Self { max: max.max(1), per, keys_max: keys_max.max(1), full_at: HashMap::new() }
     }
@@ -41,19 +41,19 @@ impl<K: Clone + Eq + Hash> RateLimiter<K> {
             return Err(wait);
         }
         if known.is_none() && self.full_at.len() >= self.keys_max {
-            self.make_room(now);
+            self.evict(now);
         }
         self.full_at.insert(key.clone(), full_at);
         Ok(())
     }
 
-    /// The time in which `amount` comes back.
+    /// The time in which `amount` is refilled.
     fn time_for(&self, amount: u64) -> Duration {
         let nanos = self.per.as_nanos() * u128::from(amount) / u128::from(self.max);
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 
-    fn make_room(&mut self, now: Instant) {
+    fn evict(&mut self, now: Instant) {
         self.full_at.retain(|_, full_at| *full_at > now);
         if self.full_at.len() >= self.keys_max {
             let first = self.full_at.iter().min_by_key(|(_, full_at)| **full_at).map(|(key, _)| key.clone());
@@ -70,7 +70,8 @@ mod tests {
 
     #[test]
     fn a_bucket_is_empty_after_its_limit_and_fills_again() {
-        let (mut limiter, start) = (RateLimiter::new(10, SECOND * 10, 8), Instant::now());
+        let mut limiter = RateLimiter::new(10, SECOND * 10, 8);
+        let start = Instant::now();
         assert_eq!(limiter.take(&"a", 10, start), Ok(()));
         assert_eq!(limiter.take(&"a", 2, start), Err(SECOND * 2));
         assert_eq!(limiter.take(&"b", 1, start), Ok(()), "another key has its own bucket");
@@ -82,7 +83,8 @@ mod tests {
 
     #[test]
     fn the_number_of_buckets_is_bounded() {
-        let (mut limiter, start) = (RateLimiter::new(10, SECOND * 10, 2), Instant::now());
+        let mut limiter = RateLimiter::new(10, SECOND * 10, 2);
+        let start = Instant::now();
         limiter.take(&1, 10, start).expect("full");
         for key in 2..100 {
             limiter.take(&key, 1, start).expect("full");

@@ -1,8 +1,8 @@
 //! Regular expressions of Envoy and Istio, which are written for the RE2 library.
 //!
-//! - The control plane and the proxy use the same functions. So both accept and refuse the same expressions.
-//! - An expression means what it means in RE2, or it is refused: `\d`, `\w`, `\s` and `\b` know ASCII only, and what only
-//!   the `regex` crate understands is an error.
+//! - The control plane and the proxy use the same functions. So both accept and reject the same expressions.
+//! - An expression means what it means in RE2, or it is rejected: `\d`, `\w`, `\s` and `\b` know ASCII only, and what
+//!   only the `regex` crate understands is an error.
 //! - Matching takes linear time, and the compiled size is limited.
 
 use regex::bytes::{Regex, RegexBuilder};
@@ -15,13 +15,13 @@ use regex_syntax::ast::{
 const TEXT_BYTES_MAX: usize = 2_048;
 /// Largest compiled expression, bytes.
 const PROGRAM_BYTES_MAX: usize = 1 << 20;
-/// The most repetitions of one part, with those of the groups around it. Source: RE2's `kMaxRepeat`.
+/// Maximum number of repetitions of one part, with those of the groups around it. Source: RE2's `kMaxRepeat`.
 const REPEATS_MAX: u32 = 1_000;
 /// The scripts in `\p{…}` that are supported beside the general categories.
 const SCRIPTS: &[&str] =
     &["Arabic", "Cyrillic", "Devanagari", "Greek", "Han", "Hangul", "Hebrew", "Hiragana", "Katakana", "Latin", "Thai"];
 
-/// Why a regular expression is refused.
+/// Why a regular expression is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct RegexError(String);
@@ -296,10 +296,11 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn any_text_is_an_expression_or_not(text in r"([a-z/.*+?|(){}\[\]^$\\-]|\\[dwsbpxu]){0,24}") {
-            let (whole, part) = (whole_regex(&text), part_regex(&text));
-            prop_assert_eq!(whole.is_ok(), part.is_ok());
+            #[test]
+            fn any_text_is_an_expression_or_not(text in r"([a-z/.*+?|(){}\[\]^$\\-]|\\[dwsbpxu]){0,24}") {
+    let whole = whole_regex(&text);
+    let part = part_regex(&text);
+                prop_assert_eq!(whole.is_ok(), part.is_ok());
+            }
         }
-    }
 }

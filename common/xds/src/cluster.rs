@@ -45,8 +45,8 @@ pub use self::{
     balancing::{Algorithm, Balancing, HashTable},
     dns::{Dns, DnsType, Family, HostPort, Refresh},
     hash_key::{hash_of_ip, xxhash},
-    health_check::{ActiveCheck, CheckMethod, HttpCheck},
-    limits::{Outlier, RetryBudget, Thresholds},
+    health_check::{CheckMethod, HealthCheckConfig, HttpCheck},
+    limits::{OutlierDetection, RetryBudget, Thresholds},
     options::{Protocol, TcpTimeouts},
 };
 
@@ -82,9 +82,9 @@ pub struct ClusterConfig {
     /// Its circuit breakers.
     pub thresholds: Thresholds,
     /// `None` without outlier detection.
-    pub outlier: Option<Outlier>,
+    pub outlier: Option<OutlierDetection>,
     /// `None` without active health checks.
-    pub health_check: Option<Arc<ActiveCheck>>,
+    pub health_check: Option<Arc<HealthCheckConfig>>,
     /// The service that it belongs to.
     pub service: Service,
 }
@@ -183,7 +183,7 @@ impl ClusterConfig {
             http: HttpOptions::compile(&mut wire, &discovery)?,
             discovery,
             tcp: TcpOptions::compile(wire.metadata.as_ref())?,
-            health_check: ActiveCheck::compile(&mut wire).within(|| "health_checks".to_owned())?.map(Arc::new),
+            health_check: HealthCheckConfig::compile(&mut wire).within(|| "health_checks".to_owned())?.map(Arc::new),
             transport_matches: transport_matches(&mut wire)?,
             proxy_protocol: ProxyProtocol::take(&mut wire.transport_socket)?,
             transport: wire.transport_socket.take().map_or(Ok(Transport::Plain), tls_context::upstream)?,
@@ -208,7 +208,8 @@ impl ClusterConfig {
         self.service.host.is_empty().then_some(port)
     }
 
-    /// The secret with the certificate that the proxy shows to the endpoints, and those with the roots of other clusters.
+    /// The secret with the certificate that the proxy presents to the endpoints, and those with the roots of other
+    /// clusters.
     pub fn secret_names(&self) -> impl Iterator<Item = &Arc<str>> {
         let certificate = if let Transport::Web(web) = &self.transport { web.secret.as_ref() } else { None };
         let transports = self.transport_matches.iter().map(|(_, transport)| transport).chain([&self.transport]);
@@ -283,7 +284,7 @@ fn requested(custom: CustomClusterType) -> Result<Discovery, Invalid> {
     (config.allow_coalesced_connections, config.allow_insecure_cluster_options) = (false, false);
     reject_unread_fields(&config)?;
     let family = dns::family(mem::take(&mut cache.dns_lookup_family))?;
-    // The proxy looks a host up again when the answer's time to live is over.
+    // The proxy resolves a host again when the record's TTL expires.
     cache.name.clear();
     (cache.dns_refresh_rate, cache.dns_min_refresh_rate, cache.host_ttl, cache.max_hosts) = (None, None, None, None);
     reject_unread_fields(&cache)?;

@@ -1,4 +1,4 @@
-//! TLS towards clients outside of the mesh: certificates from secrets or files, and the checks of clients.
+//! Downstream TLS for clients outside the mesh: certificates from SDS or files, and client certificate validation.
 
 use std::{mem, path::PathBuf, sync::Arc};
 
@@ -23,15 +23,15 @@ use super::{
 pub struct EdgeTls {
     /// At least one.
     pub certificates: Vec<SecretSource>,
-    /// `None`: the proxy asks clients for no certificate.
-    pub clients: Option<ClientRules>,
+    /// `None`: the proxy does not request a client certificate.
+    pub clients: Option<ClientValidation>,
     /// The allowed versions and algorithms.
     pub parameters: TlsParameters,
     /// The protocols that the proxy accepts.
     pub alpn: Vec<Vec<u8>>,
 }
 
-/// Where a certificate comes from, or the authorities of clients.
+/// The source of a certificate, or of the CA certificates that verify clients.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum SecretSource {
     /// By ADS, under this name.
@@ -43,15 +43,15 @@ pub enum SecretSource {
 /// PEM files on the proxy's machine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum SecretFiles {
-    /// A certificate to show.
+    /// A server certificate.
     Certificate {
         /// The leaf comes first.
         chain: PathBuf,
         /// The private key.
         key: PathBuf,
     },
-    /// The CAs of clients.
-    Authorities {
+    /// The CA certificates that verify clients.
+    CaCertificates {
         /// Their certificates.
         roots: PathBuf,
         /// Their revocation lists.
@@ -61,10 +61,10 @@ pub enum SecretFiles {
 
 /// Which certificates of clients are accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct ClientRules {
+pub struct ClientValidation {
     /// The CAs that may issue them.
-    pub authorities: SecretSource,
-    /// Whether a client without a certificate is refused.
+    pub ca_certificates: SecretSource,
+    /// Whether a client without a certificate is rejected.
     pub is_required: bool,
     /// Whether a certificate that fails the checks is accepted all the same.
     pub accepts_untrusted: bool,
@@ -76,7 +76,7 @@ pub struct ClientRules {
 }
 
 impl EdgeTls {
-    /// Whether a context shows another certificate than the proxy's own.
+    /// Whether a context presents a certificate other than the proxy's own.
     pub(super) fn is_meant(wire: &CommonTlsContext) -> bool {
         let has_source = |secret: &SdsSecretConfig| secret.sds_config.is_some();
         !wire.tls_certificates.is_empty() || wire.tls_certificate_sds_secret_configs.iter().any(has_source)
@@ -92,7 +92,7 @@ impl EdgeTls {
             certificates: secrets
                 .chain(wire.tls_certificates.drain(..).map(certificate_files))
                 .collect::<Result<_, _>>()?,
-            clients: validation.map(|wire| ClientRules::compile(wire, requires_certificate)).transpose()?,
+            clients: validation.map(|wire| ClientValidation::compile(wire, requires_certificate)).transpose()?,
             parameters: TlsParameters::compile(wire.tls_params.take().unwrap_or_default())?,
             alpn: wire.alpn_protocols.drain(..).map(String::into_bytes).collect(),
         };
@@ -102,14 +102,14 @@ impl EdgeTls {
 
     /// The secrets that it needs from ADS.
     pub(super) fn secret_names(&self) -> impl Iterator<Item = &Arc<str>> {
-        let all = self.certificates.iter().chain(self.clients.as_ref().map(|clients| &clients.authorities));
+        let all = self.certificates.iter().chain(self.clients.as_ref().map(|clients| &clients.ca_certificates));
         all.filter_map(|source| if let SecretSource::Named(name) = source { Some(name) } else { None })
     }
 }
 
-impl ClientRules {
+impl ClientValidation {
     fn compile(wire: ValidationContextType, requires_certificate: bool) -> Result<Self, Invalid> {
-        let (authorities, mut wire) = authorities(wire)?;
+        let (ca_certificates, mut wire) = ca_certificates(wire)?;
         let names: Vec<_> = wire.match_typed_subject_alt_names.drain(..).map(exact_name).collect::<Result<_, _>>()?;
         let fingerprints = wire.verify_certificate_hash.drain(..);
         let fingerprints: Vec<_> = fingerprints.map(|hash| hash.replace(':', "").to_ascii_lowercase()).collect();
@@ -120,7 +120,7 @@ impl ClientRules {
         // As in Envoy, a client without a certificate is on no list.
         let has_lists = !(names.is_empty() && fingerprints.is_empty() && key_hashes.is_empty());
         let is_required = requires_certificate || (has_lists && !accepts_untrusted);
-        Ok(Self { authorities, is_required, accepts_untrusted, names, fingerprints, key_hashes })
+        Ok(Self { ca_certificates, is_required, accepts_untrusted, names, fingerprints, key_hashes })
     }
 
     /// Whether a certificate has one of the names, and one of the hashes. Without a list, any will do.
@@ -144,8 +144,8 @@ fn covers(shown: &str, name: &str) -> bool {
     }
 }
 
-/// Separates the authorities from the other checks.
-fn authorities(wire: ValidationContextType) -> Result<(SecretSource, CertificateValidationContext), Invalid> {
+/// Separates the CA certificates from the other checks.
+fn ca_certificates(wire: ValidationContextType) -> Result<(SecretSource, CertificateValidationContext), Invalid> {
     match wire {
         ValidationContextType::ValidationContextSdsSecretConfig(secret) => {
             Ok((named(secret)?, CertificateValidationContext::default()))
@@ -159,9 +159,9 @@ fn authorities(wire: ValidationContextType) -> Result<(SecretSource, Certificate
         ValidationContextType::ValidationContext(mut checks) => {
             let roots = file("trusted_ca", checks.trusted_ca.take())?;
             let revocations = checks.crl.take().map(|lists| file("crl", Some(lists))).transpose()?;
-            Ok((SecretSource::Files(SecretFiles::Authorities { roots, revocations }), checks))
+            Ok((SecretSource::Files(SecretFiles::CaCertificates { roots, revocations }), checks))
         }
-        _ => Err(Invalid::Unsupported("authorities from a certificate provider".to_owned())),
+        _ => Err(Invalid::Unsupported("CA certificates from a certificate provider".to_owned())),
     }
 }
 

@@ -1,5 +1,5 @@
-//! Changes to Istio's metrics, which `Telemetry` resources ask for: metrics that are off, and labels that are removed or that
-//! an expression computes.
+//! Metric overrides from `Telemetry` resources: disabled metrics, and labels that are removed or computed by an
+//! expression.
 //!
 //! - They are in the metadata of a listener under `meshstore`, where an Envoy ignores them: `{"metrics": [{"metric":
 //!   "REQUEST_COUNT", "disabled": false, "tags": {"request_operation": "request.url_path", "response_flags": null}}]}`.
@@ -114,7 +114,7 @@ impl MetricOverrides {
         let source = match &value.kind {
             None | Some(Kind::NullValue(_)) => return Ok(None),
             Some(Kind::StringValue(source)) => source,
-            Some(_) => return Err(Invalid::bad("tags", "the value is no expression")),
+            Some(_) => return Err(Invalid::bad("tags", "the value is not an expression")),
         };
         let expression = Expression::compile(source)?;
         let known = self.expressions.iter().position(|known| *known == expression);
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn what_prometheus_could_not_read_is_refused() {
+    fn what_prometheus_could_not_read_is_rejected() {
         let tagged = |tag, value| vec![fields(&[("metric", text("REQUEST_COUNT")), ("tags", fields(&[(tag, value)]))])];
         for (metrics, expected) in [
             (vec![fields(&[("metric", text("LATENCY"))])], "LATENCY"),

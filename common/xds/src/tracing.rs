@@ -1,4 +1,4 @@
-//! Tracing: which requests become spans, and what these say.
+//! Reads tracing configuration: sampling, span names and custom tags.
 
 use std::{mem, sync::Arc};
 
@@ -30,17 +30,17 @@ const PATH_BYTES_MAX: u32 = 256;
 /// How an HTTP connection manager traces.
 #[derive(Clone, Debug)]
 pub struct Tracing {
-    /// Of the requests that begin a trace.
+    /// Random sampling: the share of the requests without a trace context.
     random: Share,
-    /// Of the requests for whose trace the client asks.
+    /// Client sampling: the share of the requests with `x-client-trace-id`.
     client: Share,
-    /// Of all those.
+    /// Overall sampling: a cap on the two others.
     overall: Share,
     /// A longer path is truncated in spans.
     pub path_bytes_max: usize,
     /// Spans for the request that arrives and for each that is sent, whatever the direction.
     pub is_hop: bool,
-    /// Endpoints learn of the trace.
+    /// Whether the trace context is propagated upstream.
     pub propagates: bool,
     operation: Option<Format>,
     upstream_operation: Option<Format>,
@@ -85,7 +85,7 @@ impl Tracing {
         Ok(Some(tracing))
     }
 
-    /// Decides at random whether a request begins a trace that is recorded. `asked`: its client asks for that.
+    /// Decides at random whether a request starts a sampled trace. `asked`: the client requested one.
     pub fn samples(&self, asked: bool) -> bool {
         ((asked && self.client.draw()) || self.random.draw()) && self.overall.draw()
     }
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn other_clusters_and_unknown_settings_are_refused() {
+    fn other_clusters_and_unknown_settings_are_rejected() {
         let reason = |wire| Tracing::compile(wire).expect_err("refused").to_string();
         assert!(reason(wire("collector")).contains("\"mesh\""));
         let tag = CustomTag { tag: "team".to_owned(), r#type: None };

@@ -1,7 +1,7 @@
 //! Helpers for reading Envoy's messages.
 //!
 //! - A reader takes the supported fields out of a message. If anything is left, the resource has an unsupported setting
-//!   and is refused.
+//!   and is rejected.
 
 use std::{
     collections::BTreeMap,
@@ -22,10 +22,10 @@ use proto::{
     google::protobuf::{Any, BoolValue, Duration as WireDuration, Struct, UInt32Value, value::Kind},
 };
 
-/// Why a resource is refused. The server gets this text.
+/// Why a resource is rejected. The server gets this text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Invalid {
-    /// A setting that the proxy cannot honour.
+    /// A setting that the proxy does not support.
     #[error("{0} is not supported")]
     Unsupported(String),
     /// A required field is not set.
@@ -79,13 +79,14 @@ impl<T> Within<T> for Result<T, Invalid> {
     }
 }
 
-/// Refuses a message that is not empty, and names its first field.
+/// Rejects a message that is not empty, and names its first field.
 pub(crate) fn reject_unread_fields<M: Message + Default + PartialEq + Debug>(rest: &M) -> Result<(), Invalid> {
     let empty = M::default();
     if *rest == empty {
         return Ok(());
     }
-    let (rest, empty) = (format!("{rest:#?}"), format!("{empty:#?}"));
+    let rest = format!("{rest:#?}");
+    let empty = format!("{empty:#?}");
     let kind = empty.split_whitespace().next().unwrap_or("message").to_owned();
     let field = fields(&rest).find(|line| !fields(&empty).any(|other| other == *line));
     let field = field.and_then(|line| line.split(':').next()).unwrap_or("a field");
@@ -195,10 +196,11 @@ pub(crate) fn optional_header_value(field: &'static str, text: &mut String) -> R
 /// Reads name, value, action and `keep_empty_value` of a header change.
 pub(crate) fn header_option(mut option: HeaderValueOption) -> Result<(String, String, i32, bool), Invalid> {
     let mut header = option.header.take().ok_or(Invalid::Missing("header"))?;
-    let (name, value) = (std::mem::take(&mut header.key), std::mem::take(&mut header.value));
+    let name = std::mem::take(&mut header.key);
+    let value = std::mem::take(&mut header.value);
     reject_unread_fields(&header)?;
-    let (action, keep_empty) =
-        (std::mem::take(&mut option.append_action), std::mem::take(&mut option.keep_empty_value));
+    let action = std::mem::take(&mut option.append_action);
+    let keep_empty = std::mem::take(&mut option.keep_empty_value);
     reject_unread_fields(&option)?;
     Ok((name, value, action, keep_empty))
 }

@@ -52,7 +52,8 @@ pub fn resources(text: &str) -> Vec<Resource> {
     let mut resources = Vec::new();
     for config in [Role::Sidecar, Role::Gateway].map(|role| compiled.for_proxy(&proxy(role), None)) {
         for one in ResourceType::all().flat_map(|kind| config.resources(kind).iter()) {
-            let (name, resource) = (one.name.clone(), Some(one.body.clone()));
+            let name = one.name.clone();
+            let resource = Some(one.body.clone());
             resources.push(Resource { name, resource, ..Resource::default() });
         }
     }
@@ -129,7 +130,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn damaged_meshes_are_read_or_refused(lines in prop::collection::vec((any::<prop::sample::Index>(), 0..4), 1..6)) {
+        fn damaged_meshes_are_read_or_rejected(lines in prop::collection::vec((any::<prop::sample::Index>(), 0..4), 1..6)) {
             let mut text: Vec<String> = BOOKINFO.lines().map(str::to_owned).collect();
             for (at, damage) in lines {
                 let at = at.index(text.len());

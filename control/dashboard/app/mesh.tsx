@@ -1,6 +1,6 @@
-// The mesh itself: members, proxies, certificates, back ends for telemetry, objectives.
+// The mesh itself: members, proxies, certificates, telemetry backends, SLOs.
 import { useMemo, useState } from "preact/hooks";
-import type { Backend, MeshStatus, Proxy } from "./api.generated";
+import type { Backend, MeshStatus, ProxyStatus } from "./api.generated";
 import { usePolled } from "./client";
 import { duration, plural, short, size } from "./format";
 import { Command } from "./parts/command";
@@ -24,9 +24,9 @@ export function MeshPage() {
       {status.peers.length > 0 && <Peers peers={status.peers} />}
       <Proxies proxies={status.proxies} />
       <section>
-        <h2>Telemetry back ends</h2>
+        <h2>Telemetry backends</h2>
         <Table
-          label="Telemetry back ends"
+          label="Telemetry backends"
           columns={backendColumns}
           rows={status.backends}
           rowKey={(one) => `${one.name} ${one.member}`}
@@ -49,7 +49,8 @@ function Members({ members }: { members: MeshStatus["members"] }) {
       <ul class="members">
         {members.map(({ name, address, problem }) => (
           <li key={name} class={problem ? "failing" : "healthy"}>
-            <b>{name}</b> <span class={`pill ${problem ? "failing" : "healthy"}`}>{problem ? "Problem" : "Working"}</span>
+            <b>{name}</b>{" "}
+            <span class={`pill ${problem ? "failing" : "healthy"}`}>{problem ? "Problem" : "Working"}</span>
             <code>{address}</code>
             {problem && <p>{problem}</p>}
           </li>
@@ -66,12 +67,12 @@ const tones: Record<string, string> = {
   refused: "failing",
   gone: "failing",
 };
-const hasProblem = (proxy: Proxy) => proxy.problems.length > 0 || tones[proxy.state] === "failing";
-/** Certificates are replaced long before their end; one that ends this soon was not. */
+const hasProblem = (proxy: ProxyStatus) => proxy.problems.length > 0 || tones[proxy.state] === "failing";
+/** Certificates are renewed long before they expire; one that expires this soon was not. */
 const ENDS_SOON = 3600;
-const secondsLeft = (proxy: Proxy) => (proxy.certificateEnds ?? Infinity) - Date.now() / 1000;
+const secondsLeft = (proxy: ProxyStatus) => (proxy.certificateEnds ?? Infinity) - Date.now() / 1000;
 
-const proxyColumns: Column<Proxy>[] = [
+const proxyColumns: Column<ProxyStatus>[] = [
   {
     title: "Proxy",
     cell: (one) => (
@@ -100,14 +101,14 @@ const proxyColumns: Column<Proxy>[] = [
 ];
 const STATE_COLUMN = 2;
 
-function Certificate({ proxy }: { proxy: Proxy }) {
+function Certificate({ proxy }: { proxy: ProxyStatus }) {
   if (proxy.certificateEnds === null) return <span class="soft">not reported</span>;
   const left = secondsLeft(proxy);
-  if (left <= 0) return <span class="bad">has ended</span>;
+  if (left <= 0) return <span class="bad">expired</span>;
   return <span class={left < ENDS_SOON ? "warn" : undefined}>{duration(left)} left</span>;
 }
 
-function Proxies({ proxies }: { proxies: Proxy[] }) {
+function Proxies({ proxies }: { proxies: ProxyStatus[] }) {
   const [onlyProblems, setOnlyProblems] = useState(false);
   const withProblems = useMemo(() => proxies.filter(hasProblem), [proxies]);
   const rows = onlyProblems ? withProblems : proxies;
@@ -120,7 +121,11 @@ function Proxies({ proxies }: { proxies: Proxy[] }) {
           {plural(proxies.length, "proxy", "proxies")}, {withProblems.length} with problems
         </span>
         <label>
-          <input type="checkbox" checked={onlyProblems} onChange={(event) => setOnlyProblems(event.currentTarget.checked)} />
+          <input
+            type="checkbox"
+            checked={onlyProblems}
+            onChange={(event) => setOnlyProblems(event.currentTarget.checked)}
+          />
           Only with problems
         </label>
       </div>
@@ -139,7 +144,7 @@ function Proxies({ proxies }: { proxies: Proxy[] }) {
 const backendTones = { working: "healthy", failing: "failing", paused: "degraded" };
 
 const backendColumns: Column<Backend>[] = [
-  { title: "Back end", cell: (one) => one.name, order: (one) => one.name },
+  { title: "Backend", cell: (one) => one.name, order: (one) => one.name },
   { title: "Member", cell: (one) => one.member, isMinor: true },
   {
     title: "State",
@@ -150,7 +155,7 @@ const backendColumns: Column<Backend>[] = [
     ),
   },
   {
-    title: "Waiting",
+    title: "Queued",
     cell: ({ queued, queueMax }) => `${size(queued)} of ${size(queueMax)}`,
     order: (one) => one.queued,
     isNumber: true,

@@ -1,6 +1,6 @@
 // All services in a table.
 import { useMemo, useState } from "preact/hooks";
-import type { Health, Services, ServiceSummary } from "./api.generated";
+import type { Health, ServiceSummary, Services } from "./api.generated";
 import { usePolled } from "./client";
 import { milliseconds, percent, plural, rate } from "./format";
 import { HealthMark } from "./parts/health";
@@ -8,7 +8,7 @@ import { type Column, Table } from "./parts/table";
 import { Waiting } from "./parts/waiting";
 import { serviceLink } from "./route";
 
-/** What needs a person comes first. */
+/** What needs attention comes first. */
 const urgency: Health[] = ["down", "failing", "degraded", "healthy", "idle"];
 
 const columns: Column<ServiceSummary>[] = [
@@ -31,8 +31,10 @@ const columns: Column<ServiceSummary>[] = [
     isNumber: true,
   },
   {
-    title: "Failed",
-    cell: ({ numbers }) => <span class={numbers.errorPercent > 0 ? "bad" : "soft"}>{percent(numbers.errorPercent)}</span>,
+    title: "Error rate",
+    cell: ({ numbers }) => (
+      <span class={numbers.errorPercent > 0 ? "bad" : "soft"}>{percent(numbers.errorPercent)}</span>
+    ),
     order: (one) => one.numbers.errorPercent,
     isNumber: true,
   },
@@ -56,7 +58,7 @@ export function ServicesPage() {
   );
   if (!value) return <Waiting refused={refused} />;
   const empty = filter
-    ? `No service is called “${filter}”.`
+    ? `No service matches “${filter}”.`
     : "There is no service yet. “meshstore mesh apply -f FILE” adds some.";
   return (
     <div class="page">

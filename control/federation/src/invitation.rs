@@ -1,8 +1,9 @@
 //! Invitations, by which two clusters learn each other's first roots.
 //!
-//! - The invited cluster sends the secret only to a server of the authority that the invitation names.
+//! - The invited cluster sends the secret only to a server of the CA that the invitation names.
 //! - The store has a hash of the secret, with a lease. The caller that deletes the key has used the invitation.
-//! - An invited cluster names its own trust domain. It gets none that means somebody else in this cluster's policies.
+//! - An invited cluster names its own trust domain. It is rejected if this cluster's policies already use that name for
+//!   other identities.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,14 +19,14 @@ use resources::{
     Author, Id, Kind, Resource, Spec, is_label,
     kinds::cluster_peer::{ClusterPeer, PEERS_NAMESPACE, is_host_port},
 };
-use tls::AuthorityHash;
+use tls::CaCertHash;
 use tonic::{Request, Response, Status};
 use tracing::info;
 use types::Revision;
 
 use crate::{Config, KEY_PREFIX, dial, digest, excerpt, status::now, unavailable};
 
-/// The most bytes of an introduction.
+/// Maximum number of bytes of an introduction.
 pub(crate) const BYTES_MAX: usize = 32 << 10;
 const LINE_PREFIX: &str = "meshstore-peer-";
 const TTL_MAX: Duration = Duration::from_hours(7 * 24);
@@ -42,7 +43,7 @@ pub(crate) async fn invite(config: &Config, request: InviteRequest) -> Result<St
     let invitation = Invitation {
         servers: own.addresses.unwrap_or_default().servers,
         trust_domain: own.trust_domain,
-        authority: AuthorityHash::of(&config.issuer.oldest_authority().map_err(unavailable)?.issuing).to_string(),
+        ca_cert_hash: CaCertHash::of(&config.issuer.oldest_ca().map_err(unavailable)?.issuing).to_string(),
         secret: secret.to_vec().into(),
     };
     let lease = config.store.lease_grant(ttl, None).await.map_err(unavailable)?.id;
@@ -50,7 +51,7 @@ pub(crate) async fn invite(config: &Config, request: InviteRequest) -> Result<St
     let value = [&(now() + ttl.as_secs()).to_be_bytes()[..], &request.encode_to_vec()].concat();
     let record = Put { lease: Some(lease), ..Put::new(key(&secret), value) };
     config.store.put(record).await.map_err(unavailable)?;
-    info!(peer = request.name, "another cluster is invited");
+    info!(peer = request.name, "peer cluster invited");
     Ok(format!("{LINE_PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(invitation.encode_to_vec())))
 }
 
@@ -59,7 +60,7 @@ pub(crate) async fn join(
     config: &Config,
     JoinRequest { line, name, own }: JoinRequest,
 ) -> Result<JoinResponse, Status> {
-    let (Invitation { servers, trust_domain, secret, .. }, authority) = parse(&line).ok_or_else(|| {
+    let (Invitation { servers, trust_domain, secret, .. }, ca_cert_hash) = parse(&line).ok_or_else(|| {
         Status::invalid_argument("this is not the whole line that 'meshstore federation invite' has printed")
     })?;
     let name =
@@ -67,12 +68,12 @@ pub(crate) async fn join(
     check_name(&name)?;
     check_free(config, &name, &trust_domain).await?;
     let request = AcceptRequest { secret, introduction: Some(introduction(config, own).await?) };
-    let failed = |reason| Status::failed_precondition(format!("cannot join {name}: {reason}"));
-    let channel = dial::inviting(servers, authority).await.map_err(failed)?;
+    let failed = |reason: &dyn std::fmt::Display| Status::failed_precondition(format!("cannot join {name}: {reason}"));
+    let channel = dial::inviting(servers, ca_cert_hash).await.map_err(|error| failed(&error))?;
     let mut inviting = InvitationsClient::new(channel).max_decoding_message_size(BYTES_MAX);
-    let other = dial::answer(inviting.accept(request)).await.map_err(failed)?;
+    let other = dial::response_of(inviting.accept(request)).await.map_err(|error| failed(&error))?;
     if other.trust_domain != trust_domain {
-        return Err(failed("it has another trust domain than its invitation says".to_owned()));
+        return Err(failed(&"it has another trust domain than its invitation says"));
     }
     add_peer(config, &name, &other).await?;
     Ok(JoinResponse { name, trust_domain })
@@ -83,12 +84,14 @@ pub(crate) struct Service(pub(crate) Arc<Config>);
 #[tonic::async_trait]
 impl Invitations for Service {
     async fn accept(&self, request: Request<AcceptRequest>) -> Result<Response<Introduction>, Status> {
-        let (config, request) = (&*self.0, request.into_inner());
-        let (key, other) = (key(&request.secret), request.introduction.unwrap_or_default());
+        let config = &*self.0;
+        let request = request.into_inner();
+        let key = key(&request.secret);
+        let other = request.introduction.unwrap_or_default();
         let unknown = || Status::permission_denied("the invitation was used or has expired: ask for another");
         let found = config.store.get(Get::key(key.clone())).await.map_err(unavailable)?;
         let invited = found.kvs.first().and_then(|kv| unexpired(&kv.value)).ok_or_else(unknown)?;
-        // A refusal does not use the invitation up.
+        // A rejected request does not consume the invitation.
         check_free(config, &invited.name, &other.trust_domain).await?;
         commit_peer(config, &invited.name, &other, Mode::Strict { dry_run: true, require_references: false }).await?;
         let own = introduction(config, invited.own).await?;
@@ -104,16 +107,16 @@ fn key(secret: &[u8]) -> String {
     format!("{KEY_PREFIX}invitations/{}", digest(secret))
 }
 
-/// Reads a stored invitation: its end in Unix seconds, and the administrator's request.
+/// Reads a stored invitation: its expiry in Unix seconds, and the administrator's request.
 fn unexpired(value: &[u8]) -> Option<InviteRequest> {
     let (end, request) = value.split_first_chunk()?;
     InviteRequest::decode(request).ok().filter(|_| now() <= u64::from_be_bytes(*end))
 }
 
-fn parse(line: &str) -> Option<(Invitation, AuthorityHash)> {
+fn parse(line: &str) -> Option<(Invitation, CaCertHash)> {
     let bytes = BASE64_URL_SAFE_NO_PAD.decode(line.trim().strip_prefix(LINE_PREFIX)?).ok()?;
     let invitation = Invitation::decode(&*bytes).ok().filter(|invitation| !invitation.secret.is_empty())?;
-    AuthorityHash::parse(&invitation.authority).map(|authority| (invitation, authority))
+    CaCertHash::parse(&invitation.ca_cert_hash).map(|ca_cert_hash| (invitation, ca_cert_hash))
 }
 
 /// What this cluster tells a new peer. `given`: the addresses that the administrator has named.

@@ -1,6 +1,7 @@
 //! Checks that the ledger of a peer only grows, and that it contains a certificate.
 //!
-//! - A rewritten ledger is reported until the peer is removed. Traffic goes on, since a restored backup looks the same.
+//! - A rewritten ledger is reported until the peer is removed. Traffic continues, since a restored backup looks the
+//!   same.
 
 use ca::{
     Time, TreeHead,
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tls::TrustBundle;
 use tonic::{Code, transport::Channel};
 
-use crate::dial;
+use crate::{dial, error::PeerCallError};
 
 /// The last verified tree of a peer's ledger.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,17 +27,17 @@ pub(crate) struct KnownLedger {
 
 impl KnownLedger {
     /// Asks the peer for its present tree, and for the proof that it continues this one.
-    pub(crate) async fn advance(&self, peer: Channel, roots: &TrustBundle) -> Result<Self, String> {
+    pub(crate) async fn advance(&self, peer: Channel, roots: &TrustBundle) -> Result<Self, PeerCallError> {
         let mut client = ProofsClient::new(peer);
         let since = ProveRequest { first_tree_size: self.size, ..ProveRequest::default() };
         let proven = match dial::in_time(client.prove(since)).await {
             // The peer has a smaller tree, or has forgotten ours.
             Err(status) if status.code() == Code::NotFound => {
-                dial::answer(client.prove(ProveRequest::default())).await?
+                dial::response_of(client.prove(ProveRequest::default())).await?
             }
-            answer => answer.map_err(|status| dial::reason(&status))?,
+            response => response.map_err(|status| PeerCallError::Status(dial::reason(&status)))?,
         };
-        let head = signed_head(&proven, roots).map_err(|error| error.to_string())?;
+        let head = signed_head(&proven, roots)?;
         let problem = match self.check_continued(&head, &proven) {
             Ok(()) => self.problem.clone(),
             Err(error) => format!("at {}, {error}", Time::now().rfc3339()),
@@ -65,7 +66,7 @@ pub(crate) fn check_included(
     proof::verify_inclusion(&head, proven.leaf_index, &proven.leaf_input, &hashes(&proven.audit_path)?)
 }
 
-/// The tree head of an answer, if an authority below `roots` has signed it.
+/// The tree head of a response, if a CA below `roots` has signed it.
 fn signed_head(proven: &ProveResponse, roots: &TrustBundle) -> Result<TreeHead, ProofError> {
     let signed = SignedTreeHead {
         head: TreeHead { size: proven.tree_size, root: hash(&proven.sha256_root_hash)? },

@@ -1,16 +1,18 @@
-//! Federation: clusters that share services, each with its own log, certificate authority and trust domain.
+//! Federation: clusters that share services, each with its own log, CA and trust domain.
 //!
 //! Owns: invitations, the stream to and from each peer, and the keys below `/mesh/federation/`.
 //! In:   the configuration's peers and exports; the own ledger; what peers send.
 //! Out:  the resources `PeerState` and `ServiceImport` in the local store, from which the control plane configures the proxies.
 //!
-//! - Only the peer's own word or an administrator removes something that was learned. A broken link removes nothing.
+//! - Only an update from the peer or an administrator removes something that was learned. A broken link removes
+//!   nothing.
 //! - A peer speaks for itself only. Nothing that it sends is passed on, so trust is not transitive.
 //! - Everything from a peer is checked and bounded before it is stored.
 
 mod administration;
 mod confirmation;
 mod dial;
+mod error;
 mod feed;
 mod invitation;
 mod ledger;
@@ -22,13 +24,13 @@ mod supervisor;
 use std::{fmt::Display, sync::Arc, time::Duration};
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
-use ca::{AuthorityPhase, Issuer, LaggingProxies, Time};
+use ca::{CaPhase, Issuer, LaggingProxies, LaggingUnknown, Time};
 use client::{Client, Get};
 use control::{Directory, Editor, StreamLimiter, federation::FederationWatch};
 use futures_util::future::BoxFuture;
 use proto::{
     federation::{
-        Trust,
+        PeerTrust,
         federation_server::{self, FederationServer},
         invitations_server::{Invitations, InvitationsServer},
     },
@@ -47,7 +49,7 @@ pub use status::Statuses;
 const KEY_PREFIX: &str = "/mesh/federation/";
 /// The longest time between two updates of a stream.
 const HEARTBEAT: Duration = Duration::from_secs(1);
-/// The most bytes of a message between peers.
+/// Maximum number of bytes of a message between peers.
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
 types::limits! {
@@ -60,9 +62,9 @@ types::limits! {
         pub peer_trust_bytes_max: usize = 1 << 20,
         /// Bytes that the updates of one federated cluster write to the store in an hour; further updates wait.
         pub peer_written_bytes_max: u64 = 64 << 20,
-        /// Calls of one federated cluster in a minute.
+        /// Requests from one federated cluster in a minute.
         pub peer_calls_max: u64 = 1200,
-        /// A new certificate authority waits this long for federated clusters that have not confirmed its root.
+        /// A new CA waits this long for federated clusters that have not confirmed its root.
         pub peer_rotation_wait: Duration = Duration::from_hours(7 * 24),
     }
 }
@@ -80,7 +82,7 @@ pub struct Config {
     pub configuration: FederationWatch,
     /// The mesh ports of this cluster.
     pub directory: Directory,
-    /// This cluster's certificate authority.
+    /// This cluster's CA.
     pub issuer: Arc<Issuer>,
     /// The server's certificate. The federation adds the roots of the peers.
     pub credentials: Credentials,
@@ -106,13 +108,13 @@ impl Federation {
 
     /// Follows the peers until `tasks` stops. Without peers, it neither writes nor connects.
     pub fn start(&self, tasks: &TaskGroup) {
-        // Without this task, the mesh port would go on accepting a removed or revoked peer.
+        // Without this task, the mesh port would continue accepting a removed or revoked peer.
         tasks.spawn("federation-trust", supervisor::trust_peers(self.0.clone()));
         let config = self.0.clone();
         tasks.spawn_restarting("federation-links", move || supervisor::keep_links(config.clone()));
     }
 
-    /// The clients that the mesh port accepts: everybody of this cluster, and the servers of peers.
+    /// The clients that the mesh port accepts: all identities of this cluster, and the servers of peers.
     pub fn clients(&self) -> Expect {
         Expect::OwnTrustDomainOr(Namespace::system(), ServiceAccount::server())
     }
@@ -132,15 +134,18 @@ impl Federation {
         InvitationsServer::new(invitation::Service(self.0.clone())).max_decoding_message_size(invitation::BYTES_MAX)
     }
 
-    /// Lets a new certificate authority wait for the proxies of the peers, beside the `own` ones.
+    /// Lets a new CA wait for the proxies of the peers, beside the `own` ones.
     pub fn with_lagging_peers(&self, own: LaggingProxies) -> LaggingProxies {
         let config = self.0.clone();
         Arc::new(move |entries| {
-            let (config, own) = (config.clone(), own(entries));
+            let config = config.clone();
+            let own = own(entries);
             Box::pin(async move {
                 let mut lagging = own.await?;
                 if !config.has_waited_for_peers() {
-                    let peers = confirmation::lagging(&config).await.map_err(|status| status.message().to_owned())?;
+                    let peers = confirmation::lagging(&config)
+                        .await
+                        .map_err(|status| LaggingUnknown::Peers(status.message().to_owned()))?;
                     lagging.extend(peers.lagging.iter().map(|peer| format!("cluster {} ({})", peer.name, peer.reason)));
                 }
                 Ok(lagging)
@@ -156,23 +161,23 @@ impl Config {
     }
 
     /// This cluster's roots and revocations.
-    async fn own_trust(&self) -> Result<Trust, Status> {
+    async fn own_trust(&self) -> Result<PeerTrust, Status> {
         let issuer = self.issuer.clone();
         let read = tokio::task::spawn_blocking(move || issuer.trust()).await.map_err(unavailable)?;
-        let ca::Trust { roots, revocations, .. } = read.map_err(unavailable)?;
+        let ca::TrustSnapshot { roots, revocations, .. } = read.map_err(unavailable)?;
         // Each member signs lists of its own, so their bytes differ.
         let serials = Revocations::from_pem(revocations.as_bytes()).map_err(unavailable)?.serials();
-        Ok(Trust { digest: digest(&[roots.as_bytes(), serials.as_flattened()].concat()), roots, revocations })
+        Ok(PeerTrust { digest: digest(&[roots.as_bytes(), serials.as_flattened()].concat()), roots, revocations })
     }
 
     fn own_servers(&self) -> Vec<String> {
         self.directory.servers().into_values().map(|server| server.address).collect()
     }
 
-    /// Whether the next authority has waited long enough. A lost peer must not let the present one expire.
+    /// Whether the next CA has waited long enough. A lost peer must not let the present one expire.
     fn has_waited_for_peers(&self) -> bool {
-        let authorities = self.issuer.ledger().authorities().unwrap_or_default();
-        let mut published = authorities.iter().filter(|one| one.phase == AuthorityPhase::Published);
+        let authorities = self.issuer.ledger().trusted_cas().unwrap_or_default();
+        let mut published = authorities.iter().filter(|one| one.phase == CaPhase::Published);
         published.any(|one| Time::now().since(one.since) >= self.limits.peer_rotation_wait)
     }
 }

@@ -5,12 +5,13 @@ use std::time::Duration;
 use proto::mesh::Traffic;
 use types::Durations;
 
-/// The duration that this share of the requests stayed below, from 0 to 1. `durations`: the counts of [`Traffic`]. Between
-/// the bounds of a bucket it is estimated.
+/// The latency at a quantile from 0 to 1. `durations`: the counts of [`Traffic`]. Between the bounds of a bucket it is
+/// estimated.
 #[expect(clippy::cast_precision_loss, reason = "an estimate")]
 pub fn quantile(durations: &[u64], share: f64) -> Option<Duration> {
     let rank = durations.iter().sum::<u64>() as f64 * share;
-    let (mut below, mut lower) = (0.0, Duration::ZERO);
+    let mut below = 0.0;
+    let mut lower = Duration::ZERO;
     for (index, count) in durations.iter().enumerate().filter(|(_, count)| **count > 0) {
         lower = index.checked_sub(1).and_then(|before| Durations::MESH.get(before)).copied().unwrap_or(Duration::ZERO);
         let Some(upper) = Durations::MESH.get(index) else { break };

@@ -4,13 +4,13 @@ use std::{collections::BTreeSet, time::Duration};
 
 use control::ServerEntry;
 use proto::mesh::{
-    ObserveRequest, ObservedMember, Party, ProxiesResponse, TrafficResponse, observe_client::ObserveClient,
+    ObserveRequest, ObservedMember, ProxiesResponse, TrafficPeer, TrafficResponse, observe_client::ObserveClient,
 };
 use tonic::{Status, transport::Channel};
 use types::Revision;
 
 use crate::{
-    Shared, edges,
+    ObserveState, edges,
     history::{EdgeKey, Range, SHORT},
     proxies::newest,
     report::unix_time,
@@ -20,11 +20,11 @@ const MINUTE: u64 = 60;
 /// For this many seconds, traffic is known in steps of five seconds. Before that, it is known in minutes.
 const SHORT_KNOWN: u64 = 15 * MINUTE;
 
-impl Shared {
+impl ObserveState {
     /// This member. Without a leader it delivers no changes.
     fn this_member(&self) -> ObservedMember {
         let problem =
-            if self.directory.has_leader() { "" } else { "has no leader: its proxies go on with another member" };
+            if self.directory.has_leader() { "" } else { "has no leader: its proxies fail over to another member" };
         let ServerEntry { name, address } = self.own_server.server.clone();
         ObservedMember { name, address, problem: problem.to_owned(), urls: self.dashboard.urls.clone() }
     }
@@ -48,14 +48,14 @@ impl Shared {
         let mut all = self.own_proxies();
         let ask = |mut client: ObserveClient<Channel>, request| async move { client.proxies(request).await };
         let mut revisions: BTreeSet<_> = all.revisions.drain(..).collect();
-        for (mut member, answer) in self.others.ask(self.other_members(), &ObserveRequest::default(), ask).await {
-            if let Some(answer) = answer {
-                if let Some(answering) = answer.members.into_iter().next() {
+        for (mut member, response) in self.others.ask(self.other_members(), &ObserveRequest::default(), ask).await {
+            if let Some(response) = response {
+                if let Some(answering) = response.members.into_iter().next() {
                     (member.problem, member.urls) = (answering.problem, answering.urls);
                 }
-                revisions.extend(answer.revisions);
-                all.proxies.extend(answer.proxies);
-                all.backends.extend(answer.backends);
+                revisions.extend(response.revisions);
+                all.proxies.extend(response.proxies);
+                all.backends.extend(response.backends);
             }
             all.members.push(member);
         }
@@ -67,7 +67,8 @@ impl Shared {
 
     /// The traffic that the proxies of this member reported.
     pub(crate) async fn own_traffic(&self, request: ObserveRequest) -> Result<TrafficResponse, Status> {
-        let (mut reporting, members) = (self.reports.lock().accounts(), vec![self.this_member()]);
+        let mut reporting = self.reports.lock().accounts();
+        let members = vec![self.this_member()];
         reporting.extend(self.requests.envoys.names());
         let callers = if request.service.is_empty() { Vec::new() } else { self.workloads_of(&request.service) };
         let is_wanted = |edge: &EdgeKey| {
@@ -84,7 +85,7 @@ impl Shared {
         let extract = self.history.lock().extract(range(&request, now), now, is_wanted);
         // Hours of a large mesh take a while.
         let summed = tokio::task::spawn_blocking(move || extract.sum()).await;
-        let traffic = summed.map_err(|error| Status::internal(format!("adding up the traffic failed: {error}")))?;
+        let traffic = summed.map_err(|error| Status::internal(format!("cannot aggregate the traffic: {error}")))?;
         Ok(TrafficResponse { members, reporting, ..traffic })
     }
 
@@ -96,13 +97,13 @@ impl Shared {
             Box::pin(self.others.ask(self.other_members(), &request, ask))
         );
         let mut all = own?;
-        for (member, answer) in others {
+        for (member, response) in others {
             all.members.push(member);
-            if let Some(answer) = answer {
-                all.edges.extend(answer.edges);
-                all.reporting.extend(answer.reporting);
-                all.uncounted += answer.uncounted;
-                all.seconds = all.seconds.max(answer.seconds);
+            if let Some(response) = response {
+                all.edges.extend(response.edges);
+                all.reporting.extend(response.reporting);
+                all.uncounted += response.uncounted;
+                all.seconds = all.seconds.max(response.seconds);
             }
         }
         all.members.sort_by(|left, right| left.name.cmp(&right.name));
@@ -125,9 +126,9 @@ impl Shared {
     }
 }
 
-/// Whether the party is the workload with this name, or has it as its label `app`.
-fn is_workload(party: &Party, namespace: &str, name: &str) -> bool {
-    party.namespace == namespace && (party.workload == name || party.app == name)
+/// Whether the peer is the workload with this name, or has it as its label `app`.
+fn is_workload(traffic_peer: &TrafficPeer, namespace: &str, name: &str) -> bool {
+    traffic_peer.namespace == namespace && (traffic_peer.workload == name || traffic_peer.app == name)
 }
 
 /// The time that a request asks for. `now`: since the beginning of Unix time.

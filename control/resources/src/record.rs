@@ -136,7 +136,7 @@ pub struct Status {
     pub never_valid: bool,
 }
 
-/// What the store says about a key, beside its value.
+/// What the store says about a key, besides its value.
 #[derive(Clone, Copy, Debug)]
 pub struct Version {
     /// The revision that created it.
@@ -190,10 +190,10 @@ impl Record {
             let resource = Resource::from_json(&id, json)?;
             config_map::check_settings(&resource)?;
             if key.group == fail_closed::SECURITY
-                && let [mistakes, _] = resource.validate()
-                && let Some(mistake) = mistakes.first()
+                && let [errors, _] = resource.validate()
+                && let Some(error) = errors.first()
             {
-                return Err(UnreadableResource::Invalid(format!("{}: {}", mistake.field, mistake.message)));
+                return Err(UnreadableResource::Invalid(format!("{}: {}", error.field, error.message)));
             }
             Ok(resource)
         });
@@ -223,7 +223,7 @@ impl Record {
         }
     }
 
-    /// The document that people may see, without a status. That of an unreadable resource has at least its name, so it can be
+    /// The redacted document, without a status. That of an unreadable resource has at least its name, so it can be
     /// passed to `mesh delete -f`.
     pub fn document(&self) -> Value {
         if let Ok(resource) = &self.content {

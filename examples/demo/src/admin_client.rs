@@ -18,7 +18,8 @@ pub(crate) struct AdminClient {
 }
 
 impl AdminClient {
-    /// `credentials`: the folder written by `cluster bootstrap`; `mesh`: the server's mesh port. Connects on first use.
+    /// `credentials`: the directory written by `cluster bootstrap`; `mesh`: the server's mesh port. Connects on first
+    /// use.
     pub(crate) fn new(credentials: &Path, mesh: SocketAddr) -> anyhow::Result<Self> {
         let file = |name| credentials.join(name);
         let credentials = Credentials::from_files(&file("admin.crt"), &file("admin.key"), &file("ca.crt"))
@@ -29,7 +30,7 @@ impl AdminClient {
         Ok(Self { client: Client::connect(&config)? })
     }
 
-    /// Whether the mesh API answers.
+    /// Whether the mesh API responds.
     pub(crate) async fn is_ready(&self) -> bool {
         let services = GetRequest { kind: "services".to_owned(), ..GetRequest::default() };
         self.client.mesh_get(services).await.is_ok()

@@ -1,6 +1,6 @@
 //! Starts and stops the demo mesh: a server, a gateway, and the apps with their sidecars.
 //!
-//! - The mesh is ready when every process answers, and the page is complete through gateway and sidecars.
+//! - The mesh is ready when every process responds, and the page is complete through gateway and sidecars.
 
 use std::{
     net::SocketAddr,
@@ -18,7 +18,7 @@ use super::{
     admin_client::AdminClient,
     apps::App,
     command_lines::{self, DemoDir},
-    examples::{self, Example, Folder},
+    examples::{self, Example, ExamplesDir},
     http::{Call, Client, HttpError, HttpResponse},
     process::CommandLine,
     processes::Processes,
@@ -31,14 +31,14 @@ const READY_DEADLINE: Duration = Duration::from_mins(1);
 /// Interval of readiness checks.
 const READY_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout of one readiness check.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
+const RESPONSE_DEADLINE: Duration = Duration::from_secs(5);
 
 /// The demo mesh.
 #[derive(Debug)]
 pub(crate) struct Bookinfo {
     pub(crate) topology: Topology,
     pub(crate) dir: DemoDir,
-    examples: Folder,
+    examples: ExamplesDir,
     /// `None` until the cluster is bootstrapped.
     admin: Option<AdminClient>,
     client: Client,
@@ -58,7 +58,7 @@ impl Bookinfo {
         TcpListener::bind(page).await.with_context(taken)?;
         let topology = Topology::pick(cluster, page, &mut ports)?;
         let dir = DemoDir::create(root)?;
-        let examples = Folder::write(&dir.examples(), page)?;
+        let examples = ExamplesDir::write(&dir.examples(), page)?;
         let processes = Processes::new(dir.logs());
         Ok(Self { topology, dir, examples, admin: None, client: Client::new(), processes, ports })
     }
@@ -82,11 +82,12 @@ impl Bookinfo {
         for example in examples::BASE {
             self.apply(example).await?;
         }
-        terminal.done("mesh configured: services, subsets, gateway, strict mTLS, who may call whom", since);
+        terminal.done("mesh configured: services, subsets, gateway, strict mTLS, authorization policies", since);
 
         let since = Instant::now();
         self.start_pods()?;
-        let (topology, client) = (&self.topology, &self.client);
+        let topology = &self.topology;
+        let client = &self.client;
         self.processes.watch(pods_ready(topology, client)).await?;
         terminal.done(&format!("{} apps, their sidecars and the gateway started", topology.pods.len()), since);
 
@@ -108,7 +109,8 @@ impl Bookinfo {
 
     /// Waits until the client port and the mesh API respond.
     async fn server_ready(&mut self) -> anyhow::Result<()> {
-        let (topology, admin) = (&self.topology, admin_client(self.admin.as_ref())?);
+        let topology = &self.topology;
+        let admin = admin_client(self.admin.as_ref())?;
         let answers = async {
             eventually("the server's etcd API", async || Ok(TcpStream::connect(topology.etcd).await.is_ok())).await?;
             eventually("the server's mesh port", async || Ok(TcpStream::connect(topology.mesh).await.is_ok())).await?;
@@ -128,10 +130,10 @@ impl Bookinfo {
         admin_client(self.admin.as_ref())?.apply(name, text).await
     }
 
-    /// Why the policies refuse a request or allow it, as `mesh check` says. `words`: its arguments.
+    /// Why the policies deny a request or allow it, as `mesh check` says. `words`: its arguments.
     pub(crate) async fn reason(&self, words: &[&str]) -> anyhow::Result<String> {
         let words = [&["mesh", "check", "-o", "json"], words].concat();
-        // It fails if the request is refused.
+        // It fails if the request is denied.
         let output = command_lines::administration(&self.dir, &self.topology, &words).output().await?;
         let verdicts: Value = serde_json::from_slice(&output.stdout).context("mesh check said nothing")?;
         Ok(verdicts[0]["rules"][0].as_str().unwrap_or_default().to_owned())
@@ -183,9 +185,9 @@ impl Bookinfo {
         self.server_ready().await
     }
 
-    /// Waits until an app or a proxy ends by itself, and returns its name. Fails if the server ends.
-    pub(crate) async fn next_end(&mut self) -> anyhow::Result<String> {
-        self.processes.next_end().await
+    /// Waits until an app or a proxy exits unexpectedly, and returns its name. Fails if the server exits.
+    pub(crate) async fn next_exit(&mut self) -> anyhow::Result<String> {
+        self.processes.next_exit().await
     }
 
     /// Stops every process.
@@ -212,7 +214,7 @@ async fn pods_ready(topology: &Topology, client: &Client) -> anyhow::Result<()> 
 /// Waits until all workloads are registered, and all proxies know them.
 async fn proxies_synced(topology: &Topology, client: &Client) -> anyhow::Result<()> {
     let list = async |path: &str, name: &str| -> Vec<Value> {
-        let text = get(client, topology.etcd, path).await.map(|answer| answer.text()).unwrap_or_default();
+        let text = get(client, topology.etcd, path).await.map(|response| response.text()).unwrap_or_default();
         let document: Value = serde_json::from_str(&text).unwrap_or_default();
         document[name].as_array().cloned().unwrap_or_default()
     };
@@ -238,7 +240,7 @@ async fn page_complete(topology: &Topology, client: &Client) -> anyhow::Result<(
 
 async fn get(client: &Client, to: SocketAddr, path: &str) -> Result<HttpResponse, HttpError> {
     let host = to.to_string();
-    client.get(Call { to, host: &host, path, headers: HeaderMap::new(), deadline: ANSWER_DEADLINE }).await
+    client.get(Call { to, host: &host, path, headers: HeaderMap::new(), deadline: RESPONSE_DEADLINE }).await
 }
 
 fn is_ok(response: &Result<HttpResponse, HttpError>) -> bool {

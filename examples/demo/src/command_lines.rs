@@ -1,4 +1,4 @@
-//! The command lines of the demo's processes, and the folder of their files.
+//! The command lines of the demo's processes, and the directory of their files.
 
 use std::{
     collections::BTreeMap,
@@ -15,19 +15,19 @@ use super::{
     topology::{GATEWAY, GATEWAY_LABELS, NAMESPACE, Pod, Topology, WORKLOADS},
 };
 
-/// The demo's folder: `data/` of the server, `credentials/` of the administrator, `state/` of the proxies, `logs/`, and
-/// `bookinfo/` with the examples.
+/// The demo's directory: `data/` of the server, `credentials/` of the administrator, `state/` of the proxies, `logs/`,
+/// and `bookinfo/` with the examples.
 #[derive(Clone, Debug)]
 pub(crate) struct DemoDir {
     root: PathBuf,
 }
 
 impl DemoDir {
-    /// Creates the folders.
+    /// Creates the directories.
     pub(crate) fn create(root: &Path) -> anyhow::Result<Self> {
         let dir = Self { root: root.to_owned() };
-        for folder in [dir.logs(), dir.state()] {
-            fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
+        for directory in [dir.logs(), dir.state()] {
+            fs::create_dir_all(&directory).with_context(|| format!("cannot create {}", directory.display()))?;
         }
         Ok(dir)
     }
@@ -112,7 +112,7 @@ pub(crate) fn server(dir: &DemoDir, topology: &Topology) -> CommandLine {
 pub(crate) fn administration(dir: &DemoDir, topology: &Topology, words: &[&str]) -> CommandLine {
     Builder::words(words)
         .flag("credentials", dir.credentials())
-        .flag("mesh-endpoint", topology.mesh.to_string())
+        .flag("server", topology.mesh.to_string())
         .build(words.iter().take(2).copied().collect::<Vec<_>>().join(" "))
 }
 
@@ -129,7 +129,8 @@ pub(crate) fn app(topology: &Topology, pod: &Pod) -> CommandLine {
 
 /// The sidecar of a workload.
 pub(crate) fn sidecar(dir: &DemoDir, topology: &Topology, pod: &Pod) -> CommandLine {
-    let (name, account) = (pod.workload.name(), pod.workload.service_account());
+    let name = pod.workload.name();
+    let account = pod.workload.service_account();
     let before = WORKLOADS.iter().take_while(|workload| **workload != pod.workload);
     let token = dir.token(&account, before.filter(|workload| workload.service_account() == account).count());
     let labels = format!("app={},version={}", pod.workload.app.name(), pod.workload.version.name());

@@ -4,7 +4,7 @@
 //!
 //! - All processes are this same binary. The demo uses only public command lines, the public API, and the files of
 //!   `examples/`.
-//! - No child process outlives the demo, however it ends: see [`tasks::exit_with_parent`].
+//! - No child process outlives the demo, however it exits: see [`tasks::exit_with_parent`].
 
 mod admin_client;
 mod apps;
@@ -60,7 +60,7 @@ pub struct Args {
     /// Do not simulate visitors of the page
     #[arg(long)]
     no_visitors: bool,
-    /// New or empty folder for data, credentials and logs, which is kept [default: a temporary folder]
+    /// New or empty directory for data, credentials and logs, which is kept [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// Shows the dashboard, unless `--no-open` is given.
@@ -79,7 +79,7 @@ enum Part {
 /// Runs the demo, or one of its apps. `open` shows a URL in a browser.
 ///
 /// # Errors
-/// If a process did not start or ended by itself, or a step of the tour failed.
+/// If a process did not start or exited unexpectedly, or a step of the tour failed.
 pub async fn run(args: Args, open: fn(&str)) -> anyhow::Result<()> {
     match args.part {
         Some(Part::App(app)) => apps::run(app).await,
@@ -89,14 +89,14 @@ pub async fn run(args: Args, open: fn(&str)) -> anyhow::Result<()> {
 
 async fn demo(args: Args) -> anyhow::Result<()> {
     let terminal = Terminal::stdout();
-    let folder = Folder::open(args.dir.clone())?;
+    let directory = WorkDir::open(args.dir.clone())?;
     terminal.heading("meshstore demo: Bookinfo on loopback");
-    terminal.line(&format!("  files in {}", folder.path().display()));
+    terminal.line(&format!("  files in {}", directory.path().display()));
     let result = match args.clusters {
-        1 => one_cluster(folder.path(), terminal, &args).await,
-        _ => two_clusters::run(folder.path(), terminal, &args).await,
+        1 => one_cluster(directory.path(), terminal, &args).await,
+        _ => two_clusters::run(directory.path(), terminal, &args).await,
     };
-    result.inspect_err(|_| folder.keep(terminal))
+    result.inspect_err(|_| directory.keep(terminal))
 }
 
 async fn one_cluster(root: &Path, terminal: Terminal, args: &Args) -> anyhow::Result<()> {
@@ -128,15 +128,15 @@ async fn show(bookinfo: &mut Bookinfo, terminal: Terminal, args: &Args) -> anyho
     let visitors =
         async { if args.no_visitors { std::future::pending().await } else { light_traffic::visit(page).await } };
     tokio::select! {
-        ended = visitors => ended,
-        ended = report_ends(bookinfo, terminal) => ended,
+        exited = visitors => exited,
+        exited = report_exits(bookinfo, terminal) => exited,
     }
 }
 
-/// People may kill processes to see what the dashboard says. Only the server is needed.
-async fn report_ends(bookinfo: &mut Bookinfo, terminal: Terminal) -> anyhow::Result<()> {
+/// Users may kill processes to see what the dashboard says. Only the server is needed.
+async fn report_exits(bookinfo: &mut Bookinfo, terminal: Terminal) -> anyhow::Result<()> {
     loop {
-        let name = bookinfo.next_end().await?;
+        let name = bookinfo.next_exit().await?;
         terminal.line(&format!("  {name} was stopped: look at the map"));
     }
 }
@@ -163,22 +163,23 @@ fn dashboard_url(bookinfo: &Bookinfo) -> String {
 
 fn print_dashboard(bookinfo: &Bookinfo, terminal: Terminal, has_visitors: bool) {
     terminal.heading(&dashboard_url(bookinfo));
-    terminal.line("  The dashboard: who calls whom, how fast, and what fails.");
+    terminal.line("  The dashboard: the service graph, with request rates, latencies and errors.");
     if has_visitors {
-        terminal.line("  Simulated visitors open the page below some times a second; --no-visitors leaves them out.");
+        terminal.line("  Simulated visitors open the page below a few times a second; --no-visitors turns them off.");
     }
 }
 
 /// Prints the page's address, and commands to try.
 fn print_suggestions(bookinfo: &Bookinfo, terminal: Terminal) {
-    let (topology, dir) = (&bookinfo.topology, &bookinfo.dir);
-    let flags = format!("--credentials {} --mesh-endpoint {}", dir.credentials().display(), topology.mesh);
+    let topology = &bookinfo.topology;
+    let dir = &bookinfo.dir;
+    let flags = format!("--credentials {} --server {}", dir.credentials().display(), topology.mesh);
     let routes = dir.examples().join("routes");
     terminal.heading(&page_url(bookinfo));
     terminal.line("  Reload the page: the reviews have no stars (v1), black stars (v2) or red stars (v3).");
     terminal.heading("Try");
     for (what, command) in [
-        ("see who calls whom while you reload the page", format!("meshstore mesh graph --watch {flags}")),
+        ("watch the service graph while you reload the page", format!("meshstore mesh graph --watch {flags}")),
         ("route all requests to v1", format!("meshstore mesh apply -f {}/all-v1.yaml {flags}", routes.display())),
         (
             "route 10 % of the reviews to v3",
@@ -189,7 +190,7 @@ fn print_suggestions(bookinfo: &Bookinfo, terminal: Terminal) {
             format!("meshstore mesh apply -f {}/reviews-jason-v2.yaml {flags}", routes.display()),
         ),
         (
-            "let the ratings fail for jason, who is one visitor in three, and find out why in the dashboard",
+            "inject a fault into ratings for jason, who is one visitor in three, and find out why in the dashboard",
             format!("meshstore mesh apply -f {}/ratings-abort.yaml {flags}", routes.display()),
         ),
         (
@@ -211,32 +212,32 @@ fn print_suggestions(bookinfo: &Bookinfo, terminal: Terminal) {
     terminal.line("\n  Press Ctrl-C to stop.");
 }
 
-/// The folder of the demo's files.
+/// The directory of the demo's files.
 #[derive(Debug)]
-enum Folder {
+enum WorkDir {
     /// Removed when dropped.
     Temporary(tempfile::TempDir),
     /// From `--dir`, kept.
     Given(PathBuf),
 }
 
-impl Folder {
+impl WorkDir {
     fn open(given: Option<PathBuf>) -> anyhow::Result<Self> {
         let Some(path) = given else {
-            let folder = tempfile::Builder::new().prefix("meshstore-demo-").tempdir();
-            return Ok(Self::Temporary(folder.context("cannot create a temporary folder")?));
+            let directory = tempfile::Builder::new().prefix("meshstore-demo-").tempdir();
+            return Ok(Self::Temporary(directory.context("cannot create a temporary directory")?));
         };
         fs::create_dir_all(&path).with_context(|| format!("cannot create {}", path.display()))?;
         let mut entries = fs::read_dir(&path).with_context(|| format!("cannot read {}", path.display()))?;
         if entries.next().is_some() {
-            bail!("--dir: {} is not empty; give a new or empty folder", path.display());
+            bail!("--dir: {} is not empty; give a new or empty directory", path.display());
         }
         Ok(Self::Given(path.canonicalize().with_context(|| format!("cannot read {}", path.display()))?))
     }
 
     fn path(&self) -> &Path {
         match self {
-            Self::Temporary(folder) => folder.path(),
+            Self::Temporary(directory) => directory.path(),
             Self::Given(path) => path,
         }
     }
@@ -244,7 +245,7 @@ impl Folder {
     /// Keeps the files, to look into a failure.
     fn keep(self, terminal: Terminal) {
         let path = match self {
-            Self::Temporary(folder) => folder.keep(),
+            Self::Temporary(directory) => directory.keep(),
             Self::Given(path) => path,
         };
         terminal.line(&format!("  files are kept in {}", path.display()));

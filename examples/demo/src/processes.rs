@@ -1,7 +1,7 @@
 //! All running processes of the demo.
 //!
-//! - If a process ends by itself, the tour fails at once, and prints the end of its log. The demo without a tour only needs the
-//!   server.
+//! - If a process exits unexpectedly, the tour fails at once, and prints the end of its log. The demo without a tour
+//!   only needs the server.
 //! - The first process is the server, which the others need. It stops last.
 
 use std::{future::Future, path::PathBuf, process::ExitStatus};
@@ -19,7 +19,7 @@ pub(crate) struct Processes {
 }
 
 impl Processes {
-    /// `logs`: the folder of the log files.
+    /// `logs`: the directory of the log files.
     pub(crate) fn new(logs: PathBuf) -> Self {
         Self { logs, processes: Vec::new() }
     }
@@ -30,31 +30,31 @@ impl Processes {
         Ok(())
     }
 
-    /// Runs `work`, and fails as soon as a process ends by itself.
+    /// Runs `work`, and fails as soon as a process exits unexpectedly.
     pub(crate) async fn watch<T>(&mut self, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
         tokio::select! {
             done = work => done,
-            (index, status) = self.first_end() => Err(self.report(index, status)),
+            (index, status) = self.first_exit() => Err(self.report(index, status)),
         }
     }
 
-    /// Waits until a process other than the server ends by itself. Returns its name, and forgets it.
+    /// Waits until a process other than the server exits unexpectedly. Returns its name, and forgets it.
     ///
     /// # Errors
     /// If the server ended.
-    pub(crate) async fn next_end(&mut self) -> anyhow::Result<String> {
-        match self.first_end().await {
+    pub(crate) async fn next_exit(&mut self) -> anyhow::Result<String> {
+        match self.first_exit().await {
             (0, status) => Err(self.report(0, status)),
             (index, _) => Ok(self.processes.remove(index).name().to_owned()),
         }
     }
 
-    /// The place of the first process that ends, and how it ended. Cancel safe.
-    async fn first_end(&mut self) -> (usize, anyhow::Result<ExitStatus>) {
+    /// The index of the first process that exits, and its status. Cancel safe.
+    async fn first_exit(&mut self) -> (usize, anyhow::Result<ExitStatus>) {
         if self.processes.is_empty() {
             return std::future::pending().await;
         }
-        let ends = self.processes.iter_mut().map(|process| Box::pin(process.ended()));
+        let ends = self.processes.iter_mut().map(|process| Box::pin(process.exited()));
         let (status, index, _) = select_all(ends).await;
         (index, status)
     }
@@ -64,7 +64,7 @@ impl Processes {
         let log = process.log_tail();
         status.map_or_else(
             |error| error,
-            |status| anyhow!("{} stopped unexpectedly ({status}). The end of its log:\n{log}", process.name()),
+            |status| anyhow!("{} exited unexpectedly ({status}). The end of its log:\n{log}", process.name()),
         )
     }
 

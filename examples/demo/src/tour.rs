@@ -1,7 +1,7 @@
 //! The tour: runs the steps of Istio's Bookinfo tour with real traffic, and checks the results.
 //!
 //! - Each step is a row of the final table, with its expected and its measured result.
-//! - A step with a wrong result fails, and the tour goes on. An error that prevents a measurement ends the tour.
+//! - A step with a wrong result fails, and the tour continues. An error that prevents a measurement ends the tour.
 
 mod authorization;
 mod edge;
@@ -39,7 +39,7 @@ pub(crate) async fn run(bookinfo: &mut Bookinfo, terminal: Terminal) -> anyhow::
     report.add(routes::delay(bookinfo, &visitors, &jason).await?);
     report.add(mutual_tls::identities(bookinfo).await?);
     report.add(mutual_tls::plain_text_refused(bookinfo).await?);
-    report.add(authorization::stranger_refused(bookinfo).await?);
+    report.add(authorization::unauthorized_denied(bookinfo).await?);
     report.add(edge::token_required(bookinfo).await?);
     report.add(edge::https(bookinfo).await?);
     report.add(rotation::under_traffic(bookinfo, &visitors).await?);

@@ -1,9 +1,9 @@
-//! Replaces a running proxy by a new process of the installed binary, on SIGUSR2.
+//! Hot restart: replaces a running proxy by a new process of the installed binary, on SIGUSR2.
 //!
 //! The proxy starts its own command line again, and sends its open files to the new process, one message for each name. Both
 //! accept connections until the new one says that it serves.
 //!
-//! - If the new process fails or takes too long, the old one goes on as before.
+//! - If the new process fails or takes too long, the old one continues as before.
 
 use std::{
     env, io,
@@ -57,7 +57,7 @@ impl Upgrades {
         Ok(Self { handover: Handover::new(inherited), has_predecessor, binary, requests })
     }
 
-    /// Answers each signal with the reason why this proxy cannot be replaced.
+    /// Logs, at each signal, the reason why this proxy cannot be replaced.
     pub async fn refuse(mut self, reason: &str) {
         while self.requests.recv().await.is_some() {
             tracing::error!(reason, "no upgrade: restart the proxy instead");
@@ -69,7 +69,7 @@ impl Upgrades {
         if !self.has_predecessor {
             systemd::notify(NotifyState::Ready);
         } else if let Err(error) = send(io::stdin(), READY, &[]) {
-            tracing::warn!(%error, "the predecessor has gone");
+            tracing::warn!(%error, "the old process has exited");
         }
         while self.requests.recv().await.is_some() {
             match start_successor(&self.binary, &self.handover).await {
@@ -78,7 +78,9 @@ impl Upgrades {
                     systemd::notify(NotifyState::MainPid(pid));
                     return self.handover.replaced.cancel();
                 }
-                Err(error) => tracing::error!(error = format!("{error:#}"), "upgrade failed, this process goes on"),
+                Err(error) => {
+                    tracing::error!(error = format!("{error:#}"), "upgrade failed, this process keeps serving")
+                }
             }
         }
     }
@@ -88,7 +90,7 @@ fn inherit() -> anyhow::Result<NamedFiles> {
     let mut all = NamedFiles::new();
     loop {
         match receive(io::stdin()).context("cannot take the sockets of the running proxy")? {
-            (name, _) if name.is_empty() => bail!("the running proxy has ended during the upgrade"),
+            (name, _) if name.is_empty() => bail!("the running proxy exited during the upgrade"),
             (name, _) if name == END => return Ok(all),
             (name, files) => all.entry(name).or_default().extend(files),
         }
@@ -96,11 +98,11 @@ fn inherit() -> anyhow::Result<NamedFiles> {
 }
 
 /// Kills a process unless it was taken out.
-struct Unproven(Option<Child>);
+struct KillOnDrop(Option<Child>);
 
-impl Drop for Unproven {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
-        // An error means that it has ended.
+        // An error means that it has exited.
         let _ended = self.0.as_mut().map(Child::start_kill);
     }
 }
@@ -115,15 +117,15 @@ async fn start_successor(binary: &Path, handover: &Handover) -> anyhow::Result<u
         .env_remove(exit_with_parent::VARIABLE)
         .stdin(theirs)
         .spawn();
-    let mut successor = Unproven(Some(started.with_context(|| format!("cannot run {}", binary.display()))?));
-    let answer = timeout(READY_DEADLINE, tokio::task::spawn_blocking(move || hand_over(&socket, &files))).await;
-    if !answer.context("the new process does not serve in time")??.is_ok_and(|answer| answer == READY) {
-        bail!("the new process has ended: its own messages say why");
+    let mut successor = KillOnDrop(Some(started.with_context(|| format!("cannot run {}", binary.display()))?));
+    let response = timeout(READY_DEADLINE, tokio::task::spawn_blocking(move || hand_over(&socket, &files))).await;
+    if !response.context("the new process did not become ready in time")??.is_ok_and(|response| response == READY) {
+        bail!("the new process has exited: see its log");
     }
-    successor.0.take().and_then(|process| process.id()).context("the new process has ended")
+    successor.0.take().and_then(|process| process.id()).context("the new process has exited")
 }
 
-/// Sends the files, and waits for the answer.
+/// Sends the files, and waits for the response.
 fn hand_over(socket: &OwnedFd, all: &NamedFiles) -> io::Result<String> {
     for (name, files) in all {
         for some in files.chunks(FILES_MAX) {

@@ -1,7 +1,7 @@
-//! The admin server: readiness, metrics, configuration and certificates, for operators and Prometheus.
+//! The admin server: readiness, metrics, configuration and certificates, for administrators and Prometheus.
 //!
 //! - It changes nothing, and shows neither keys nor tokens.
-//! - Web pages get no answer: see [`web_pages`].
+//! - Web pages get no response: see [`web_pages`].
 //! - Idle connections do not keep others waiting.
 
 mod web_pages;
@@ -27,17 +27,17 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use types::prometheus::Page;
 
 use self::web_pages::is_from_web_page;
-use crate::{ads::Resources, handover::Handover, telemetry::SharedFlag, worker::Shared};
+use crate::{ads::Resources, handover::Handover, telemetry::SharedFlag, worker::ProxyShared};
 
 const CONNECTIONS_MAX: usize = 64;
 /// Time for a request's head to arrive, also for the next one on a connection.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// Wait after an accept that failed, for example for want of file descriptors.
+/// Wait after an accept that failed, for example for lack of file descriptors.
 const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
 
 /// The state that the admin server shows.
 pub(crate) struct AdminState {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<ProxyShared>,
     pub(crate) resources: Resources,
     pub(crate) ready: Arc<SharedFlag>,
 }
@@ -58,8 +58,9 @@ impl Admin {
 
     /// Serves until `stop`.
     pub(crate) async fn run(self, state: AdminState, stop: CancellationToken) {
-        let (state, open, tasks) =
-            (Arc::new(state), net::ConnectionTable::new("admin port", CONNECTIONS_MAX), TaskTracker::new());
+        let state = Arc::new(state);
+        let open = net::ConnectionTable::new("admin port", CONNECTIONS_MAX);
+        let tasks = TaskTracker::new();
         while let Some(accepted) = stop.run_until_cancelled(self.0.accept()).await {
             let (stream, peer) = match accepted {
                 Ok(accepted) => accepted,
@@ -70,7 +71,8 @@ impl Admin {
                 }
             };
             let Some((place, lost)) = open.enter(peer.ip()) else { continue };
-            let (state, stop) = (state.clone(), stop.clone());
+            let state = state.clone();
+            let stop = stop.clone();
             tasks.spawn(async move {
                 tokio::select! {
                     () = serve(&state, stream) => {}

@@ -1,11 +1,11 @@
-//! The ADS client: gets the configuration from the server and makes it serve.
+//! The ADS client: receives the configuration from the control plane and applies it.
 //!
 //! Owns: the delta ADS stream, the accepted resources, the current snapshot, and the copy on disk.
 //! In:   resources from the server, or from disk at start.
 //! Out:  a snapshot for `http` and `tcp`, listeners for `listener`, and an ACK or NACK for each response.
 //!
-//! - Resources of one response are accepted one by one: a bad one is refused by name, the good ones serve. Of a route
-//!   table, so are the virtual hosts.
+//! - Resources of one response are accepted one by one: an invalid one is rejected (NACK) by name, and the valid ones
+//!   apply. The same holds for the virtual hosts of a route table.
 //! - A resource that arrives again unchanged changes nothing; connections stay open.
 //! - Without the server, the last accepted configuration serves, also after a restart.
 
@@ -23,14 +23,14 @@ use types::names::ROOTS_SECRET;
 use xds::{Invalid, MeshRoots, unpack};
 
 use crate::{
-    identity::Trust,
+    identity::TrustStore,
     listener::Listeners,
     servers::Links,
     settings::Config,
     snapshot::{Refused, ResourceType, SnapshotBuilder},
     state_dir::StateDir,
     telemetry::{Part, SharedFlag},
-    worker::{Shared, Workers},
+    worker::{ProxyShared, Workers},
 };
 
 pub(crate) use disk::keep_on_disk;
@@ -43,8 +43,8 @@ pub(crate) struct Client {
     pub(crate) resources: Resources,
     listeners: Listeners,
     workers: Arc<Workers>,
-    shared: Arc<Shared>,
-    trust: Trust,
+    shared: Arc<ProxyShared>,
+    trust: TrustStore,
     ready: Arc<SharedFlag>,
     open: watch::Sender<BTreeSet<SocketAddr>>,
     /// When to apply the configuration again without a message from the server.
@@ -59,8 +59,8 @@ impl Client {
         builder: SnapshotBuilder,
         listeners: Listeners,
         workers: Arc<Workers>,
-        shared: Arc<Shared>,
-        trust: Trust,
+        shared: Arc<ProxyShared>,
+        trust: TrustStore,
         ready: Arc<SharedFlag>,
     ) -> Self {
         Self {
@@ -98,7 +98,7 @@ impl Client {
         for resource in saved.into_iter().filter(|resource| !resource.is_roots()) {
             let name = resource.name.clone();
             if let Err(error) = self.accept(resource) {
-                tracing::warn!(resource = name, %error, "saved resource refused");
+                tracing::warn!(resource = name, %error, "saved resource rejected");
             }
         }
         self.apply();
@@ -113,7 +113,7 @@ impl Client {
             match end {
                 Ok(()) => break,
                 Err(_) if link.has_expired() => {}
-                Err(error) => tracing::warn!(%error, "configuration stream ended, serving the last configuration"),
+                Err(error) => tracing::warn!(%error, "xDS stream ended, serving the last configuration"),
             }
             link.lost.cancel();
         }
@@ -150,7 +150,7 @@ impl Client {
             }
         }
         if refused.is_some() {
-            // Without a version, the next session gets the resource again, and refuses its parts again.
+            // Without a version, the next session gets the resource again, and rejects its parts again.
             resource.version.clear();
         }
         self.resources.insert(resource);
@@ -162,7 +162,7 @@ impl Client {
         self.resources.remove(resource_type, name);
     }
 
-    /// Makes the accepted resources serve.
+    /// Applies the accepted resources.
     fn apply(&mut self) {
         let built = self.builder.build(Instant::now());
         let federated = built.snapshot.secrets.values().filter_map(|secret| secret.federated().cloned());
@@ -197,7 +197,7 @@ impl Client {
 }
 
 /// Takes over the secret [`ROOTS_SECRET`], and saves it.
-pub(crate) fn accept_roots(trust: &Trust, any: &Any) -> Result<(), Invalid> {
+pub(crate) fn accept_roots(trust: &TrustStore, any: &Any) -> Result<(), Invalid> {
     let MeshRoots { roots, revocations } = MeshRoots::compile(unpack(any)?)?;
     trust.replace(&roots, &revocations).map_err(|error| Invalid::bad(ROOTS_SECRET, error))
 }

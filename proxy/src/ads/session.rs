@@ -61,7 +61,7 @@ pub(super) async fn run(client: &mut Client, link: &Link, stop: &CancellationTok
     let Some(opened) = client.apply_while(opened, stop).await else { return Ok(()) };
     let mut responses = opened?.into_inner();
     client.shared.telemetry.gauges.xds_connected.set(true);
-    tracing::info!("configuration stream open");
+    tracing::info!("xDS stream open");
     let shared = client.shared.clone();
     loop {
         let next = async {
@@ -71,8 +71,8 @@ pub(super) async fn run(client: &mut Client, link: &Link, stop: &CancellationTok
             }
         };
         match client.apply_while(next, stop).await {
-            Some(Some(response)) => session.answer(client, response?.ok_or(SessionEnd::Closed)?)?,
-            Some(None) => session.ask_for_hosts(client)?,
+            Some(Some(response)) => session.acknowledge(client, response?.ok_or(SessionEnd::Closed)?)?,
+            Some(None) => session.subscribe_to_hosts(client)?,
             None => return Ok(()),
         }
     }
@@ -91,7 +91,7 @@ struct Session {
     node: Option<Node>,
     /// The subscribed names by type URL, for types that are subscribed to by name.
     subscribed: HashMap<&'static str, HashSet<Arc<str>>>,
-    /// Whether a request for hosts is unanswered. Further hosts wait for the answer, and then share one request.
+    /// Whether a request for hosts is pending. Further hosts wait for the response, and then share one request.
     awaits_hosts: bool,
 }
 
@@ -100,7 +100,7 @@ impl Session {
     fn open(&mut self, client: &mut Client) -> Result<(), SessionEnd> {
         // The server has to know the loaded hosts first, or it would remove their clusters. New hosts come last, or their routes
         // would arrive before their clusters: the calls that wait for them ask again.
-        client.builder.forget_unanswered_hosts();
+        client.builder.forget_unresolved_hosts();
         client.shared.awaited_hosts.snapshot_replaced.notify_waiters();
         if let Some(routes) = ResourceType::find(&RouteConfiguration::type_url())
             && client.builder.hosts.tables().next().is_some()
@@ -115,7 +115,7 @@ impl Session {
             })?;
             self.subscribe(client, false)?;
         }
-        // The server answers the first request for clusters, listeners and routes even if nothing has changed.
+        // The server responds to the first request for clusters, listeners and routes even if nothing has changed.
         let routes =
             self.subscribed.iter().filter(|(url, names)| **url == RouteConfiguration::type_url() && !names.is_empty());
         let wildcards = RESOURCE_TYPES.iter().filter(|known| known.names.is_none()).map(|known| known.type_url);
@@ -124,7 +124,7 @@ impl Session {
     }
 
     /// Subscribes to the hosts that calls wait for.
-    fn ask_for_hosts(&mut self, client: &mut Client) -> Result<(), SessionEnd> {
+    fn subscribe_to_hosts(&mut self, client: &mut Client) -> Result<(), SessionEnd> {
         for host in client.shared.awaited_hosts.take() {
             self.awaits_hosts |= client.builder.hosts.add(&host);
         }
@@ -137,8 +137,9 @@ impl Session {
     }
 
     /// Applies a response, and acknowledges or rejects it.
-    fn answer(&mut self, client: &mut Client, response: DeltaDiscoveryResponse) -> Result<(), SessionEnd> {
-        let (type_url, nonce) = (response.type_url.clone(), response.nonce.clone());
+    fn acknowledge(&mut self, client: &mut Client, response: DeltaDiscoveryResponse) -> Result<(), SessionEnd> {
+        let type_url = response.type_url.clone();
+        let nonce = response.nonce.clone();
         self.awaits_hosts &= type_url != RouteConfiguration::type_url();
         client.builder.unanswered.remove(type_url.as_str());
         let refused = match ResourceType::find(&type_url) {
@@ -150,7 +151,7 @@ impl Session {
         let error_detail = (!refused.is_empty()).then(|| {
             let mut message = refused.join("; ");
             message.truncate(message.floor_char_boundary(REASON_BYTES_MAX));
-            tracing::warn!(type_url, error = message, "resources refused");
+            tracing::warn!(type_url, error = message, "xDS resources rejected (NACK)");
             WireStatus { code: INVALID_ARGUMENT, message, ..WireStatus::default() }
         });
         self.send(DeltaDiscoveryRequest {
@@ -203,14 +204,14 @@ impl Session {
     }
 }
 
-/// Accepts the resources of a response one by one. Returns the refused ones with the reason.
+/// Accepts the resources of a response one by one. Returns the rejected ones with the reason.
 fn accept(client: &mut Client, resource_type: &'static ResourceType, response: DeltaDiscoveryResponse) -> Vec<String> {
     let mut refused = Vec::new();
     let gauges = &client.shared.telemetry.clone().gauges;
     for wire in response.resources {
         // A resource without content is a heartbeat.
         let Some(any) = wire.resource else { continue };
-        // The table of a dropped host may have been on its way.
+        // The table of a dropped host may have been in flight.
         if host_of_table(&wire.name).is_some_and(|host| !client.builder.hosts.contains(host)) {
             continue;
         }

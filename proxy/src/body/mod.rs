@@ -52,7 +52,7 @@ pub(crate) enum BodyError {
     Io(#[from] io::Error),
     #[error(transparent)]
     Malformed(#[from] Malformed),
-    #[error("the client sent no more of the body")]
+    #[error("timed out waiting for the request body")]
     Stalled,
     #[error("the route's timeout has expired")]
     Timeout,
@@ -83,7 +83,7 @@ impl BodyFault {
     pub(crate) fn text(self) -> &'static str {
         match self {
             Self::Malformed => "bad request: a chunk of the body is malformed",
-            Self::Stalled => "the client sent no more of the body",
+            Self::Stalled => "timed out waiting for the request body",
         }
     }
 }
@@ -96,7 +96,7 @@ pub(crate) struct Meter {
     messages: AtomicU64,
     fault: AtomicU8,
     /// Whether the response has begun. Client and endpoint may then be silent for as long as they like.
-    answered: AtomicBool,
+    responded: AtomicBool,
     /// Whether the last attempt to read more of the body brought nothing, or an error.
     awaits_client: AtomicBool,
 }
@@ -120,8 +120,8 @@ impl Meter {
         self.awaits_client.load(Relaxed)
     }
 
-    pub(crate) fn answered(&self) {
-        self.answered.store(true, Relaxed);
+    pub(crate) fn responded(&self) {
+        self.responded.store(true, Relaxed);
     }
 
     fn blame(&self, fault: BodyFault) {
@@ -198,7 +198,8 @@ pub(crate) struct Upload {
 impl Upload {
     /// `pause_max`: the longest pause; a gRPC client may be silent for as long as it likes.
     pub(crate) fn new(body: ClientBody, meter: Arc<Meter>, pause_max: Duration, grpc: bool) -> Self {
-        let (pause_max, messages) = ((!grpc).then_some(pause_max), grpc.then(GrpcMessages::default));
+        let pause_max = (!grpc).then_some(pause_max);
+        let messages = grpc.then(GrpcMessages::default);
         Self {
             body,
             ahead: VecDeque::new(),
@@ -267,7 +268,7 @@ impl Upload {
         let Some(limit) = self.pause_max else { return Poll::Pending };
         let pause = self.pause.get_or_insert_with(|| Box::pin(sleep_until(Instant::now() + limit)));
         ready!(pause.as_mut().poll(cx));
-        if self.meter.answered.load(Relaxed) { Poll::Pending } else { Poll::Ready(()) }
+        if self.meter.responded.load(Relaxed) { Poll::Pending } else { Poll::Ready(()) }
     }
 
     /// The next part that the client sends.
@@ -320,7 +321,8 @@ impl Body for Upload {
         if self.base64.is_some() {
             return SizeHint::default();
         }
-        let (mut hint, ahead) = (SizeHint::new(), self.bytes_ahead() as u64);
+        let mut hint = SizeHint::new();
+        let ahead = self.bytes_ahead() as u64;
         let rest = if self.ended { SizeHint::with_exact(0) } else { self.body.size_hint() };
         hint.set_lower(rest.lower() + ahead);
         if let Some(upper) = rest.upper() {

@@ -1,4 +1,4 @@
-//! The addresses that hosts of the mesh have for a captured program.
+//! Virtual IP addresses for mesh hosts, allocated for a captured program. Istio calls this address auto-allocation.
 //!
 //! - An address follows from the host's name. So it stays valid when another proxy process takes over.
 
@@ -16,7 +16,7 @@ const FIRST: u32 = 0xf000_0001;
 /// The number of addresses in that range that are not special.
 const RANGE: u32 = 0x0fff_fffe;
 
-/// Gives each host an address. If there are too many hosts, the table forgets the oldest.
+/// Gives each host an address. If there are too many hosts, the table evicts the oldest.
 pub(super) struct Addresses {
     hosts_max: usize,
     table: Mutex<Table>,
@@ -35,7 +35,8 @@ impl Addresses {
 
     /// The address of a host.
     pub(super) fn of(&self, host: &str) -> Ipv4Addr {
-        let (mut place, mut table) = (first_place(host), self.table.lock());
+        let mut place = first_slot(host);
+        let mut table = self.table.lock();
         while table.hosts.get(&place).is_some_and(|holder| **holder != *host) {
             place = (place + 1) % RANGE;
         }
@@ -57,14 +58,14 @@ impl Addresses {
         if let Some(host) = self.table.lock().hosts.get(&place) {
             return Some(host.clone());
         }
-        let mut fitting = known.filter(|host| first_place(host) == place);
+        let mut fitting = known.filter(|host| first_slot(host) == place);
         let host = fitting.next()?;
         (fitting.all(|other| other == host) && self.of(host) == address).then(|| host.into())
     }
 }
 
-/// The place in the range that a host gets, unless another host has it.
-fn first_place(host: &str) -> u32 {
+/// The slot in the range that a host gets, unless another host has it.
+fn first_slot(host: &str) -> u32 {
     let hash = Sha1::digest(host);
     u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]) % RANGE
 }
@@ -76,7 +77,8 @@ mod tests {
     #[test]
     fn an_address_outlives_the_table() {
         let addresses = Addresses::new(1);
-        let (a, b) = (addresses.of("a"), addresses.of("b"));
+        let a = addresses.of("a");
+        let b = addresses.of("b");
         let host = |address: Ipv4Addr, known: &[&str]| addresses.host(address.into(), known.iter().copied());
         assert_eq!(host(b, &[]).as_deref(), Some("b"));
         assert_eq!(host(a, &["b"]), None);
@@ -87,7 +89,7 @@ mod tests {
     #[test]
     fn hosts_with_the_same_hash_are_not_confused() {
         let mut seen = HashMap::new();
-        let collides = |host: String| seen.insert(first_place(&host), host.clone()).map(|other| (other, host));
+        let collides = |host: String| seen.insert(first_slot(&host), host.clone()).map(|other| (other, host));
         let (one, other) = (0..RANGE).map(|number| format!("host-{number}")).find_map(collides).expect("a collision");
         let addresses = Addresses::new(2);
         let address = addresses.of(&one);

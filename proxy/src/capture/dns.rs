@@ -1,8 +1,8 @@
-//! The DNS server of a program's network.
+//! The DNS proxy in a program's network namespace.
 //!
-//! - It answers for the names of the mesh: those that clusters have, and the short names of Services.
-//! - All other questions go unchanged to the host's own DNS servers, and so do the answers.
-//! - A question that cannot be answered now is not answered, or fails: the program asks again.
+//! - It resolves the names of the mesh: those that clusters have, and the short names of Services.
+//! - All other queries are forwarded unchanged to the host's own DNS servers, and so do the responses.
+//! - A query that cannot be resolved now is dropped, or gets SERVFAIL: the program retries.
 
 use std::{
     io,
@@ -24,22 +24,22 @@ use tokio::{
 use types::{ClusterDomain, Namespace};
 
 use super::Captured;
-use crate::{resolve::Resolver, worker::Shared};
+use crate::{resolve::Resolver, worker::ProxyShared};
 
-/// How long a program may use an answer. A host keeps its address, so it can be long.
+/// The TTL of a record. A host keeps its address, so it can be long.
 const LIFETIME_SECONDS: u32 = 60;
-/// Questions at once that wait for the host's DNS servers. More are not answered.
+/// Concurrent queries that wait for the host's DNS servers. More are dropped.
 const FORWARDED_MAX: usize = 256;
 /// How long one of the host's DNS servers is awaited. Source: resolv.conf's default.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
-/// A connection without a question is closed after this time.
+/// A connection without a query is closed after this time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest DNS message.
 const MESSAGE_BYTES_MAX: usize = 65_535;
 
 /// The DNS server.
 struct DnsServer {
-    shared: Arc<Shared>,
+    shared: Arc<ProxyShared>,
     network: Arc<Captured>,
     /// The program's namespace, whose Services have names without a dot.
     namespace: Namespace,
@@ -49,9 +49,10 @@ struct DnsServer {
     servers: Vec<SocketAddr>,
 }
 
-/// Answers the questions of a program that has a network of its own, unless a socket fails. `resolver`: that of the host.
+/// Serves the DNS queries of a program in its own network namespace, unless a socket fails. `resolver`: that of the
+/// host.
 pub(crate) async fn serve_dns(
-    shared: Arc<Shared>,
+    shared: Arc<ProxyShared>,
     network: Arc<Captured>,
     namespace: Namespace,
     domain: ClusterDomain,
@@ -59,12 +60,12 @@ pub(crate) async fn serve_dns(
 ) {
     let server = DnsServer { shared, network, namespace, domain, servers: resolver.servers() };
     if let Err(error) = server.run().await {
-        tracing::error!(%error, "the program's DNS server has ended");
+        tracing::error!(%error, "the DNS proxy has stopped");
     }
 }
 
 impl DnsServer {
-    /// Answers questions for ever.
+    /// Serves queries forever.
     ///
     /// # Errors
     /// A socket cannot be used.
@@ -72,68 +73,71 @@ impl DnsServer {
         let (udp, tcp) = &self.network.sockets.dns;
         let udp = Arc::new(UdpSocket::from_std(udp.try_clone()?)?);
         let tcp = TcpListener::from_std(tcp.try_clone()?)?;
-        let (this, slots) = (Arc::new(self), Arc::new(Semaphore::new(FORWARDED_MAX)));
+        let this = Arc::new(self);
+        let slots = Arc::new(Semaphore::new(FORWARDED_MAX));
         let mut tasks = tokio::task::JoinSet::new();
-        let mut question = vec![0; MESSAGE_BYTES_MAX];
+        let mut query = vec![0; MESSAGE_BYTES_MAX];
         loop {
             tokio::select! {
-                received = udp.recv_from(&mut question) => {
-                    let Ok((length, client)) = received else { continue };
-                    let question = &question[..length];
-                    if let Some(answer) = this.answer(question) {
-                        // If it is lost, the program asks again.
-                        let _lost = udp.send_to(&answer, client).await;
-                    } else if let Ok(slot) = slots.clone().try_acquire_owned() {
-                        let (this, udp, question) = (this.clone(), udp.clone(), question.to_vec());
-                        tasks.spawn(async move {
-                            let answer = this.answer_later(&question, false).await;
-                            let _lost = udp.send_to(&answer, client).await;
-                            drop(slot);
-                        });
-                    }
-                }
-                accepted = tcp.accept() => {
-                    if let (Ok((stream, _)), Ok(slot)) = (accepted, slots.clone().try_acquire_owned()) {
-                        let this = this.clone();
-                        tasks.spawn(async move {
-                            if let Err(error) = this.serve(stream).await {
-                                tracing::debug!(%error, "DNS connection ended");
+                            received = udp.recv_from(&mut query) => {
+                                let Ok((length, client)) = received else { continue };
+                                let query = &query[..length];
+                                if let Some(response) = this.respond_to(query) {
+                                    // If it is lost, the program retries.
+                                    let _lost = udp.send_to(&response, client).await;
+                                } else if let Ok(slot) = slots.clone().try_acquire_owned() {
+            let this = this.clone();
+            let udp = udp.clone();
+            let query = query.to_vec();
+                                    tasks.spawn(async move {
+                                        let response = this.respond_later(&query, false).await;
+                                        let _lost = udp.send_to(&response, client).await;
+                                        drop(slot);
+                                    });
+                                }
                             }
-                            drop(slot);
-                        });
-                    }
-                }
-                Some(_) = tasks.join_next() => {}
-            }
+                            accepted = tcp.accept() => {
+                                if let (Ok((stream, _)), Ok(slot)) = (accepted, slots.clone().try_acquire_owned()) {
+                                    let this = this.clone();
+                                    tasks.spawn(async move {
+                                        if let Err(error) = this.serve(stream).await {
+                                            tracing::debug!(%error, "DNS connection ended");
+                                        }
+                                        drop(slot);
+                                    });
+                                }
+                            }
+                            Some(_) = tasks.join_next() => {}
+                        }
         }
     }
 
-    /// Answers the questions of one TCP connection.
+    /// Serves the queries of one TCP connection.
     async fn serve(&self, mut stream: TcpStream) -> io::Result<()> {
-        while let Ok(Ok(question)) = timeout(IDLE_TIMEOUT, read(&mut stream)).await {
-            let answer = match self.answer(&question) {
-                Some(answer) => answer,
-                None => self.answer_later(&question, true).await,
+        while let Ok(Ok(query)) = timeout(IDLE_TIMEOUT, read(&mut stream)).await {
+            let response = match self.respond_to(&query) {
+                Some(response) => response,
+                None => self.respond_later(&query, true).await,
             };
-            write(&mut stream, &answer).await?;
+            write(&mut stream, &response).await?;
         }
         Ok(())
     }
 
-    /// The answer for which a mesh server, or one of the host's DNS servers, has to be asked.
-    async fn answer_later(&self, question: &[u8], by_tcp: bool) -> Vec<u8> {
-        let name = Message::from_vec(question).ok().and_then(|message| message.queries.first().map(name_of));
+    /// The response for which a mesh server, or one of the host's DNS servers, has to be queried.
+    async fn respond_later(&self, query: &[u8], by_tcp: bool) -> Vec<u8> {
+        let name = Message::from_vec(query).ok().and_then(|message| message.queries.first().map(name_of));
         if self.shared.load_host(&name.unwrap_or_default()).await.is_err() {
-            return failure(question);
+            return failure(query);
         }
-        match self.answer(question) {
-            Some(answer) => answer,
-            None => self.forward(question, by_tcp).await,
+        match self.respond_to(query) {
+            Some(response) => response,
+            None => self.forward(query, by_tcp).await,
         }
     }
 
-    /// The answer about a name of the mesh that is loaded; `None` for all other questions.
-    fn answer(&self, question: &[u8]) -> Option<Vec<u8>> {
+    /// The response about a name of the mesh that is loaded; `None` for all other queries.
+    fn respond_to(&self, question: &[u8]) -> Option<Vec<u8>> {
         let message = Message::from_vec(question).ok()?;
         let query = message.queries.first()?.clone();
         let name = name_of(&query);
@@ -144,19 +148,19 @@ impl DnsServer {
         if host.is_none() && !is_below(&name, self.domain.as_str()) {
             return None;
         }
-        let mut answer = message.into_response();
-        (answer.metadata.authoritative, answer.metadata.recursion_available) = (true, true);
-        answer.additionals.clear();
+        let mut response = message.into_response();
+        (response.metadata.authoritative, response.metadata.recursion_available) = (true, true);
+        response.additionals.clear();
         match host {
-            None => answer.metadata.response_code = ResponseCode::NXDomain,
+            None => response.metadata.response_code = ResponseCode::NXDomain,
             Some(host) if query.query_type() == RecordType::A => {
                 let address = RData::A(self.network.addresses.of(&host).into());
-                answer.add_answer(Record::from_rdata(query.name().clone(), LIFETIME_SECONDS, address));
+                response.add_answer(Record::from_rdata(query.name().clone(), LIFETIME_SECONDS, address));
             }
             // It has no other records, such as IPv6 addresses.
             Some(_) => {}
         }
-        answer.to_vec().ok()
+        response.to_vec().ok()
     }
 
     /// The host of the mesh that a name means for this program.
@@ -168,18 +172,18 @@ impl DnsServer {
         names.into_iter().find(|name| hosts.binary_search(&name.as_str()).is_ok())
     }
 
-    /// The answer of the first of the host's DNS servers that gives one.
-    async fn forward(&self, question: &[u8], by_tcp: bool) -> Vec<u8> {
+    /// The response of the first of the host's DNS servers that gives one.
+    async fn forward(&self, query: &[u8], by_tcp: bool) -> Vec<u8> {
         for server in &self.servers {
             let asked =
-                async { if by_tcp { ask_tcp(*server, question).await } else { ask_udp(*server, question).await } };
+                async { if by_tcp { query_tcp(*server, query).await } else { query_udp(*server, query).await } };
             match timeout(SERVER_TIMEOUT, asked).await {
-                Ok(Ok(answer)) => return answer,
-                Ok(Err(error)) => tracing::debug!(%server, %error, "a DNS server cannot be asked"),
-                Err(_) => tracing::debug!(%server, "a DNS server does not answer"),
+                Ok(Ok(response)) => return response,
+                Ok(Err(error)) => tracing::debug!(%server, %error, "cannot query a DNS server"),
+                Err(_) => tracing::debug!(%server, "a DNS server does not respond"),
             }
         }
-        failure(question)
+        failure(query)
     }
 }
 
@@ -201,25 +205,25 @@ fn is_below(name: &str, domain: &str) -> bool {
     name.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
-async fn ask_udp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
+async fn query_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let any = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind(SocketAddr::new(any, 0)).await?;
     socket.connect(server).await?;
-    socket.send(question).await?;
-    let mut answer = vec![0; MESSAGE_BYTES_MAX];
+    socket.send(query).await?;
+    let mut response = vec![0; MESSAGE_BYTES_MAX];
     loop {
-        let length = socket.recv(&mut answer).await?;
-        // The first two bytes are the question's number.
-        if length >= 2 && question.get(..2) == answer.get(..2) {
-            answer.truncate(length);
-            return Ok(answer);
+        let length = socket.recv(&mut response).await?;
+        // The first two bytes are the query's ID.
+        if length >= 2 && query.get(..2) == response.get(..2) {
+            response.truncate(length);
+            return Ok(response);
         }
     }
 }
 
-async fn ask_tcp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
+async fn query_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(server).await?;
-    write(&mut stream, question).await?;
+    write(&mut stream, query).await?;
     read(&mut stream).await
 }
 
@@ -235,12 +239,12 @@ async fn write(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
     stream.write_all(&[&length.to_be_bytes()[..], message].concat()).await
 }
 
-/// The answer that tells the program that no server has answered. Empty for a malformed question.
-fn failure(question: &[u8]) -> Vec<u8> {
-    let Ok(message) = Message::from_vec(question) else { return Vec::new() };
-    let mut answer = message.into_response();
-    answer.metadata.response_code = ResponseCode::ServFail;
-    answer.to_vec().unwrap_or_default()
+/// The SERVFAIL response for a query that no server has responded to. Empty for a malformed query.
+fn failure(query: &[u8]) -> Vec<u8> {
+    let Ok(message) = Message::from_vec(query) else { return Vec::new() };
+    let mut response = message.into_response();
+    response.metadata.response_code = ResponseCode::ServFail;
+    response.to_vec().unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -43,7 +43,8 @@ impl Bootstrap<'_> {
             });
             (format!("{name}.json"), json!({ "resources": [secret] }))
         };
-        let (identity, roots) = (file(identity::IDENTITY_FILE), file(identity::ROOTS_FILE));
+        let identity = file(identity::IDENTITY_FILE);
+        let roots = file(identity::ROOTS_FILE);
         let certificate =
             json!({ "certificate_chain": identity, "private_key": identity, "watched_directory": watched });
         let trust = json!({
@@ -90,7 +91,7 @@ impl Bootstrap<'_> {
         json!({ "id": self.node.id, "cluster": self.node.cluster, "metadata": metadata })
     }
 
-    /// The mesh servers, by mutual TLS. Envoy checks their SPIFFE ID, and goes on with another if one is silent.
+    /// The mesh servers, by mutual TLS. Envoy checks their SPIFFE ID, and continues with another if one is silent.
     fn servers(&self) -> Value {
         let endpoint = |server: &ServerAddress| json!({ "endpoint": { "address": socket(&server.host, server.port) } });
         let endpoints: Vec<_> = self.servers.iter().map(endpoint).collect();

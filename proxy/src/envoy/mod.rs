@@ -5,7 +5,7 @@
 //! Out:  the workload's registration, as with our own data plane.
 //!
 //! - Envoy gets its configuration from the mesh servers by itself. Certificate and roots are files, which it watches.
-//! - If Envoy ends, so does the proxy. A service manager starts both again.
+//! - If Envoy exits, so does the proxy. A service manager starts both again.
 
 mod bootstrap;
 mod roots;
@@ -76,7 +76,7 @@ pub(crate) async fn run(config: Config, program: &Path, stop: CancellationToken)
         biased;
         () = stop.cancelled() => Ok(()),
         error = agent.failure() => Err(error),
-        ended = envoy.wait() => Err(ended.map_or_else(cannot("run Envoy"), ProxyError::EnvoyEnded)),
+        ended = envoy.wait() => Err(ended.map_or_else(cannot("run Envoy"), ProxyError::EnvoyExited)),
     };
     if config.is_called() && matches!(outcome, Ok(()) | Err(ProxyError::Task(_))) {
         agent.leave().await;
@@ -91,8 +91,8 @@ pub(crate) async fn run(config: Config, program: &Path, stop: CancellationToken)
 
 fn start(program: &Path, bootstrap: &Path) -> Result<Child, ProxyError> {
     let mut command = Command::new(program);
-    // Hot restart would allow only one Envoy on a host. Older Envoys do not know every field.
-    // As in Istio. By default, callers would go on using connections of a replaced listener, with its old policies, for minutes.
+    // Hot restart would allow only one Envoy on a host. Older Envoys do not know every field. As in Istio. By default,
+    // callers would continue using connections of a replaced listener, with its old policies, for minutes.
     command.args(["--drain-strategy", "immediate"]);
     command.args(["--disable-hot-restart", "--allow-unknown-static-fields", "--config-path"]).arg(bootstrap);
     let started = command.kill_on_drop(true).spawn();

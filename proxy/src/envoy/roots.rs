@@ -1,6 +1,7 @@
 //! Gets the roots of the mesh for Envoy, which reads them from files.
 //!
-//! - This takes a stream of its own. The mesh counts it as a part of Envoy: an answer here says that Envoy has the roots.
+//! - This takes a stream of its own. The mesh counts it as a part of Envoy: a response here says that Envoy has the
+//!   roots.
 
 use futures_util::stream;
 use prost::Name;
@@ -18,32 +19,33 @@ use proto::{
 use tokio::sync::mpsc;
 use tonic::Status;
 use types::names::ROOTS_SECRET;
+use xds::Invalid;
 
 use crate::{
     ads,
-    identity::Trust,
+    identity::TrustStore,
     servers::{Link, Links},
 };
 
 /// Requests that wait to be sent. There is one for each response.
 const REQUESTS_QUEUE: usize = 4;
 
-/// Keeps the roots up to date for ever.
-pub(super) async fn follow(node: Node, trust: Trust, mut links: Links) {
+/// Keeps the roots up to date forever.
+pub(super) async fn follow(node: Node, trust: TrustStore, mut links: Links) {
     loop {
         let link = links.next().await;
         let Some(ended) = link.lost.run_until_cancelled(receive(&node, &trust, &link)).await else { continue };
         if let (Err(status), false) = (ended, link.has_expired()) {
             tracing::warn!(
                 error = net::call_error(&status),
-                "the stream of the mesh's roots ended, Envoy keeps the last"
+                "the trust bundle stream ended, Envoy keeps the last bundle"
             );
         }
         link.lost.cancel();
     }
 }
 
-async fn receive(node: &Node, trust: &Trust, link: &Link) -> Result<(), Status> {
+async fn receive(node: &Node, trust: &TrustStore, link: &Link) -> Result<(), Status> {
     let (requests, mut queue) = mpsc::channel(REQUESTS_QUEUE);
     let first = DeltaDiscoveryRequest {
         node: Some(node.clone()),
@@ -57,23 +59,23 @@ async fn receive(node: &Node, trust: &Trust, link: &Link) -> Result<(), Status> 
     let mut responses =
         api.delta_aggregated_resources(stream::poll_fn(move |cx| queue.poll_recv(cx))).await?.into_inner();
     while let Some(response) = responses.message().await? {
-        let answer = DeltaDiscoveryRequest {
+        let acknowledgement = DeltaDiscoveryRequest {
             type_url: response.type_url.clone(),
             response_nonce: response.nonce.clone(),
-            error_detail: accept(trust, response).err().map(refusal),
+            error_detail: accept(trust, response).err().map(|error| refusal(error.to_string())),
             ..DeltaDiscoveryRequest::default()
         };
-        requests.try_send(answer).map_err(stuck)?;
+        requests.try_send(acknowledgement).map_err(stuck)?;
     }
     Ok(())
 }
 
-fn accept(trust: &Trust, response: DeltaDiscoveryResponse) -> Result<(), String> {
+fn accept(trust: &TrustStore, response: DeltaDiscoveryResponse) -> Result<(), Invalid> {
     let roots = response.resources.into_iter().filter_map(|resource| resource.resource);
-    roots.into_iter().try_for_each(|any| ads::accept_roots(trust, &any)).map_err(|error| error.to_string())
+    roots.into_iter().try_for_each(|any| ads::accept_roots(trust, &any))
 }
 
 fn refusal(message: String) -> rpc::Status {
-    tracing::warn!(error = message, "roots refused");
+    tracing::warn!(error = message, "trust bundle rejected (NACK)");
     rpc::Status { code: tonic::Code::InvalidArgument.into(), message, ..rpc::Status::default() }
 }

@@ -84,13 +84,14 @@ pub fn configuration(resources: &[Resource], edits: &[u8]) {
     builder.build(start + Duration::from_mins(2));
 }
 
-/// Builds clusters outside of a running proxy.
+/// Builds clusters outside a running proxy.
 pub(crate) fn cluster_builder() -> ClusterBuilder {
     ClusterBuilder::new(CREDENTIALS.clone(), TELEMETRY.clone(), Limits { workers: 1, ..Limits::default() })
 }
 
 fn builder() -> SnapshotBuilder {
-    let (clusters, limits) = (cluster_builder(), Limits::default());
+    let clusters = cluster_builder();
+    let limits = Limits::default();
     let resolver = Resolver::new(Some(([127, 0, 0, 1], 53).into())).expect("a resolver needs only an address");
     let names = Names::new(resolver, TELEMETRY.clone(), limits.dns_endpoints_max);
     SnapshotBuilder::new(clusters, names, limits.warming_timeout)
@@ -118,12 +119,13 @@ fn request_routes(snapshot: &Snapshot, wire: &RouteConfiguration) {
 /// Finds the route of a request, and makes the route's changes to it.
 fn request_route(table: &RouteTable, authority: &str, path: &str) {
     let mut headers = HeaderMap::new();
-    let (method, query) = (Method::GET, Some("a=b&c"));
+    let method = Method::GET;
+    let query = Some("a=b&c");
     let request =
         RequestView { method: &method, scheme: "http", authority, path, query, headers: &headers, claims: None };
     let Some(route) = table.route(&request).cloned() else { return };
     match &route.action {
-        Action::Direct(_) => {}
+        Action::DirectResponse(_) => {}
         Action::Redirect(to) => {
             let _location = to.location("http", authority, path, query);
         }

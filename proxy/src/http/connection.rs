@@ -8,11 +8,11 @@ use tokio_util::sync::CancellationToken;
 use xds::{Codec, HttpConfig};
 
 use super::{http1_server, http2};
-use crate::{body::BodyError, downstream::Downstream, http1::Wire, telemetry::TagsId, worker::Shared};
+use crate::{body::BodyError, downstream::Downstream, http1::Wire, telemetry::TagsId, worker::ProxyShared};
 
 /// A connection, as its requests share it.
 pub(crate) struct HttpConnection {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<ProxyShared>,
     pub(crate) worker: usize,
     pub(crate) config: Arc<HttpConfig>,
     pub(crate) downstream: Downstream,
@@ -36,7 +36,8 @@ impl HttpConnection {
     /// Serves the connection until it closes. An HTTP/1.1 connection that is idle when it drains is returned instead.
     /// `is_http1`: it was returned before.
     pub(crate) async fn serve(self, mut wire: Wire, is_http1: bool) -> Option<Wire> {
-        let (idle, peer) = (self.idle_timeout(), self.downstream.info.peer_address);
+        let idle = self.idle_timeout();
+        let peer = self.downstream.info.peer_address;
         let http2 = match self.config.codec {
             Codec::Http2 => Ok(true),
             Codec::Detect if wire.negotiated_h2() => Ok(true),

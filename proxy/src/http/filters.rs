@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use http::{Extensions, Response, StatusCode, header::SERVER, request::Parts};
 use xds::{
-    Answer, Decision, FilterRequest, Flags, GrpcWebCall, Question, RequestView, Route, RouteTable, ShownBody,
-    change_response,
+    BufferedBody, Decision, ExtAuthzCheck, FilterRequest, Flags, GrpcWebCall, LocalReply, RequestView, Route,
+    RouteTable, change_response,
 };
 
 use super::{
-    ask::ask,
     connection::HttpConnection,
+    ext_authz::check_authorization,
     grpc_web,
     headers::{client_at_edge, client_behind_proxies},
     reply::Failure,
@@ -19,10 +19,11 @@ use super::{
 };
 use crate::body::RequestBody;
 
-/// Shows the request to each filter until one of them answers it. Returns the route, which filters may have changed.
+/// Passes the request to each filter until one of them sends a local reply. Returns the route, which filters may have
+/// changed.
 ///
 /// # Errors
-/// [`Failure::Filter`] with the answer of a filter.
+/// [`Failure::Filter`] with a filter's local reply.
 pub(super) async fn run(
     connection: &HttpConnection,
     table: Option<&Arc<RouteTable>>,
@@ -40,14 +41,14 @@ pub(super) async fn run(
         loop {
             decision = match decision {
                 Decision::Continue => break,
-                Decision::Answer(answer) => return Err(Failure::Filter(Box::new(answer))),
+                Decision::LocalReply(local_reply) => return Err(Failure::Filter(Box::new(local_reply))),
                 Decision::Delay(time, next) => {
                     report.flag(Flags::DELAYED);
                     tokio::time::sleep(time).await;
                     *next
                 }
-                // Even without a route, unlike in Envoy: a later filter may find one, such as a route for a user's claims.
-                Decision::Ask(question) => decide(connection, &question, &mut request, body).await?,
+                // Even without a route, unlike in Envoy: a later filter may find one, such as a route for JWT claims.
+                Decision::ExtAuthz(query) => decide(connection, &query, &mut request, body).await?,
                 Decision::RouteAgain => {
                     route = table.and_then(|table| table.route(&RequestView::new(request.head, info))).cloned();
                     break;
@@ -58,7 +59,7 @@ pub(super) async fn run(
     Ok(route)
 }
 
-/// Makes the changes of the filters and of the listener to a response. `notes`: what the filters left in the request.
+/// Makes the changes of the filters and of the listener to a response. `notes`: the request's filter state.
 pub(super) fn respond(
     connection: &HttpConnection,
     route: Option<&Route>,
@@ -77,28 +78,29 @@ pub(super) fn respond(
     }
 }
 
-/// Lets a service decide about a request.
+/// Runs an external authorization check for a request.
 async fn decide(
     connection: &HttpConnection,
-    question: &Question,
+    query: &ExtAuthzCheck,
     request: &mut FilterRequest<'_>,
     body: &mut RequestBody,
 ) -> Result<Decision, Failure> {
-    let (shared, authorizer) = (&connection.shared, &question.authorizer);
+    let shared = &connection.shared;
+    let authorizer = &query.authorizer;
     let shown = match (authorizer.body, body) {
         (Some(rules), RequestBody::Streaming(upload)) => {
             let read = upload.peek(rules.bytes_max, rules.allow_partial).await;
             let (bytes, is_whole) = read.map_err(|_| upload.fault().map_or(Failure::Reset, Failure::Body))?;
             if !is_whole && !rules.allow_partial {
-                return Ok(Decision::Answer(Answer::new(StatusCode::PAYLOAD_TOO_LARGE, "Payload Too Large")));
+                return Ok(Decision::LocalReply(LocalReply::new(StatusCode::PAYLOAD_TOO_LARGE, "Payload Too Large")));
             }
-            Some(ShownBody { bytes, received: upload.received(), is_partial: !is_whole })
+            Some(BufferedBody { bytes, received: upload.received(), is_partial: !is_whole })
         }
         _ => None,
     };
-    let reply = match authorizer.question(request, &shared.own_id, shown) {
-        Ok(question) => ask(shared, connection.worker, &authorizer.asks, question).await,
+    let reply = match authorizer.check_request(request, &shared.own_id, shown) {
+        Ok(query) => check_authorization(shared, connection.worker, &authorizer.cluster, query).await,
         Err(failed) => Err(failed),
     };
-    Ok(question.decide(request, reply))
+    Ok(query.decide(request, reply))
 }

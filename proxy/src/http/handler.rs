@@ -6,8 +6,8 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header, 
 use http_body::Body;
 use types::names::BLOCK_ALL_ROUTE;
 use xds::{
-    Action, Direct, Flags, Forward, GrpcWebCall, Malformed, Redirect, RequestRules, RequestView, Route, Routes, Target,
-    is_grpc, normalize,
+    Action, DirectResponse, Flags, Forward, GrpcWebCall, Malformed, Redirect, RequestRules, RequestView, Route, Routes,
+    Target, is_grpc, normalize,
 };
 
 use super::{
@@ -37,7 +37,7 @@ use crate::{
 const UPSTREAM_TIME: &str = "x-envoy-upstream-service-time";
 
 /// A normalized request.
-struct Received {
+struct NormalizedRequest {
     head: Parts,
     body: RequestBody,
     /// Counts the body's bytes; `None` without a body.
@@ -50,7 +50,7 @@ struct Received {
 struct Destination<'a> {
     forward: &'a Forward,
     target: &'a Target,
-    /// The status is the answer when there is no such cluster.
+    /// The status is the response when there is no such cluster.
     cluster: Result<Arc<Cluster>, StatusCode>,
 }
 
@@ -63,10 +63,11 @@ pub(crate) async fn handle(connection: Arc<HttpConnection>, request: Request<Cli
         Ok(received) => serve(&connection, received, grpc, &mut report).await,
         Err(failure) => reply(&failure, grpc, &mut report),
     };
-    answer(response, report)
+    finish_response(response, report)
 }
 
-/// Answers a request whose head could not be read. `line` is what could be read of its method and target.
+/// Sends a local reply to a request whose head could not be read. `line` is what could be read of its method and
+/// target.
 pub(crate) fn refuse(
     connection: &Arc<HttpConnection>,
     line: (String, String),
@@ -77,11 +78,11 @@ pub(crate) fn refuse(
     let mut report = Report::begin(connection, &Request::new(()), active);
     report.unreadable(line);
     report.flag(Flags::PROTOCOL);
-    answer(plain(status, format!("bad request: {why}").into()), report)
+    finish_response(plain(status, format!("bad request: {why}").into()), report)
 }
 
-fn answer(response: Response<ResponseBody>, mut report: Report) -> Response<ResponseBody> {
-    report.answered(response.status(), response.headers());
+fn finish_response(response: Response<ResponseBody>, mut report: Report) -> Response<ResponseBody> {
+    report.responded(response.status(), response.headers());
     if response.body().is_end_stream() {
         report.complete();
     }
@@ -100,13 +101,13 @@ fn receive(
     connection: &HttpConnection,
     request: Request<ClientBody>,
     report: &mut Report,
-) -> Result<Received, Failure> {
+) -> Result<NormalizedRequest, Failure> {
     let (mut head, body) = request.into_parts();
     let rules = RequestRules { uri_bytes_max: connection.shared.limits.uri_bytes_max, paths: connection.config.paths };
     normalize(&mut head, rules).map_err(Failure::Malformed)?;
     let announced = peer_metadata::take(&mut head.headers);
     report.sent_by(connection.downstream.labels_of(announced, &connection.shared.telemetry));
-    // Clients offer HTTP/2 in this way, and go on with HTTP/1.1 if nobody takes the offer.
+    // Clients offer HTTP/2 in this way, and continue with HTTP/1.1 if the server ignores the offer.
     let taken = |protocol: &HeaderValue| !protocol.as_bytes().eq_ignore_ascii_case(b"h2c");
     let upgrade = upgrade(&head.headers).filter(taken).filter(|_| head.version != Version::HTTP_10);
     strip_hop_by_hop(&mut head.headers);
@@ -114,7 +115,7 @@ fn receive(
     if head.version == Version::HTTP_2 {
         join_cookies(&mut head.headers);
     }
-    // The client's connection answers it when somebody reads the body.
+    // The client's connection sends `100 Continue` when the body is first read.
     head.headers.remove(header::EXPECT);
     set_forwarded(&mut head.headers, &connection.config, &connection.downstream);
     let meter = (!body.is_end_stream()).then(|| Arc::new(Meter::default()));
@@ -124,20 +125,21 @@ fn receive(
         Some(meter) => RequestBody::Streaming(Upload::new(body, meter.clone(), pause_max, is_grpc(&head.headers))),
         None => RequestBody::Empty,
     };
-    Ok(Received { head, body, meter, upgrade })
+    Ok(NormalizedRequest { head, body, meter, upgrade })
 }
 
-/// Finds the route, runs the filters, and acts on the route unless a filter has answered.
+/// Finds the route, runs the filters, and acts on the route unless a filter has sent a local reply.
 async fn serve(
     connection: &HttpConnection,
-    mut received: Received,
+    mut received: NormalizedRequest,
     grpc: bool,
     report: &mut Report,
 ) -> Response<ResponseBody> {
     if received.head.method == Method::CONNECT && !connection.config.upgrades.connect {
         return reply(&Failure::UpgradeRefused, grpc, report);
     }
-    let (routes, request) = (&connection.config.routes, RequestView::new(&received.head, &connection.downstream.info));
+    let routes = &connection.config.routes;
+    let request = RequestView::new(&received.head, &connection.downstream.info);
     let snapshot = match routes {
         Routes::Inline(_) => connection.shared.snapshot.load_full(),
         Routes::Named(_) => match connection.shared.load_host(request.authority).await {
@@ -147,7 +149,7 @@ async fn serve(
     };
     let table = snapshot.route_table(routes, request.authority);
     let route = table.and_then(|table| table.route(&request)).cloned();
-    // The cluster is chosen first, as in Envoy, so that a request which a filter answers counts for its service.
+    // The cluster is chosen first, as in Envoy, so that a request with a filter's local reply counts for its service.
     let mut destination = route.as_deref().and_then(|route| choose(route, &received.head, &snapshot, report));
 
     let message = (&mut received.head, &mut received.body);
@@ -198,13 +200,15 @@ async fn act(
     connection: &HttpConnection,
     route: &Route,
     destination: Option<Destination<'_>>,
-    received: Received,
+    received: NormalizedRequest,
     report: &mut Report,
 ) -> Outcome {
     match (&route.action, destination) {
-        (Action::Direct(direct), _) => {
-            Ok(direct_reply(direct.status, answer_text(route, direct, &received.head), is_grpc(&received.head.headers)))
-        }
+        (Action::DirectResponse(direct), _) => Ok(direct_reply(
+            direct.status,
+            text_response(route, direct, &received.head),
+            is_grpc(&received.head.headers),
+        )),
         (Action::Redirect(to), _) => redirect(to, &RequestView::new(&received.head, &connection.downstream.info)),
         (Action::Forward(_), None) => Err(Failure::NoRoute),
         (Action::Forward(_), Some(destination)) => forward(connection, route, destination, received, report).await,
@@ -212,7 +216,7 @@ async fn act(
 }
 
 /// The body of a direct response. Istio's route for hosts that may not be reached has none: it gets a text.
-fn answer_text(route: &Route, direct: &Direct, head: &Parts) -> bytes::Bytes {
+fn text_response(route: &Route, direct: &DirectResponse, head: &Parts) -> bytes::Bytes {
     if !direct.body.is_empty() || &*route.name != BLOCK_ALL_ROUTE {
         return direct.body.clone();
     }
@@ -225,11 +229,11 @@ async fn forward(
     connection: &HttpConnection,
     route: &Route,
     destination: Destination<'_>,
-    received: Received,
+    received: NormalizedRequest,
     report: &mut Report,
 ) -> Outcome {
     let Destination { forward, target, cluster } = destination;
-    let Received { head, body, meter, upgrade } = received;
+    let NormalizedRequest { head, body, meter, upgrade } = received;
     let mut request = Request::from_parts(head, body);
     let envoy_headers = connection.config.filters.envoy_headers;
     Rewrite { route, forward, target, envoy_headers }.apply(&mut request, report)?;
@@ -267,7 +271,7 @@ async fn forward(
     let fault = exchange.meter.as_ref().and_then(|meter| meter.fault());
     let mut response = outcome.map_err(|failure| fault.map_or(failure, Failure::Body))?;
     if let Some(meter) = &exchange.meter {
-        meter.answered();
+        meter.responded();
     }
     if let Some(cookie) = cookie.flatten() {
         response.headers_mut().append(header::SET_COOKIE, cookie);
@@ -291,7 +295,7 @@ fn hash(
     })
 }
 
-/// The cluster itself, or that of the host that the request names. A captured request goes where its client wanted to connect.
+/// The cluster itself, or that of the host that the request names. A captured request goes to its original destination.
 async fn requested_host(
     connection: &HttpConnection,
     cluster: Arc<Cluster>,

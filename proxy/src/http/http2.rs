@@ -28,7 +28,7 @@ use crate::{
 
 /// How often an idle connection is pinged.
 const KEEP_ALIVE: Duration = Duration::from_mins(1);
-/// Slow uploads of one client outside the mesh that leave room for its other requests.
+/// Slow uploads of one client outside the mesh that leave flow control window for its other requests.
 const SLOW_UPLOADS: u32 = 16;
 /// How long a client may send after the last frame of the connection.
 const LINGER: Duration = Duration::from_secs(1);
@@ -42,7 +42,9 @@ pub(super) async fn serve(connection: Arc<HttpConnection>, wire: Wire) -> Result
     if connection.config.upgrades.websocket {
         builder.enable_connect_protocol();
     }
-    let (drain, activity, idle) = (connection.drain.clone(), connection.activity.clone(), connection.idle_timeout());
+    let drain = connection.drain.clone();
+    let activity = connection.activity.clone();
+    let idle = connection.idle_timeout();
     let service = service_fn(move |request: Request<Incoming>| {
         let connection = connection.clone();
         async move {
@@ -63,12 +65,12 @@ pub(super) async fn serve(connection: Arc<HttpConnection>, wire: Wire) -> Result
     Ok(served.await?)
 }
 
-/// Reads the body of a request that the proxy answers itself, if the client has announced a short one.
+/// Reads the body of a request that gets a local reply, if the client has announced a short one.
 ///
-/// An answer before the request's end resets the stream. RFC 9113 allows that, but curl 7 then drops the answer.
+/// A response before the request's end resets the stream. RFC 9113 allows that, but curl 7 then drops the response.
 pub(super) async fn discard_short_body(body: &mut RequestBody) {
     if body.size_hint().exact().is_some_and(|bytes| (1..=SHORT_BODY_BYTES_MAX).contains(&bytes)) {
-        // The answer is the same if the body is late or broken.
+        // The response is the same if the body is late or broken.
         let _ = timeout(SHORT_BODY_WAIT, async { while let Some(Ok(_)) = body.frame().await {} }).await;
     }
 }

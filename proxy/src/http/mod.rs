@@ -1,4 +1,4 @@
-//! HTTP, from a client's request to an endpoint's answer.
+//! HTTP, from a client's request to an endpoint's response.
 //!
 //! Owns: the clients' HTTP connections, the filters' run, and the layers that a forwarded request passes.
 //! In:   connections from `listener`, requests that `http1` and hyper read from them, the configuration snapshot.
@@ -8,9 +8,9 @@
 //! - Every request passes the listener's filters before the proxy acts on its route.
 //! - Every request is reported once, whatever its outcome.
 
-mod ask;
 mod connection;
 mod exchange;
+mod ext_authz;
 mod filters;
 mod grpc_web;
 mod handler;
@@ -25,5 +25,5 @@ mod response_body;
 mod rewrite;
 mod tunnel;
 
-pub(crate) use ask::ask;
 pub(crate) use connection::HttpConnection;
+pub(crate) use ext_authz::check_authorization;

@@ -1,10 +1,10 @@
-//! Responses from the proxy itself, with Envoy's texts.
+//! Local replies: responses from the proxy itself, with Envoy's texts.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
-use xds::{Answer, Flags};
+use xds::{Flags, LocalReply};
 
 use super::response_body::ResponseBody;
 use crate::{body::BodyFault, resolve::HostFailure, upstream::ConnectFailure};
@@ -29,8 +29,8 @@ pub(crate) enum Failure {
     Timeout,
     /// The timeout of one attempt has expired.
     TryTimeout,
-    /// A filter answered instead.
-    Filter(Box<Answer>),
+    /// A filter sent a local reply.
+    Filter(Box<LocalReply>),
     UpgradeRefused,
     /// The client did not send the whole body.
     Body(BodyFault),
@@ -54,14 +54,14 @@ impl Failure {
             Self::Unsent | Self::Reset => Flags::TERMINATED,
             Self::RefusedStream => Flags::REFUSED_STREAM,
             Self::Timeout | Self::TryTimeout => Flags::TIMEOUT,
-            Self::Filter(answer) => answer.flags,
+            Self::Filter(local_reply) => local_reply.flags,
         }
     }
 
     /// What the access log says besides the flags.
     pub(crate) fn details(&self) -> Option<&str> {
         match self {
-            Self::Filter(answer) => answer.details.as_deref(),
+            Self::Filter(local_reply) => local_reply.details.as_deref(),
             _ => None,
         }
     }
@@ -92,7 +92,7 @@ impl Failure {
             Self::Timeout | Self::TryTimeout => {
                 (StatusCode::GATEWAY_TIMEOUT, Bytes::from_static(b"upstream request timeout"))
             }
-            Self::Filter(answer) => (answer.status, answer.body.clone()),
+            Self::Filter(local_reply) => (local_reply.status, local_reply.body.clone()),
             Self::UpgradeRefused => (StatusCode::FORBIDDEN, Bytes::new()),
             Self::Body(fault) => (fault.status(), Bytes::from_static(fault.text().as_bytes())),
             Self::BadResponse => (StatusCode::BAD_GATEWAY, Bytes::from(format!("{RESET}protocol error"))),
@@ -104,7 +104,7 @@ impl Failure {
     pub(crate) fn reply(&self, grpc_client: bool) -> Response<ResponseBody> {
         let (status, text) = self.status_and_text();
         let grpc = match self {
-            Self::Filter(answer) if answer.grpc_status.is_some() => answer.grpc_status,
+            Self::Filter(local_reply) if local_reply.grpc_status.is_some() => local_reply.grpc_status,
             _ => grpc_client.then(|| grpc_status(status)),
         };
         let mut response = match grpc {
@@ -115,14 +115,14 @@ impl Failure {
             Self::Connect(failure) if matches!(**failure, ConnectFailure::ClosedHere(_)) => {
                 response.headers_mut().insert(WORKLOAD_CLOSED, HeaderValue::from_static("1"));
             }
-            Self::Filter(answer) => replace(response.headers_mut(), &answer.headers, grpc.is_some()),
+            Self::Filter(local_reply) => replace(response.headers_mut(), &local_reply.headers, grpc.is_some()),
             _ => {}
         }
         response
     }
 }
 
-/// Sets the headers of a filter's answer. They may occur several times. A gRPC response keeps its type.
+/// Sets the headers of a filter's local reply. They may occur several times. A gRPC response keeps its type.
 fn replace(headers: &mut HeaderMap, with: &HeaderMap, grpc: bool) {
     let names = with.keys().filter(|name| !grpc || **name != header::CONTENT_TYPE);
     for name in names {

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Instant};
 
 use http::{Extensions, HeaderMap, Method, Request, StatusCode, Uri, Version, header, request::Parts};
-use xds::{Audited, DryRun, Flags, HttpRecord, Record, is_grpc};
+use xds::{AuditedRules, DryRun, Flags, HttpRecord, Record, is_grpc};
 
 use super::{
     connection::HttpConnection,
@@ -33,7 +33,7 @@ pub(crate) struct Report {
     meter: Option<Arc<Meter>>,
     complete: bool,
     _active: net::Active,
-    /// Only if a log, a trace or somebody who watches needs it.
+    /// Only if a log, a trace or a tap needs it.
     record: Option<Box<Record>>,
     trace: Option<Box<Trace>>,
     sent: Option<SentSpans>,
@@ -84,7 +84,8 @@ impl Report {
             grpc: self.grpc,
             ..HttpRecord::default()
         };
-        let (direction, info) = (self.connection.config.direction, self.connection.downstream.info.clone());
+        let direction = self.connection.config.direction;
+        let info = self.connection.downstream.info.clone();
         self.record = Some(Box::new(Record::begin(direction, info, Some(http))));
     }
 
@@ -123,7 +124,7 @@ impl Report {
 
     /// The record so far, with the head of the response.
     pub(crate) fn with_response(&mut self, status: StatusCode, headers: &HeaderMap) -> Option<&Record> {
-        self.answered(status, headers);
+        self.responded(status, headers);
         let record = self.record.take()?;
         self.record = Some(Box::new(self.finish(*record, &self.measured())));
         self.record.as_deref()
@@ -188,23 +189,23 @@ impl Report {
         }
     }
 
-    /// Records why the request was refused.
+    /// Records why the request was rejected.
     pub(crate) fn explain(&mut self, details: Option<&str>) {
         if let Some(http) = self.http() {
             http.details = details.map(str::to_owned);
         }
     }
 
-    /// Records what filters found out about the request: that a policy on trial would have refused it, and which ones
+    /// Records what filters found out about the request: that a dry-run policy would have denied it, and which ones
     /// audit it.
     pub(crate) fn noted(&mut self, notes: &Extensions) {
-        let audited = notes.get::<Audited>();
+        let audited = notes.get::<AuditedRules>();
         if audited.is_some() {
             self.telemetry().gauges.audited.add();
         }
         if let Some(http) = self.http() {
             http.dry_run = notes.get().map(|DryRun(details)| details.clone());
-            http.audit = audited.map(|Audited(rules)| rules.join(", "));
+            http.audit = audited.map(|AuditedRules(rules)| rules.join(", "));
         }
     }
 
@@ -213,7 +214,7 @@ impl Report {
     }
 
     /// Records the response's head.
-    pub(crate) fn answered(&mut self, status: StatusCode, headers: &HeaderMap) {
+    pub(crate) fn responded(&mut self, status: StatusCode, headers: &HeaderMap) {
         self.status = status.as_u16();
         self.grpc_status(headers);
         let elapsed = self.started.elapsed();
@@ -304,7 +305,8 @@ impl Report {
     fn finish(&self, record: Record, measured: &Measured) -> Record {
         let direction = self.connection.config.direction;
         let (source, destination) = self.telemetry().ends(direction, self.source, self.destination);
-        let (status, grpc_status) = (self.status, self.grpc_status);
+        let status = self.status;
+        let grpc_status = self.grpc_status;
         Record {
             source,
             destination,
@@ -327,7 +329,8 @@ impl Report {
 
     /// Logs the request and sends its spans.
     fn publish(&self, record: &Record) {
-        let (telemetry, config) = (self.telemetry(), &self.connection.config);
+        let telemetry = self.telemetry();
+        let config = &self.connection.config;
         telemetry.log(record, &config.logs);
         if let (Some(trace), Some(tracing)) = (&self.trace, &config.tracing) {
             telemetry.trace(tracing, record, trace, self.sent.as_ref());

@@ -7,7 +7,7 @@ use http::{
     header::{CONTENT_LENGTH, TRANSFER_ENCODING},
 };
 
-/// Why a message is refused. Its connection closes, because the end of the message is not known.
+/// Why a message is rejected. Its connection closes, because the end of the message is not known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Malformed {
     #[error("the first line or a header is malformed")]
@@ -35,7 +35,7 @@ pub(crate) enum Malformed {
 }
 
 impl Malformed {
-    /// The answer to a request with this fault.
+    /// The response to a request with this fault.
     pub(crate) fn status(self) -> StatusCode {
         match self {
             Self::TargetTooLong => StatusCode::URI_TOO_LONG,
@@ -100,7 +100,9 @@ impl BodyLength {
 fn chunked_only(headers: &HeaderMap) -> Result<(), Malformed> {
     let lines = headers.get_all(TRANSFER_ENCODING).iter();
     let codings = lines.flat_map(|value| value.as_bytes().split(|byte| *byte == b',')).map(<[u8]>::trim_ascii);
-    let (mut count, mut chunked, mut last) = (0, 0, false);
+    let mut count = 0;
+    let mut chunked = 0;
+    let mut last = false;
     for coding in codings {
         last = coding.eq_ignore_ascii_case(b"chunked");
         count += 1;

@@ -12,7 +12,7 @@ use httparse::{Header, ParserConfig, Status};
 
 use super::framing::{BodyLength, Malformed};
 
-/// The most headers of one message, whatever the settings say.
+/// Maximum number of headers of one message, whatever the settings say.
 const HEADERS_MAX: usize = 512;
 
 /// Limits of a head.
@@ -94,7 +94,7 @@ pub(crate) fn take_request(
     read_request(&head, limits).map(Some).map_err(|why| Refused { why, head })
 }
 
-/// Whether the first bytes of a head cannot become a request, so that the client need not wait for an answer.
+/// Whether the first bytes of a head cannot become a request, so that the client need not wait for a response.
 fn begins_wrong(input: &[u8]) -> bool {
     const CHECKED_MAX: usize = 1 << 10;
     let mut slots = [const { MaybeUninit::uninit() }; 32];
@@ -305,7 +305,8 @@ mod tests {
     #[test]
     fn a_head_is_read_once_complete() {
         let text = "\r\nPOST /a?b HTTP/1.1\r\nHost: h\r\nContent-Length: 3\r\n\r\nabc";
-        let (mut input, mut searched) = (BytesMut::new(), 0);
+        let mut input = BytesMut::new();
+        let mut searched = 0;
         for byte in &text.as_bytes()[..text.len() - 4] {
             input.extend_from_slice(&[*byte]);
             assert!(take_request(&mut input, &mut searched, LIMITS).expect("well formed").is_none());

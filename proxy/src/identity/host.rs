@@ -22,13 +22,13 @@ const LOCK_PAUSE: Duration = Duration::from_millis(20);
 /// The credentials of a host, from `config.state_dir`. With `config.token`, it gets new ones.
 ///
 /// # Errors
-/// The token is refused, or without one, the directory has no valid certificate. A failed renewal is only logged.
+/// The token is rejected, or without one, the directory has no valid certificate. A failed renewal is only logged.
 pub async fn host_credentials(config: &Config) -> Result<Credentials, IdentityError> {
     let identity = Identity::load(config, lock(config).await?)?;
     let is_due = |not_before: SystemTime| not_before.elapsed().is_ok_and(|age| age > RENEWAL_AGE);
     match (&config.token, identity.credentials.svid()) {
         (Some(token), _) => {
-            // The servers would refuse a connection that shows a revoked certificate.
+            // The servers would reject a connection that presents a revoked certificate.
             identity.credentials.forget_svid();
             obtain(&identity, &identity.first_key()?, Proof::Token(token)).await?;
             identity.dir.remove(FIRST_KEY_FILE)?;
@@ -57,7 +57,7 @@ async fn lock(config: &Config) -> io::Result<StateDir> {
 async fn obtain(identity: &Identity, key: &rcgen::KeyPair, proof: Proof<'_>) -> Result<(), IdentityError> {
     let servers = Servers::load(&identity.config.servers, &identity.credentials, identity.dir.clone())?;
     let issued = request(&servers, &identity.id(), key, proof).await?;
-    // A host has no stream that would tell it of removed roots. The answer has all that the mesh trusts.
+    // A host has no stream that would tell it of removed roots. The response has all that the mesh trusts.
     identity.trust.replace(issued.root.as_bytes(), b"")?;
     identity.credentials.replace_svid(&issued.svid)?;
     Ok(identity.save(issued).await?)

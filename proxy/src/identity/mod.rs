@@ -7,9 +7,9 @@
 //! - The proxy generates the private key. The key is never sent or logged.
 //! - Renewal starts at half of the certificate's lifetime: see [`schedule`].
 //! - With a valid certificate on disk, the proxy starts without a token and without the server.
-//! - The state directory of another workload or of another mesh is refused, and not changed.
-//! - A proxy whose token is refused ends, since no further attempt can succeed. It keeps its first key until it has a
-//!   certificate: the server answers a repeated request with the certificate of the first.
+//! - The state directory of another workload or of another mesh is rejected, and not changed.
+//! - A proxy whose token is rejected exits, since no further attempt can succeed. It keeps its first key until it has a
+//!   certificate: for a repeated request, the server returns the certificate of the first.
 
 mod host;
 mod request;
@@ -42,7 +42,7 @@ pub use self::host::host_credentials;
 pub(crate) use self::{
     request::{Proof, request},
     schedule::Schedule,
-    trust::{REVOCATIONS_FILE, ROOTS_FILE, Trust},
+    trust::{REVOCATIONS_FILE, ROOTS_FILE, TrustStore},
 };
 
 /// Key and chain, PEM, in one file so that they change together.
@@ -53,7 +53,7 @@ const FIRST_KEY_FILE: &str = "first.key";
 const WAIT_MAX: Duration = Duration::from_mins(1);
 /// The waits between attempts.
 pub(crate) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), WAIT_MAX);
-/// Within this time, all workloads replace the certificates of an earlier authority.
+/// Within this time, all workloads replace the certificates of a previous CA.
 const REPLACEMENT: Duration = Duration::from_secs(10);
 
 /// Why the proxy cannot get a certificate.
@@ -125,16 +125,16 @@ pub enum IdentityError {
     /// The token has characters that no token has.
     #[error("the join token is malformed")]
     Token,
-    /// The authority issued a certificate for another identity.
-    #[error("the certificate authority issued a certificate for {issued}, not for {expected}")]
+    /// The CA issued a certificate for another identity.
+    #[error("the CA issued a certificate for {issued}, not for {expected}")]
     OtherIdentity {
         /// The identity in the certificate.
         issued: Box<SpiffeId>,
         /// The proxy's identity.
         expected: Box<SpiffeId>,
     },
-    /// The authority's response holds no certificate chain.
-    #[error("the certificate authority's response holds no certificate chain")]
+    /// The CA's response holds no certificate chain.
+    #[error("the CA's response holds no certificate chain")]
     Empty,
 }
 
@@ -152,7 +152,7 @@ pub(crate) fn account(id: &SpiffeId) -> String {
 /// The proxy's identity and its renewal.
 pub(crate) struct Identity {
     credentials: Credentials,
-    trust: Trust,
+    trust: TrustStore,
     dir: StateDir,
     config: Config,
 }
@@ -164,7 +164,8 @@ impl Identity {
         let expected = config.spiffe_id(bundle.trust_domain());
         let saved = dir.read(IDENTITY_FILE)?.as_deref().and_then(readable_certificate);
         if let Some(found) = saved.as_ref().map(Svid::id).filter(|found| **found != expected) {
-            let (dir, found) = (dir.path().to_owned(), Box::new(found.clone()));
+            let dir = dir.path().to_owned();
+            let found = Box::new(found.clone());
             return Err(IdentityError::OtherWorkload { dir, found, expected: Box::new(expected) });
         }
         let svid = saved.filter(|saved| saved.validity().not_after > SystemTime::now());
@@ -173,12 +174,12 @@ impl Identity {
         if credentials.is_revoked() {
             credentials.forget_svid();
         }
-        let trust = Trust::new(credentials.clone(), config.trust_bundle.clone(), dir.clone());
+        let trust = TrustStore::new(credentials.clone(), config.trust_bundle.clone(), dir.clone());
         Ok(Self { credentials, trust, dir, config: config.clone() })
     }
 
     /// The roots, which the mesh replaces.
-    pub(crate) fn trust(&self) -> Trust {
+    pub(crate) fn trust(&self) -> TrustStore {
         self.trust.clone()
     }
 
@@ -221,13 +222,14 @@ impl Identity {
         Ok(key)
     }
 
-    /// Renews the certificate at half of its lifetime, and when another authority issues.
+    /// Renews the certificate at half of its lifetime, and when another CA issues.
     ///
     /// # Errors
     /// [`IdentityError`] if the certificate was revoked, and the join token brings no other.
     pub(crate) async fn renew(self, servers: &Servers, gauges: &Gauges) -> Result<Infallible, IdentityError> {
         let mut schedule = Schedule::saved(self.validity()?, SystemTime::now());
-        let (mut was_told, mut replaced_for) = (false, None);
+        let mut was_told = false;
+        let mut replaced_for = None;
         loop {
             tokio::select! {
                 () = self.revoked() => {
@@ -236,7 +238,7 @@ impl Identity {
                     continue;
                 }
                 () = schedule.due() => {}
-                root = self.another_authority(replaced_for.as_ref()) => replaced_for = Some(root),
+                root = self.other_ca(replaced_for.as_ref()) => replaced_for = Some(root),
             }
             // An expired certificate proves nothing. A join token that was not used yet still does.
             let expired = self.credentials.svid().is_none_or(|svid| svid.validity().not_after <= SystemTime::now());
@@ -268,12 +270,12 @@ impl Identity {
         self.credentials.svid().map(|svid| svid.validity()).ok_or(IdentityError::Revoked)
     }
 
-    /// Waits until another authority issues than that of this certificate, and then for a random time, so that not all workloads
-    /// ask at once. `known`: the root for which this has happened already.
-    async fn another_authority(&self, known: Option<&CertificateDer<'static>>) -> CertificateDer<'static> {
+    /// Waits until another CA issues than that of this certificate, and then for a random time, so that not all
+    /// workloads renew at once. `known`: the root for which this has happened already.
+    async fn other_ca(&self, known: Option<&CertificateDer<'static>>) -> CertificateDer<'static> {
         let mut replacements = self.credentials.replacements();
         loop {
-            if let Some(root) = self.later_authority().filter(|root| Some(root) != known) {
+            if let Some(root) = self.newer_ca().filter(|root| Some(root) != known) {
                 tokio::time::sleep(REPLACEMENT.mul_f64(rand::random())).await;
                 return root;
             }
@@ -291,8 +293,8 @@ impl Identity {
 
     /// Replaces the revoked certificate. That takes a new join token.
     async fn join_again(&self, servers: &Servers, gauges: &Gauges) -> Result<(), IdentityError> {
-        tracing::error!("the certificate of this proxy was revoked, so that it needs a new join token");
-        // The servers refuse a connection on which it is shown.
+        tracing::error!("the certificate of this proxy was revoked, so it needs a new join token");
+        // The servers reject a connection that presents it.
         self.credentials.forget_svid();
         self.dir.remove(IDENTITY_FILE)?;
         if self.config.host.is_some() {
@@ -302,16 +304,17 @@ impl Identity {
         self.ensure(servers, gauges).await
     }
 
-    /// The root of the authority that issues now, if another one has issued this certificate. The mesh sends this root first.
-    fn later_authority(&self) -> Option<CertificateDer<'static>> {
-        let (bundle, svid) = (self.credentials.bundle(), self.credentials.svid()?);
+    /// The root of the CA that issues now, if another one has issued this certificate. The mesh sends this root first.
+    fn newer_ca(&self) -> Option<CertificateDer<'static>> {
+        let bundle = self.credentials.bundle();
+        let svid = self.credentials.svid()?;
         bundle.roots().first().filter(|root| !svid.is_issued_under(root)).cloned()
     }
 
     /// Requests a certificate until there is one.
     ///
     /// # Errors
-    /// [`IdentityError`] if the token or the host is refused.
+    /// [`IdentityError`] if the token or the host is rejected.
     async fn obtain(
         &self,
         servers: &Servers,
@@ -329,7 +332,8 @@ impl Identity {
             if let IdentityError::Refused(status) = &error {
                 match (proof, status.code()) {
                     (Proof::Token(token), Code::Unauthenticated) => {
-                        let (file, id) = (token.file().map(ToOwned::to_owned), Box::new(self.id()));
+                        let file = token.file().map(ToOwned::to_owned);
+                        let id = Box::new(self.id());
                         return Err(IdentityError::TokenRefused { file, id });
                     }
                     (Proof::Token(_) | Proof::Program(_), Code::Unauthenticated | Code::PermissionDenied) => {
@@ -358,7 +362,8 @@ impl Identity {
     }
 
     async fn save(&self, issued: Issued) -> io::Result<()> {
-        let (dir, trust) = (self.dir.clone(), self.trust.clone());
+        let dir = self.dir.clone();
+        let trust = self.trust.clone();
         let saved = tokio::task::spawn_blocking(move || {
             trust.save()?;
             dir.write(IDENTITY_FILE, issued.pem.as_bytes())

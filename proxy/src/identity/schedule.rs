@@ -1,15 +1,15 @@
 //! When a certificate is renewed.
 //!
 //! - Renewal starts near the middle of the certificate's lifetime, by this host's clock.
-//! - A new certificate whose first half is over already shows that this host's clock is ahead. Renewal then pauses between
-//!   certificates, by a clock that nobody sets, and for longer each time.
+//! - A new certificate whose first half is over already shows that this host's clock is ahead. Renewal then pauses
+//!   between certificates, by the monotonic clock, and for longer each time.
 
 use std::time::{Duration, Instant, SystemTime};
 
 use tls::Validity;
 use tokio::time::sleep;
 
-/// Renewal starts earlier or later by up to this share of the time until then.
+/// Renewal starts earlier or later by up to this fraction of the time until then.
 const JITTER: f64 = 0.1;
 /// How often the time of the renewal is checked. This host may sleep, or its clock may be set.
 const CHECK: Duration = Duration::from_secs(30);
@@ -46,7 +46,7 @@ impl Schedule {
         Self { due: due(validity, now), arrived: Some(arrived), pause }
     }
 
-    /// Whether this host's clock is ahead of the certificate authority's.
+    /// Whether this host's clock is ahead of the CA's.
     pub(super) fn is_clock_ahead(&self) -> bool {
         !self.pause.is_zero()
     }
@@ -86,8 +86,11 @@ mod tests {
 
     /// The seconds between the certificates that a host gets within a day, if its clock is ahead by `ahead`.
     fn pauses(ahead: Duration) -> Vec<u64> {
-        let (start, mut instant, mut pauses) = (SystemTime::UNIX_EPOCH + 1000 * HOUR, Instant::now(), Vec::new());
-        let (end, begin) = (instant + 24 * HOUR, instant);
+        let start = SystemTime::UNIX_EPOCH + 1000 * HOUR;
+        let mut instant = Instant::now();
+        let mut pauses = Vec::new();
+        let end = instant + 24 * HOUR;
+        let begin = instant;
         let mut schedule = None;
         while instant < end {
             let issued = start + (instant - begin);

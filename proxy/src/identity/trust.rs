@@ -1,10 +1,10 @@
-//! The roots that the proxy trusts, and the revoked certificates.
+//! The proxy's trust bundle and revocation lists.
 //!
 //! Owns: their copy in the state directory.
-//! In:   the operator's trust bundle; then the secret `ROOTCA`, which the mesh sends.
+//! In:   the administrator's trust bundle; then the secret `ROOTCA`, which the mesh sends.
 //!
-//! - What the mesh sends replaces all that the proxy trusted before, also the operator's bundle. So a removed root is trusted
-//!   no more.
+//! - What the mesh sends replaces all that the proxy trusted before, also the administrator's bundle. So a removed root
+//!   is trusted no more.
 //! - It is on disk before the proxy acknowledges it. So a proxy that has acknowledged a new root can always connect again.
 
 use std::{io, sync::Arc};
@@ -19,12 +19,12 @@ use crate::state_dir::StateDir;
 pub(crate) const ROOTS_FILE: &str = "roots.pem";
 /// The lists of revoked certificates, PEM. Empty if there are none.
 pub(crate) const REVOCATIONS_FILE: &str = "revocations.pem";
-/// The operator's bundle when the roots were saved. It tells whether the roots are those of the same mesh.
+/// The administrator's bundle when the roots were saved. It tells whether the roots are those of the same mesh.
 const CONFIGURED_FILE: &str = "trust-bundle.pem";
 
 /// The trusted roots, in memory and on disk. Clones share them.
 #[derive(Clone)]
-pub(crate) struct Trust(Arc<Inner>);
+pub(crate) struct TrustStore(Arc<Inner>);
 
 struct Inner {
     credentials: Credentials,
@@ -33,20 +33,22 @@ struct Inner {
     saving: Mutex<()>,
 }
 
-/// The roots to start with. `configured`: the operator's bundle, PEM.
+/// The roots to start with. `configured`: the administrator's bundle, PEM.
 ///
 /// # Errors
 /// [`IdentityError::OtherMesh`] if the directory holds the roots of another mesh.
 pub(super) fn load(configured: &[u8], dir: &StateDir) -> Result<TrustBundle, IdentityError> {
     let read = |name| Ok::<_, io::Error>(dir.read(name)?.and_then(|saved| TrustBundle::from_pem(&saved).ok()));
-    let (saved, before) = (read(ROOTS_FILE)?, read(CONFIGURED_FILE)?);
+    let saved = read(ROOTS_FILE)?;
+    let before = read(CONFIGURED_FILE)?;
     let configured = TrustBundle::from_pem(configured)?;
     let Some(saved) = saved else { return Ok(configured) };
     let known = |root| saved.roots().contains(root) || before.as_ref().is_some_and(|old| old.roots().contains(root));
     if !configured.roots().iter().any(known) {
         return Err(IdentityError::OtherMesh(dir.path().to_owned()));
     }
-    // A bundle that the operator has changed may hold a root that replaced all saved ones while the proxy was stopped.
+    // A bundle that the administrator has changed may hold a root that replaced all saved ones while the proxy was
+    // stopped.
     let changed = before.is_none_or(|before| before.roots() != configured.roots());
     Ok(if changed { union(&saved, &configured)? } else { saved })
 }
@@ -57,17 +59,19 @@ pub(super) fn load_revocations(dir: &StateDir) -> Result<Revocations, IdentityEr
     Ok(saved.transpose()?.unwrap_or_default())
 }
 
-impl Trust {
+impl TrustStore {
     pub(super) fn new(credentials: Credentials, configured: Vec<u8>, dir: StateDir) -> Self {
         Self(Arc::new(Inner { credentials, configured, dir, saving: Mutex::new(()) }))
     }
 
-    /// Trusts these roots, and no others, from the next handshake on, and ends connections with revoked certificates. Both PEM.
+    /// Trusts these roots, and no others, from the next handshake on, and closes connections with revoked certificates.
+    /// Both PEM.
     ///
     /// # Errors
     /// [`IdentityError`] if they cannot be read or saved.
     pub(crate) fn replace(&self, roots: &[u8], revocations: &[u8]) -> Result<(), IdentityError> {
-        let (bundle, revoked) = (TrustBundle::from_pem(roots)?, Revocations::from_pem(revocations)?);
+        let bundle = TrustBundle::from_pem(roots)?;
+        let revoked = Revocations::from_pem(revocations)?;
         self.0.credentials.replace_bundle(&bundle)?;
         self.0.credentials.replace_revocations(&revoked);
         self.0.dir.write(REVOCATIONS_FILE, revocations)?;
@@ -114,20 +118,21 @@ mod tests {
         params.self_signed(&KeyPair::generate().expect("a key")).expect("signed").pem()
     }
 
-    /// Starts with the operator's bundle, and with what earlier starts have saved.
-    fn start(dir: &Path, configured: &str) -> Result<Trust, IdentityError> {
+    /// Starts with the administrator's bundle, and with what earlier starts have saved.
+    fn start(dir: &Path, configured: &str) -> Result<TrustStore, IdentityError> {
         let dir = StateDir::open(dir, &crate::Handover::default())?;
         let credentials = Credentials::new(load(configured.as_bytes(), &dir)?, None)?;
-        Ok(Trust::new(credentials, configured.into(), dir))
+        Ok(TrustStore::new(credentials, configured.into(), dir))
     }
 
-    fn trusted(trust: &Trust) -> String {
+    fn trusted(trust: &TrustStore) -> String {
         trust.0.credentials.bundle().to_pem()
     }
 
     #[test]
     fn roots_are_replaced_for_good() {
-        let (dir, [first, second, third]) = (tempfile::tempdir().expect("a directory"), [(); 3].map(|()| root()));
+        let dir = tempfile::tempdir().expect("a directory");
+        let [first, second, third] = [(); 3].map(|()| root());
         let trust = start(dir.path(), &first).expect("a new proxy");
         trust.add(first.as_bytes()).expect("known");
         trust.replace((first.clone() + &second).as_bytes(), b"").expect("valid");

@@ -12,25 +12,25 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use types::SpiffeId;
 use xds::{
-    Admission, ClientCertificate, ClientStart, ConnectionInfo, FilterChain, Notes, PeerLabels, TerminalFilter,
-    TransportProtocol,
+    Admission, ClientCertificate, ConnectionInfo, FilterChain, FilterState, InspectedConnection, PeerLabels,
+    TerminalFilter, TransportProtocol,
 };
 
 use super::{
     Generation,
-    captured::{self, Carries},
+    captured::{self, DetectedProtocol},
     detect::detect,
     proxy_protocol,
     serve::Admitted,
 };
-use crate::{capture::Captured, downstream::Downstream, http, io::Io, worker::Shared};
+use crate::{capture::Captured, downstream::Downstream, http, io::Io, worker::ProxyShared};
 
-/// Wait after an accept that failed, for example for want of file descriptors.
+/// Wait after an accept that failed, for example for lack of file descriptors.
 const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
 
 /// The accept loop of one worker and listener.
 pub(crate) struct Accept {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<ProxyShared>,
     pub(crate) worker: usize,
 
     pub(crate) current: Arc<ArcSwap<Generation>>,
@@ -65,7 +65,7 @@ impl Accept {
         while let Some(accepted) = this.closed.run_until_cancelled(accept(&listener)).await {
             let Some((stream, address)) = accepted else { continue };
             let Some((place, lost)) = this.shared.connections.enter(address.ip()) else {
-                tracing::debug!(peer = %address, "connection refused: all others serve requests");
+                tracing::debug!(peer = %address, "connection refused: the connection limit is reached and none is idle");
                 continue;
             };
             let accept = this.clone();
@@ -76,7 +76,7 @@ impl Accept {
                     served = served.as_mut() => if let Err(error) = served {
                         tracing::debug!(peer = %address, %error, "connection rejected");
                     },
-                    _ = lost => tracing::debug!(peer = %address, "connection closed in favour of a new one"),
+                    _ = lost => tracing::debug!(peer = %address, "connection evicted for a new one"),
                 }
             });
         }
@@ -86,22 +86,23 @@ impl Accept {
         stream.set_nodelay(true)?;
         let local = stream.local_addr()?;
         let generation = self.current.load_full();
-        let (config, limit) = (&generation.config, self.shared.limits.protocol_detection_timeout);
+        let config = &generation.config;
+        let limit = self.shared.limits.protocol_detection_timeout;
         if config.proxy_protocol {
             let client = timeout(limit, proxy_protocol::read_client(&mut stream)).await.map_err(io::Error::from)??;
             address = client.unwrap_or(address);
         }
         let start = match config.only_chain() {
             Some(chain) if chain.tls.is_some() => {
-                ClientStart { protocol: TransportProtocol::Tls, ..ClientStart::default() }
+                InspectedConnection { protocol: TransportProtocol::Tls, ..InspectedConnection::default() }
             }
-            Some(_) => ClientStart::default(),
+            Some(_) => InspectedConnection::default(),
             None => detect(&stream, config, limit).await?,
         };
         let chain = config.chain(&start).ok_or(Rejected::NoChain)?;
         let destination = self.captured.as_ref().and_then(|captured| captured.destination(&self.shared, &stream));
-        let Secured { io, identity, live, server_name } = self.secure(&generation, chain, stream).await?;
-        // Of TLS that passes through, the start has shown the name.
+        let SecuredConnection { io, identity, live, server_name } = self.secure(&generation, chain, stream).await?;
+        // For TLS passthrough, the ClientHello has supplied the SNI.
         let server_name = server_name.or(start.server_name.as_deref().map(Into::into));
         if identity.is_some() {
             place.proved_identity();
@@ -112,12 +113,13 @@ impl Accept {
         let mut attempt = None;
         if let (TerminalFilter::Http(http), Some(destination), Io::Plain(stream)) =
             (&chain.terminal, &downstream.destination, &io)
-            && let Carries::Tcp(connected) =
+            && let DetectedProtocol::Tcp(connected) =
                 captured::detect(&self.shared, &http.routes, destination, &downstream.info, stream).await?
         {
             attempt = Some(connected);
         }
-        let (chain, drain) = (chain.clone(), generation.drain.clone());
+        let chain = chain.clone();
+        let drain = generation.drain.clone();
         let mut admitted = Admitted { listener: self, place, start, downstream, chain, drain };
         let forwarded = pin!(admitted.serve(io, attempt));
         let Some(live) = live else {
@@ -131,16 +133,17 @@ impl Accept {
         }
     }
 
-    /// Shows a connection to the chain's filters.
+    /// Runs the chain's network filters on a connection.
     pub(super) async fn admit(&self, chain: &FilterChain, connection: &ConnectionInfo) -> Result<(), Rejected> {
-        let mut notes = Notes::default();
+        let mut notes = FilterState::default();
         for filter in &chain.filters {
             let is_admitted = match filter.admits(connection, &mut notes) {
                 Admission::Admitted => true,
                 Admission::Refused => false,
-                Admission::Ask(authorizer) => {
-                    let question = authorizer.question(connection, &self.shared.own_id);
-                    authorizer.admits(http::ask(&self.shared, self.worker, &authorizer.asks, question).await)
+                Admission::ExtAuthz(authorizer) => {
+                    let query = authorizer.check_request(connection, &self.shared.own_id);
+                    authorizer
+                        .admits(http::check_authorization(&self.shared, self.worker, &authorizer.cluster, query).await)
                 }
             };
             if !is_admitted {
@@ -160,14 +163,14 @@ impl Accept {
         generation: &Generation,
         chain: &FilterChain,
         stream: TcpStream,
-    ) -> Result<Secured, Rejected> {
+    ) -> Result<SecuredConnection, Rejected> {
         let Some(context) = &chain.tls else {
-            return Ok(Secured { io: Io::Plain(stream), identity: None, live: None, server_name: None });
+            return Ok(SecuredConnection { io: Io::Plain(stream), identity: None, live: None, server_name: None });
         };
         let acceptor = generation.tls.get(context).ok_or(Rejected::NoChain)?;
         let handshake = timeout(self.shared.limits.tls_handshake_timeout, acceptor.accept(stream)).await;
         let stream = handshake.map_err(|_| Rejected::TlsTimeout)??;
-        // Certificates of other authorities prove no identity in the mesh.
+        // Certificates of other CAs prove no identity in the mesh.
         let is_of_mesh = context.peers().is_some();
         let shown = stream.get_ref().1.peer_certificates().filter(|_| is_of_mesh);
         let identity = shown.map(tls::peer_id).transpose()?;
@@ -176,7 +179,12 @@ impl Accept {
         }
         let live = shown.and_then(|shown| self.shared.credentials.live_peer(shown));
         let server_name = stream.get_ref().1.server_name().map(Into::into);
-        Ok(Secured { io: Io::Tls(Box::new(Revocable::new(stream.into(), None))), identity, live, server_name })
+        Ok(SecuredConnection {
+            io: Io::Tls(Box::new(Revocable::new(stream.into(), None))),
+            identity,
+            live,
+            server_name,
+        })
     }
 
     /// `addresses` are those of the peer and of the proxy.
@@ -206,12 +214,12 @@ impl Accept {
 }
 
 /// A connection after its TLS handshake, if there was one.
-struct Secured {
+struct SecuredConnection {
     io: Io,
     identity: Option<SpiffeId>,
-    /// Ends the connection when the client's certificate is revoked.
+    /// Closes the connection when the client's certificate is revoked.
     live: Option<LivePeer>,
-    /// The name that the client asked for.
+    /// The client's SNI.
     server_name: Option<Arc<str>>,
 }
 

@@ -1,8 +1,8 @@
-//! Finds the protocol of a connection that a program has opened.
+//! Protocol detection for a program's outbound connections.
 //!
 //! - The side that speaks first decides. While the client is silent, the proxy connects to the server and listens to both.
 //!   So a slow HTTP client is never taken for the client of a server that speaks first.
-//! - On a port that is declared as TCP, the proxy waits for nobody.
+//! - On a port that is declared as TCP, the proxy skips detection.
 
 use std::{io, pin::pin};
 
@@ -10,10 +10,10 @@ use tokio::{net::TcpStream, time::timeout};
 use xds::{ConnectionInfo, Routes, TransportProtocol};
 
 use super::detect::{read_start, transport_protocol};
-use crate::{capture, downstream::Destination, tcp::Attempt, worker::Shared};
+use crate::{capture, downstream::Destination, tcp::Attempt, worker::ProxyShared};
 
-/// What a captured connection carries.
-pub(super) enum Carries {
+/// The detected protocol of a captured connection.
+pub(super) enum DetectedProtocol {
     Http,
     /// Any other protocol, with the connection to its server.
     Tcp(Box<Attempt>),
@@ -24,12 +24,12 @@ pub(super) enum Carries {
 /// # Errors
 /// The client's connection failed.
 pub(super) async fn detect(
-    shared: &Shared,
+    shared: &ProxyShared,
     routes: &Routes,
     destination: &Destination,
     client: &ConnectionInfo,
     stream: &TcpStream,
-) -> io::Result<Carries> {
+) -> io::Result<DetectedProtocol> {
     let limits = &shared.limits;
     let connect = async |server_name: Option<String>| {
         let cluster = capture::tcp_cluster(shared, routes, destination, server_name.as_deref(), client).await;
@@ -37,10 +37,11 @@ pub(super) async fn detect(
     };
     capture::await_endpoint(shared, destination).await;
     if capture::is_declared_tcp(shared, routes, destination) {
-        return Ok(Carries::Tcp(connect(None).await));
+        return Ok(DetectedProtocol::Tcp(connect(None).await));
     }
     let is_of_mesh = matches!(destination, Destination::Host(..));
-    let (mut spoken, mut early) = (pin!(transport_protocol(stream)), None);
+    let mut spoken = pin!(transport_protocol(stream));
+    let mut early = None;
     let mut first = timeout(limits.captured_protocol_detection_timeout, &mut spoken).await.ok();
     if first.is_none() {
         let server_decides = async {
@@ -55,16 +56,16 @@ pub(super) async fn detect(
             _ = timeout(limits.tcp_idle_timeout, server_decides) => None,
         };
     }
-    // A client that has closed its half without a word may still want to listen.
+    // A client that has half-closed without sending anything may still want to read.
     let mut server_name = None;
     if let Some(Ok(protocol)) = first {
         let start = read_start(stream, protocol, limits.protocol_detection_timeout).await?;
         if protocol == TransportProtocol::Raw && !start.application_protocols.is_empty() {
-            return Ok(Carries::Http);
+            return Ok(DetectedProtocol::Http);
         }
         server_name = start.server_name.filter(|_| !is_of_mesh);
     }
-    Ok(Carries::Tcp(match early.filter(|_| server_name.is_none()) {
+    Ok(DetectedProtocol::Tcp(match early.filter(|_| server_name.is_none()) {
         Some(attempt) => attempt,
         None => connect(server_name).await,
     }))

@@ -3,8 +3,8 @@
 //! - Files are read again by a handshake, at most once a second. While they are unusable, their last good content serves.
 
 use std::{
-    fmt, fs,
-    path::Path,
+    fmt, fs, io,
+    path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
@@ -12,16 +12,16 @@ use std::{
 use parking_lot::Mutex;
 use xds::{SecretContent, SecretFiles, SecretSource};
 
-use crate::worker::Shared;
+use crate::worker::ProxyShared;
 
 /// How often, at most, files are checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The largest file. The configuration may name any path.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
-/// A certificate, or the authorities of clients.
+/// A certificate, or the CAs of clients.
 pub(super) enum CurrentSecret {
-    Named(Arc<str>, Arc<Shared>),
+    Named(Arc<str>, Arc<ProxyShared>),
     Files(SecretFiles, Mutex<Loaded>),
 }
 
@@ -35,7 +35,7 @@ pub(super) struct Loaded {
 }
 
 impl CurrentSecret {
-    pub(super) fn new(source: &SecretSource, shared: &Arc<Shared>) -> Self {
+    pub(super) fn new(source: &SecretSource, shared: &Arc<ProxyShared>) -> Self {
         match source {
             SecretSource::Named(name) => Self::Named(name.clone(), shared.clone()),
             SecretSource::Files(files) => {
@@ -80,7 +80,7 @@ impl Loaded {
         }
         match load(files) {
             Ok(content) => (self.content, self.stamps) = (Some(content), stamps),
-            Err(error) => tracing::warn!(?files, error, "the TLS files of a listener are unusable"),
+            Err(error) => tracing::warn!(?files, %error, "the TLS files of a listener are unusable"),
         }
     }
 }
@@ -88,28 +88,39 @@ impl Loaded {
 fn stamps(files: &SecretFiles) -> Vec<Option<(SystemTime, u64)>> {
     let paths = match files {
         SecretFiles::Certificate { chain, key } => [Some(chain), Some(key)],
-        SecretFiles::Authorities { roots, revocations } => [Some(roots), revocations.as_ref()],
+        SecretFiles::CaCertificates { roots, revocations } => [Some(roots), revocations.as_ref()],
     };
     let stamp = |path| fs::metadata(path).and_then(|file| Ok((file.modified()?, file.len()))).ok();
     paths.into_iter().flatten().map(stamp).collect()
 }
 
-fn load(files: &SecretFiles) -> Result<SecretContent, String> {
-    let content = match files {
-        SecretFiles::Certificate { chain, key } => SecretContent::certificate_of_pem(&read(chain)?, &read(key)?),
-        SecretFiles::Authorities { roots, revocations } => {
-            let revocations = revocations.as_deref().map(read).transpose()?;
-            SecretContent::authorities_of_pem(&read(roots)?, revocations.as_deref())
-        }
-    };
-    content.map_err(|error| error.to_string())
+/// Why the files of a secret are unusable.
+#[derive(Debug, thiserror::Error)]
+enum SecretFileError {
+    #[error("{} is not a regular file of at most {FILE_BYTES_MAX} bytes", .0.display())]
+    NotRegular(PathBuf),
+    #[error("cannot read {}: {source}", path.display())]
+    Read { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Content(Box<dyn std::error::Error + Send + Sync>),
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, String> {
+fn load(files: &SecretFiles) -> Result<SecretContent, SecretFileError> {
+    let content = match files {
+        SecretFiles::Certificate { chain, key } => SecretContent::certificate_of_pem(&read(chain)?, &read(key)?),
+        SecretFiles::CaCertificates { roots, revocations } => {
+            let revocations = revocations.as_deref().map(read).transpose()?;
+            SecretContent::ca_certificates_of_pem(&read(roots)?, revocations.as_deref())
+        }
+    };
+    content.map_err(|error| SecretFileError::Content(error.into()))
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, SecretFileError> {
     if fs::metadata(path).is_ok_and(|file| !file.is_file() || file.len() > FILE_BYTES_MAX) {
-        return Err(format!("{} is not a regular file of at most {FILE_BYTES_MAX} bytes", path.display()));
+        return Err(SecretFileError::NotRegular(path.to_owned()));
     }
-    fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+    fs::read(path).map_err(|source| SecretFileError::Read { path: path.to_owned(), source })
 }
 
 #[cfg(test)]
@@ -118,12 +129,14 @@ mod tests {
 
     #[test]
     fn a_renewed_certificate_serves_once_its_key_is_there() {
-        let folder = tempfile::tempdir().unwrap();
-        let (chain, key) = (folder.path().join("crt"), folder.path().join("key"));
+        let directory = tempfile::tempdir().unwrap();
+        let chain = directory.path().join("crt");
+        let key = directory.path().join("key");
         let files = SecretFiles::Certificate { chain: chain.clone(), key: key.clone() };
         let [old, new] =
             ["a.test", "a-longer-name.test"].map(|name| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap());
-        let (mut loaded, mut now) = (Loaded::default(), Instant::now());
+        let mut loaded = Loaded::default();
+        let mut now = Instant::now();
         for (of_chain, of_key, expected) in [(&old, &old, &old), (&new, &old, &old), (&new, &new, &new)] {
             fs::write(&chain, of_chain.cert.pem()).unwrap();
             fs::write(&key, of_key.signing_key.serialize_pem()).unwrap();

@@ -1,14 +1,15 @@
 //! Serves an admitted connection, through all changes of its listener.
 //!
-//! - After a change, the connection is matched and admitted again. It goes on if the new configuration would accept it.
-//! - An HTTP/1.1 client cannot be asked to leave between two requests. When its listener closes, it gets a moment for one
-//!   more request, whose response tells it.
+//! - After a change, the connection is matched and admitted again. It continues if the new configuration would accept
+//!   it.
+//! - An HTTP/1.1 client cannot be told to disconnect between two requests. When its listener closes, it gets a moment
+//!   for one more request, whose response tells it.
 
 use std::{sync::Arc, time::Duration};
 
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use xds::{ClientStart, FilterChain, HttpConfig, TcpConfig, TerminalFilter};
+use xds::{FilterChain, HttpConfig, InspectedConnection, TcpConfig, TerminalFilter};
 
 use super::accept::Accept;
 use crate::{
@@ -26,7 +27,7 @@ const LAST_REQUEST: Duration = Duration::from_secs(1);
 pub(super) struct Admitted<'a> {
     pub(super) listener: &'a Accept,
     pub(super) place: &'a net::Slot,
-    pub(super) start: ClientStart,
+    pub(super) start: InspectedConnection,
     pub(super) downstream: Downstream,
     pub(super) chain: Arc<FilterChain>,
     /// Cancelled when `chain` is out of date.
@@ -51,7 +52,8 @@ impl Admitted<'_> {
     }
 
     async fn serve_http(&mut self, io: Io) {
-        let (mut wire, mut is_http1) = (Wire::new(io), false);
+        let mut wire = Wire::new(io);
+        let mut is_http1 = false;
         while let TerminalFilter::Http(config) = &self.chain.terminal {
             let Some(idle) = self.http_connection(config).serve(wire, is_http1).await else { return };
             (wire, is_http1) = (idle, true);
@@ -83,9 +85,10 @@ impl Admitted<'_> {
     }
 
     async fn serve_tcp(&mut self, config: &TcpConfig, io: Io, attempt: Attempt) {
-        // Nobody knows whether a silent connection is in use.
+        // The proxy cannot tell whether a silent connection is in use.
         let _active = self.place.activity().begin();
-        let (listener, downstream) = (self.listener, self.downstream.clone());
+        let listener = self.listener;
+        let downstream = self.downstream.clone();
         let must_close = async {
             self.drain.cancelled().await;
             while !listener.closed.is_cancelled() && self.readmit().await {

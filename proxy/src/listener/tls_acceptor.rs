@@ -16,13 +16,13 @@ use tokio_rustls::{
         sign::CertifiedKey,
     },
 };
-use xds::{ClientCertificate, ClientRules, DownstreamTls, EdgeTls, SecretContent};
+use xds::{ClientCertificate, ClientValidation, DownstreamTls, EdgeTls, SecretContent};
 
 use super::current_secret::CurrentSecret;
-use crate::worker::Shared;
+use crate::worker::ProxyShared;
 
 /// Accepts TLS as `context` says.
-pub(super) fn tls_acceptor(context: &DownstreamTls, shared: &Arc<Shared>) -> TlsAcceptor {
+pub(super) fn tls_acceptor(context: &DownstreamTls, shared: &Arc<ProxyShared>) -> TlsAcceptor {
     let config = match context {
         DownstreamTls::Mesh { require_client_certificate, alpn, peers } => {
             let auth = if *require_client_certificate { ClientAuth::Required } else { ClientAuth::Optional };
@@ -34,14 +34,14 @@ pub(super) fn tls_acceptor(context: &DownstreamTls, shared: &Arc<Shared>) -> Tls
     TlsAcceptor::from(config)
 }
 
-fn edge_config(context: &EdgeTls, shared: &Arc<Shared>) -> ServerConfig {
+fn edge_config(context: &EdgeTls, shared: &Arc<ProxyShared>) -> ServerConfig {
     let builder = ServerConfig::builder_with_provider(context.parameters.provider())
         .with_protocol_versions(&context.parameters.versions())
         .expect("the parameters leave a curve, and a suite of each version");
     let builder = match &context.clients {
         None => builder.with_no_client_auth(),
         Some(rules) => {
-            let authorities = CurrentSecret::new(&rules.authorities, shared);
+            let authorities = CurrentSecret::new(&rules.ca_certificates, shared);
             builder.with_client_cert_verifier(Arc::new(Clients { authorities, rules: rules.clone() }))
         }
     };
@@ -49,23 +49,23 @@ fn edge_config(context: &EdgeTls, shared: &Arc<Shared>) -> ServerConfig {
     let mut config = builder.with_cert_resolver(Arc::new(Certificates(certificates.collect())));
     config.alpn_protocols.clone_from(&context.alpn);
     if context.clients.is_some() {
-        // A resumed session would not be checked against the current authorities.
+        // A resumed session would not be checked against the current CAs.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
     }
     config
 }
 
-/// The certificates of which the proxy shows one.
+/// The certificates of which the proxy presents one.
 #[derive(Debug)]
 struct Certificates(Vec<CurrentSecret>);
 
 impl ResolvesServerCert for Certificates {
-    /// Prefers one that the client can verify, then one for the name that it asks for, then ECDSA over RSA, which is slower.
+    /// Prefers one that the client can verify, then one for its SNI, then ECDSA over RSA, which is slower.
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let all = self.0.iter().filter_map(|secret| match secret.content()? {
             SecretContent::Certificate(certificate) => Some(certificate),
-            SecretContent::Authorities(_) | SecretContent::Federated(_) => None,
+            SecretContent::CaCertificates(_) | SecretContent::Federated(_) => None,
         });
         let rank = |certificate: &CertifiedKey| {
             let is_usable = certificate.key.choose_scheme(hello.signature_schemes()).is_some();
@@ -85,7 +85,7 @@ fn is_valid_for(certificate: &CertifiedKey, name: &str) -> bool {
 #[derive(Debug)]
 struct Clients {
     authorities: CurrentSecret,
-    rules: ClientRules,
+    rules: ClientValidation,
 }
 
 impl ClientCertVerifier for Clients {
@@ -93,7 +93,7 @@ impl ClientCertVerifier for Clients {
         self.rules.is_required
     }
 
-    /// Clients are not told the authorities, since these can change.
+    /// Clients are not told the CAs, since these can change.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -111,8 +111,10 @@ impl ClientCertVerifier for Clients {
             return Err(CertificateError::ApplicationVerificationFailure.into());
         }
         match self.authorities.content() {
-            Some(SecretContent::Authorities(verifier)) => verifier.verify_client_cert(end_entity, intermediates, now),
-            _ => Err(Error::General("the authorities of clients are not known yet".to_owned())),
+            Some(SecretContent::CaCertificates(verifier)) => {
+                verifier.verify_client_cert(end_entity, intermediates, now)
+            }
+            _ => Err(Error::General("the client CA certificates are not loaded yet".to_owned())),
         }
     }
 

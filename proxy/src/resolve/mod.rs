@@ -5,8 +5,8 @@
 //! Out:  the endpoints of each cluster, and a notification when they change.
 //!
 //! - The endpoints of a cluster are known after the first lookup of each of its names, even if a lookup fails.
-//! - A failed lookup removes no address. The response that a name has no address does.
-//! - Requests to clusters never wait for DNS. Only the first request for a host outside of the mesh does.
+//! - A failed lookup removes no address. NXDOMAIN or an empty response does.
+//! - Requests to clusters never wait for DNS. Only the first request for a host outside the mesh does.
 
 mod lookup_interval;
 mod lookups;
@@ -28,15 +28,15 @@ pub(crate) use self::{
 
 /// The DNS clusters and their lookups.
 pub(crate) struct Names {
-    shared: Arc<Shared>,
+    shared: Arc<LookupContext>,
     clusters: BTreeMap<Arc<str>, Lookups>,
 }
 
 /// The state that all lookups share.
-struct Shared {
+struct LookupContext {
     resolver: Resolver,
     telemetry: Arc<Telemetry>,
-    /// Most endpoints of one cluster; more are ignored.
+    /// Maximum number of endpoints of one cluster; more are ignored.
     endpoints_max: usize,
     changed: Arc<Notify>,
 }
@@ -44,7 +44,10 @@ struct Shared {
 impl Names {
     pub(crate) fn new(resolver: Resolver, telemetry: Arc<Telemetry>, endpoints_max: usize) -> Self {
         let changed = Arc::new(Notify::new());
-        Self { shared: Arc::new(Shared { resolver, telemetry, endpoints_max, changed }), clusters: BTreeMap::new() }
+        Self {
+            shared: Arc::new(LookupContext { resolver, telemetry, endpoints_max, changed }),
+            clusters: BTreeMap::new(),
+        }
     }
 
     /// Notified when endpoints have changed.

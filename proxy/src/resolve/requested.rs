@@ -1,8 +1,8 @@
-//! Hosts outside of the mesh, which requests name.
+//! Passthrough to external hosts, resolved by the name in the request.
 //!
 //! - Each host has a cluster of its own, with the settings of the xDS cluster that its requests were routed to.
-//! - The first request for a host waits for DNS. When the answer's time to live is over, the next request looks the host up
-//!   again, and the others use the known addresses meanwhile.
+//! - The first request for a host waits for DNS. When the response's time to live is over, the next request looks the
+//!   host up again, and the others use the known addresses meanwhile.
 //! - The number of hosts is bounded. A new one evicts one that is rarely used.
 
 use std::{
@@ -16,13 +16,13 @@ use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use xds::{ClusterConfig, EndpointConfig, Family, Locality, Service, Transport, Workload};
 
-use super::{Resolver, resolver::Answer};
+use super::{Resolver, resolver::DnsResponse};
 use crate::upstream::{Cluster, ClusterBuilder};
 
 /// The port of a host without one.
 const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
-/// The shortest and the longest time that an answer is used.
+/// The shortest and the longest time that a response is used.
 const LIFETIME: (Duration, Duration) = (Duration::from_secs(5), Duration::from_mins(5));
 /// Hosts that telemetry tells apart. More have the name of the xDS cluster.
 const NAMED_MAX: usize = 100;
@@ -50,13 +50,13 @@ pub(crate) struct RequestedHosts {
     resolver: Resolver,
     builder: ClusterBuilder,
     /// By cluster and authority.
-    known: Cache<(Arc<str>, String), Known>,
+    known: Cache<(Arc<str>, String), CachedHost>,
     /// The hosts that telemetry names.
     named: Mutex<HashSet<String>>,
 }
 
 #[derive(Clone)]
-struct Known {
+struct CachedHost {
     cluster: Arc<Cluster>,
     /// That of the xDS cluster.
     config: Arc<ClusterConfig>,
@@ -86,7 +86,7 @@ impl RequestedHosts {
             }
             // Other requests use the old addresses while this one looks them up.
             old = Some(known.cluster.clone());
-            self.known.insert(key.clone(), Known { until: now + LIFETIME.0, ..known });
+            self.known.insert(key.clone(), CachedHost { until: now + LIFETIME.0, ..known });
         }
         let usual_port = if let Transport::Web(_) = config.transport { HTTPS_PORT } else { HTTP_PORT };
         let (host, port) = host_and_port(authority, usual_port);
@@ -106,7 +106,7 @@ impl RequestedHosts {
         };
         let cluster = self.builder.cluster(&Arc::new(named), &Arc::new(endpoints), old.as_ref());
         let until = now + lifetime.clamp(LIFETIME.0, LIFETIME.1);
-        self.known.insert(key, Known { cluster: cluster.clone(), config: config.clone(), until });
+        self.known.insert(key, CachedHost { cluster: cluster.clone(), config: config.clone(), until });
         Ok(cluster)
     }
 
@@ -123,8 +123,8 @@ impl RequestedHosts {
             return Ok((vec![ip], LIFETIME.1));
         }
         match self.resolver.lookup(host, family).await {
-            Ok(Answer::Addresses(addresses, lifetime)) => Ok((addresses, lifetime)),
-            Ok(Answer::Nothing) => Err(HostFailure::Unknown(host.to_owned())),
+            Ok(DnsResponse::Addresses(addresses, lifetime)) => Ok((addresses, lifetime)),
+            Ok(DnsResponse::Nothing) => Err(HostFailure::Unknown(host.to_owned())),
             Err(error) => Err(HostFailure::Lookup(host.to_owned(), error.to_string())),
         }
     }
@@ -145,7 +145,8 @@ fn host_and_port(authority: &str, usual_port: u16) -> (&str, u16) {
 
 /// Whether a connection to `address` would reach the listener at `own`. The unspecified address means this host.
 fn is_own(address: SocketAddr, own: SocketAddr) -> bool {
-    let (ip, own_ip) = (address.ip().to_canonical(), own.ip().to_canonical());
+    let ip = address.ip().to_canonical();
+    let own_ip = own.ip().to_canonical();
     address.port() == own.port() && (ip == own_ip || ip.is_unspecified())
 }
 

@@ -1,7 +1,7 @@
 //! The connection that all streams of the proxy share.
 //!
-//! - The member sends the list of all members on this connection. If that stream ends, the member is gone or delivers no
-//!   changes, and the proxy goes on with another one.
+//! - The member sends the list of all members on this connection. If that stream ends, the member is gone or delivers
+//!   no changes, and the proxy continues with another one.
 //! - After a connection that lasted, the next member is tried at once. Only repeated failures wait, and not for long: the
 //!   proxy is back soon after an absence of the whole cluster.
 
@@ -32,7 +32,7 @@ pub(crate) struct Link {
     pub(crate) address: SocketAddr,
     /// Ends all streams of the connection. A stream that fails cancels it, too.
     pub(crate) lost: CancellationToken,
-    /// When the certificate expires that the proxy showed. The server closes the connection then.
+    /// When the certificate expires that the proxy presented. The server closes the connection then.
     expires: Option<SystemTime>,
 }
 
@@ -94,7 +94,9 @@ async fn keep(servers: &Servers, publish: &watch::Sender<Option<Link>>) {
 
 /// Offers the connection to the proxy's streams until it is lost.
 async fn use_connection(servers: &Servers, publish: &watch::Sender<Option<Link>>, connection: Connection) {
-    let (channel, address, expires) = (connection.channel.clone(), connection.address, connection.expires);
+    let channel = connection.channel.clone();
+    let address = connection.address;
+    let expires = connection.expires;
     let link = Link { channel, address, lost: CancellationToken::new(), expires };
     let lost = link.lost.clone();
     tracing::info!(server = %connection.server, "connected to the mesh");
@@ -108,7 +110,7 @@ async fn use_connection(servers: &Servers, publish: &watch::Sender<Option<Link>>
     if link.has_expired() {
         return tracing::info!("connecting to the mesh again with the new certificate");
     }
-    tracing::warn!(server = %connection.server, reason = net::call_error(&reason), "lost the mesh server, going on with another");
+    tracing::warn!(server = %connection.server, reason = net::call_error(&reason), "lost the mesh server, failing over to another");
     servers.mark_failed(connection.server);
 }
 

@@ -5,7 +5,7 @@
 //! Out:  [`Servers::connect`] for single requests, and [`Links`] for streams.
 //!
 //! - One address is enough to find all members.
-//! - If a member does not answer at once, the next one is tried at the same time. The first answer counts.
+//! - If a member does not respond at once, the next one is tried at the same time. The first response counts.
 //! - The member whose connection failed last is tried last.
 //! - A host name is resolved again for each attempt.
 
@@ -34,18 +34,33 @@ pub(crate) use link::{Link, Links, keep_connected};
 
 /// The addresses of all members, one in each line.
 const FILE: &str = "servers";
-/// The most members that are remembered.
+/// Maximum number of members that are remembered.
 const SERVERS_MAX: usize = 64;
 /// Time for a DNS lookup, and for each connection with its TLS handshake.
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
-/// A connection without a sign of life is tested after this time, and given up after the next.
+/// An idle connection is pinged after this time, and closed if the ping times out after as long again.
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// No server can be reached. The text has the reason for each address.
 #[derive(Debug, thiserror::Error)]
-#[error("no mesh server answers: {}", .0.join("; "))]
+#[error("no mesh server responds: {}", .0.join("; "))]
 pub struct ServersUnreachable(Vec<String>);
+
+/// Why one server cannot be reached.
+#[derive(Debug, thiserror::Error)]
+enum ConnectError {
+    #[error("{0}: the DNS lookup takes too long")]
+    DnsTimeout(ServerAddress),
+    #[error("{server}: {source}")]
+    Dns { server: ServerAddress, source: io::Error },
+    #[error("{0}: the name has no address")]
+    NoAddress(ServerAddress),
+    #[error("{}", net::connect_error(.0))]
+    Transport(tonic::transport::Error),
+    #[error("{0} does not respond")]
+    Timeout(SocketAddr),
+}
 
 /// The known servers. Clones share them.
 #[derive(Clone)]
@@ -53,14 +68,14 @@ pub(crate) struct Servers(Arc<Inner>);
 
 struct Inner {
     configured: Vec<ServerAddress>,
-    known: Mutex<Known>,
+    known: Mutex<KnownServers>,
     credentials: Credentials,
     connector: Connector,
     dir: StateDir,
 }
 
 #[derive(Default)]
-struct Known {
+struct KnownServers {
     /// What a member said.
     learned: Vec<ServerAddress>,
     /// The server whose connection failed last.
@@ -73,7 +88,7 @@ pub(crate) struct Connection {
     /// The configured or learned address.
     pub(crate) server: ServerAddress,
     pub(crate) address: SocketAddr,
-    /// When the certificate expires that this side has shown.
+    /// When the certificate expires that this side has presented.
     pub(crate) expires: Option<SystemTime>,
 }
 
@@ -85,16 +100,17 @@ impl Servers {
         let expect = Expect::OneOf(vec![SpiffeId::server(credentials.trust_domain())]);
         Ok(Self(Arc::new(Inner {
             configured: configured.to_vec(),
-            known: Mutex::new(Known { learned, failed: None }),
+            known: Mutex::new(KnownServers { learned, failed: None }),
             credentials: credentials.clone(),
             connector: Connector::mesh(credentials, expect),
             dir,
         })))
     }
 
-    /// Connects to the server that answers first.
+    /// Connects to the server that accepts first.
     pub(crate) async fn connect(&self) -> Result<Connection, ServersUnreachable> {
-        net::first_to_connect(self.in_order(), |server| self.try_server(server)).await.map_err(ServersUnreachable)
+        let connected = net::first_to_connect(self.in_order(), |server| self.try_server(server)).await;
+        connected.map_err(|failures| ServersUnreachable(failures.iter().map(ConnectError::to_string).collect()))
     }
 
     /// All known servers.
@@ -112,18 +128,19 @@ impl Servers {
         servers
     }
 
-    async fn try_server(&self, server: ServerAddress) -> Result<Connection, String> {
+    async fn try_server(&self, server: ServerAddress) -> Result<Connection, ConnectError> {
         let found = timeout(STEP_TIMEOUT, tokio::net::lookup_host((server.host.as_str(), server.port))).await;
-        let found = found.map_err(|_| format!("{server}: the DNS lookup takes too long"))?;
-        let mut addresses: Vec<_> = found.map_err(|error| format!("{server}: {error}"))?.collect();
+        let found = found.map_err(|_| ConnectError::DnsTimeout(server.clone()))?;
+        let mut addresses: Vec<_> =
+            found.map_err(|source| ConnectError::Dns { server: server.clone(), source })?.collect();
         addresses.shuffle(&mut rand::rng());
-        let mut failure = format!("{server}: the name has no address");
+        let mut failure = ConnectError::NoAddress(server.clone());
         for address in addresses {
             let expires = self.0.credentials.svid().map(|svid| svid.validity().not_after);
             match timeout(STEP_TIMEOUT, self.open(address)).await {
                 Ok(Ok(channel)) => return Ok(Connection { channel, server, address, expires }),
-                Ok(Err(error)) => failure = net::connect_error(&error),
-                Err(_) => failure = format!("{address} does not answer"),
+                Ok(Err(error)) => failure = ConnectError::Transport(error),
+                Err(_) => failure = ConnectError::Timeout(address),
             }
         }
         Err(failure)
@@ -137,17 +154,19 @@ impl Servers {
         endpoint.connect_with_connector(self.0.connector.clone()).await
     }
 
-    /// Waits until the proxies of all members have the endpoints of this revision. Members that do not answer are left out.
+    /// Waits until the proxies of all members have the endpoints of this revision. Members that do not respond are
+    /// skipped.
     pub(crate) async fn await_proxies(&self, revision: i64) {
         let ask = |server| async move {
-            let connection = self.try_server(server).await?;
-            let answer = WorkloadsClient::new(connection.channel).await_proxies(AwaitProxiesRequest { revision }).await;
-            answer.map(drop).map_err(|status| net::call_error(&status))
+            let connection = self.try_server(server).await.map_err(|error| error.to_string())?;
+            let response =
+                WorkloadsClient::new(connection.channel).await_proxies(AwaitProxiesRequest { revision }).await;
+            response.map(drop).map_err(|status| net::call_error(&status))
         };
-        let mut answers: FuturesUnordered<_> = self.in_order().into_iter().map(ask).collect();
-        while let Some(answer) = answers.next().await {
-            if let Err(error) = answer {
-                tracing::debug!(error, "a member does not confirm that its proxies know of the change");
+        let mut responses: FuturesUnordered<_> = self.in_order().into_iter().map(ask).collect();
+        while let Some(response) = responses.next().await {
+            if let Err(error) = response {
+                tracing::debug!(error, "a member did not confirm that its proxies acknowledged the change");
             }
         }
     }

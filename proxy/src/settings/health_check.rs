@@ -14,14 +14,14 @@ pub enum HealthCheck {
         /// The port to connect to.
         port: Option<u16>,
     },
-    /// A GET request is answered with a status from 200 to 399.
+    /// A GET request returns a status from 200 to 399.
     Http {
         /// The port to connect to. `None` means the port of the first inbound listener.
         port: Option<u16>,
         /// Path and query, which start with `/`.
         path: String,
     },
-    /// gRPC's standard health service answers `SERVING`.
+    /// gRPC's standard health service reports `SERVING`.
     Grpc {
         /// The port to connect to. `None` means the port of the first inbound listener.
         port: Option<u16>,
@@ -30,16 +30,17 @@ pub enum HealthCheck {
     },
 }
 
+/// The text is not a [`HealthCheck`].
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is not one of none, tcp, tcp:PORT, http:/PATH, http:PORT/PATH, grpc and grpc:PORT/SERVICE")]
+pub struct InvalidHealthCheck(String);
+
 /// Parses `none`, `tcp`, `tcp:PORT`, `http:/PATH`, `http:PORT/PATH`, `grpc`, `grpc:PORT` or `grpc:PORT/SERVICE`.
 impl FromStr for HealthCheck {
-    type Err = String;
+    type Err = InvalidHealthCheck;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let invalid = || {
-            format!(
-                "{text:?} is not one of none, tcp, tcp:PORT, http:/PATH, http:PORT/PATH, grpc and grpc:PORT/SERVICE"
-            )
-        };
+    fn from_str(text: &str) -> Result<Self, InvalidHealthCheck> {
+        let invalid = || InvalidHealthCheck(text.to_owned());
         let port = |text: &str| text.parse::<u16>().ok().filter(|port| *port != 0).ok_or_else(invalid);
         match text.split_once(':') {
             None if text == "none" => Ok(Self::None),

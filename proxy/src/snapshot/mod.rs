@@ -5,8 +5,8 @@
 //!   meanwhile, with its clusters even if they were removed. So does a listener for its route tables and secrets.
 //! - As xDS demands, the control plane sends clusters before the routes that name them, and removes them after these. So a
 //!   cluster that has not arrived does not exist, and its requests get 503.
-//! - That order holds only once a new stream has answered for all types. Until then, tables wait for all of their clusters,
-//!   and none that they name is removed.
+//! - That order holds only once a new stream has responded for all types. Until then, tables wait for all of their
+//!   clusters, and none that they name is removed.
 
 mod on_demand;
 mod resource_type;
@@ -56,7 +56,7 @@ impl Snapshot {
 /// Accepted resources of one type by name, and when each was accepted.
 type Accepted<T> = BTreeMap<Arc<str>, (Arc<T>, Instant)>;
 
-/// Why a resource, or a part of it, does not serve.
+/// Why a resource, or a part of it, is rejected.
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub(crate) enum Refused {
     /// The version accepted before stays.
@@ -79,7 +79,7 @@ pub(crate) struct SnapshotBuilder {
     listeners: Accepted<ListenerConfig>,
     secrets: HashMap<Arc<str>, SecretContent>,
     pub(crate) hosts: SubscribedHosts,
-    /// The type URLs for which a new stream has yet to answer.
+    /// The type URLs for which a new stream has yet to respond.
     pub(crate) unanswered: HashSet<&'static str>,
     /// The last snapshot and its listeners.
     current: Arc<Snapshot>,
@@ -87,7 +87,7 @@ pub(crate) struct SnapshotBuilder {
 }
 
 /// A snapshot and the listeners that belong to it.
-pub(crate) struct Built {
+pub(crate) struct BuiltSnapshot {
     pub(crate) snapshot: Arc<Snapshot>,
     pub(crate) listeners: Vec<Arc<ListenerConfig>>,
     /// When a resource that waits for another stops waiting. Build again then.
@@ -112,7 +112,7 @@ impl SnapshotBuilder {
         }
     }
 
-    /// Accepts a resource. If it is refused, the version accepted before stays.
+    /// Accepts a resource. If it is rejected, the version accepted before stays.
     pub(crate) fn accept(
         &mut self,
         resource_type: &ResourceType,
@@ -188,7 +188,7 @@ impl SnapshotBuilder {
     }
 
     /// Ends the subscriptions to hosts whose routes have not arrived.
-    pub(crate) fn forget_unanswered_hosts(&mut self) {
+    pub(crate) fn forget_unresolved_hosts(&mut self) {
         self.hosts.retain(|table| self.routes.contains_key(table));
     }
 
@@ -205,7 +205,7 @@ impl SnapshotBuilder {
     }
 
     /// Builds the snapshot that serves from now on.
-    pub(crate) fn build(&mut self, now: Instant) -> Built {
+    pub(crate) fn build(&mut self, now: Instant) -> BuiltSnapshot {
         let mut build_again: Option<Instant> = None;
         let mut may_wait = |since: Instant| {
             let until = since + self.warming;
@@ -254,7 +254,7 @@ impl SnapshotBuilder {
         self.current = Arc::new(Snapshot { clusters, routes, loaded, secrets: self.secrets.clone() });
         self.current_listeners = listeners;
         let listeners = self.current_listeners.values().cloned().collect();
-        Built { snapshot: self.current.clone(), listeners, build_again }
+        BuiltSnapshot { snapshot: self.current.clone(), listeners, build_again }
     }
 }
 
@@ -263,7 +263,7 @@ fn is_accepted<T>(accepted: &Accepted<T>, name: &str, resource: &Arc<T>) -> bool
     accepted.get(name).is_some_and(|(newest, _)| Arc::ptr_eq(newest, resource))
 }
 
-/// Refuses a resource whose content has another name than its envelope.
+/// Rejects a resource whose content has another name than its envelope.
 fn same_name(envelope: &str, content: &str) -> Result<(), Invalid> {
     if envelope == content { Ok(()) } else { Err(Invalid::bad("name", format!("is {content:?}, not {envelope:?}"))) }
 }

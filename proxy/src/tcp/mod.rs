@@ -18,8 +18,8 @@ use crate::{
     io::{ByteStream, Io},
     resolve::HostFailure,
     telemetry::PeerLabelsId,
-    upstream::{Busy, Cluster, ConnectFailure, Permit, Resource},
-    worker::Shared,
+    upstream::{Cluster, ConnectFailure, InFlightGuard, Permit, Resource},
+    worker::ProxyShared,
 };
 
 pub(crate) use self::meter::Meter;
@@ -54,7 +54,7 @@ impl Failure {
 }
 
 /// The cluster of this name.
-pub(crate) fn cluster(shared: &Shared, name: &Arc<str>) -> Result<Arc<Cluster>, Failure> {
+pub(crate) fn cluster(shared: &ProxyShared, name: &Arc<str>) -> Result<Arc<Cluster>, Failure> {
     shared.snapshot.load().clusters.get(name).cloned().ok_or_else(|| Failure::NoCluster(name.clone()))
 }
 
@@ -70,13 +70,14 @@ struct Upstream {
     wire: Wire,
     labels: PeerLabelsId,
     timeouts: TcpTimeouts,
-    _counted: (Permit, Busy),
+    _counted: (Permit, InFlightGuard),
 }
 
 impl Attempt {
     /// Connects to an endpoint of the cluster, for this client.
     pub(crate) async fn connect(cluster: Result<Arc<Cluster>, Failure>, client: &ConnectionInfo) -> Self {
-        let (found, mut address) = (cluster.as_ref().ok().cloned(), None);
+        let found = cluster.as_ref().ok().cloned();
+        let mut address = None;
         let outcome = async {
             let cluster = cluster?;
             let limit = cluster.config.thresholds.connections;
@@ -107,7 +108,7 @@ impl Attempt {
 
 /// Joins a client and the endpoint of an attempt, until both sides have closed.
 pub(crate) async fn serve(
-    shared: &Shared,
+    shared: &ProxyShared,
     worker: usize,
     config: &TcpConfig,
     downstream: &Downstream,
@@ -128,7 +129,8 @@ pub(crate) async fn serve(
         Err(error) => {
             (report.key.destination, report.key.flags) = (service, error.flags());
             report.opened();
-            let (peer, destination) = (downstream.info.peer_address, &downstream.destination);
+            let peer = downstream.info.peer_address;
+            let destination = &downstream.destination;
             tracing::debug!(cluster = %name, %peer, ?destination, %error, "connection not forwarded");
         }
     }
@@ -136,7 +138,7 @@ pub(crate) async fn serve(
 
 /// Copies bytes both ways until both sides have closed, or one of the timeouts is over.
 pub(crate) async fn join(
-    shared: &Shared,
+    shared: &ProxyShared,
     client: impl ByteStream,
     endpoint: impl ByteStream,
     timeouts: TcpTimeouts,

@@ -1,4 +1,4 @@
-//! Sends single requests to the member: those that a log sends to a back end, and those that somebody watches.
+//! Streams access log entries to the member: those for a telemetry backend, and those that a tap matches.
 
 use std::{
     sync::Arc,
@@ -6,11 +6,11 @@ use std::{
 };
 
 use futures_util::{Stream, stream};
-use proto::mesh::{LoggedRequest, LoggedRequests, Party, TapOrder, observe_client::ObserveClient};
+use proto::mesh::{LoggedRequest, LoggedRequests, TapConfig, TrafficPeer, observe_client::ObserveClient};
 use tonic::{Request, Status, metadata::MetadataValue};
 use xds::{Direction, HttpRecord, PeerLabels, Record};
 
-use super::{Telemetry, edges::party};
+use super::{Telemetry, edges::traffic_peer};
 use crate::{
     node::node,
     servers::{Link, Links},
@@ -21,22 +21,22 @@ use crate::{
 const PAUSE: Duration = Duration::from_secs(1);
 
 impl Telemetry {
-    /// Sends requests to the member that the proxy is connected to, and learns from it which ones are watched.
+    /// Sends requests to the member that the proxy is connected to, and learns from it which ones are tapped.
     pub(crate) async fn send_requests(self: &Arc<Self>, config: &Config, mut links: Links) {
         loop {
             let link = links.next().await;
             let node = node(config, config.address_towards(link.address)).id;
             let lost = link.lost.clone();
             lost.run_until_cancelled(self.send_to(&link, &node)).await;
-            // Nobody watches while nobody listens.
-            self.taps.set(TapOrder::default());
+            // Without the stream, no tap is open.
+            self.taps.set(TapConfig::default());
         }
     }
 
     async fn send_to(self: &Arc<Self>, link: &Link, node: &str) {
         loop {
             if let Err(status) = self.exchange(link, node).await {
-                tracing::debug!(error = net::call_error(&status), "sending requests to the server ended");
+                tracing::debug!(error = net::call_error(&status), "the access log stream to the server ended");
             }
             tokio::time::sleep(PAUSE).await;
         }
@@ -54,7 +54,7 @@ impl Telemetry {
         Ok(())
     }
 
-    /// Queues a request for those back ends, and for those who watch it.
+    /// Queues a request for those backends, and for open taps.
     pub(super) fn send(&self, record: &Record, backends: Vec<String>) {
         let mut request = logged(record);
         let is_tapped = self.taps.is_active().then(|| self.taps.takes(&request)).flatten();
@@ -82,7 +82,7 @@ fn logged(record: &Record) -> LoggedRequest {
     let time = record.started.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let connection = LoggedRequest {
         time: i64::try_from(time.as_micros()).unwrap_or(i64::MAX),
-        source: Some(party(&record.source)),
+        source: Some(traffic_peer(&record.source)),
         destination: Some(called(&record.destination)),
         mutual_tls: record.mutual_tls(),
         inbound: record.direction == Direction::Inbound,
@@ -117,6 +117,6 @@ fn with_http(connection: LoggedRequest, http: &HttpRecord) -> LoggedRequest {
     }
 }
 
-fn called(labels: &PeerLabels) -> Party {
-    Party { service: labels.service.host.clone(), ..party(labels) }
+fn called(labels: &PeerLabels) -> TrafficPeer {
+    TrafficPeer { service: labels.service.host.clone(), ..traffic_peer(labels) }
 }

@@ -1,7 +1,7 @@
 //! Load balancing: chooses the endpoint of a request.
 //!
-//! - A request follows a plan, which is made of the endpoints that are healthy. The first request after a change makes the next
-//!   plan. So a choice does not depend on the number of endpoints, and a cluster that nobody calls has no plan.
+//! - A request follows a plan, which is made of the endpoints that are healthy. The first request after a change makes
+//!   the next plan. So a choice does not depend on the number of endpoints, and a cluster without traffic has no plan.
 //! - Within a priority, endpoints that could not be reached a short time ago are the last choice.
 
 mod group;
@@ -26,7 +26,7 @@ use xds::{Balancing, Locality};
 use self::plan::Plan;
 use super::{
     Endpoint,
-    health_check::{Checker, Verdict},
+    health_check::{EndpointHealthChecker, HealthVerdict},
 };
 
 /// The endpoints of one cluster, and how one is chosen.
@@ -49,7 +49,7 @@ pub(super) struct Slot {
     pub(super) healthy: bool,
     /// When its address became part of the cluster.
     pub(super) joined: Instant,
-    pub(super) checker: Option<Arc<Checker>>,
+    pub(super) checker: Option<Arc<EndpointHealthChecker>>,
 }
 
 /// Announces that the health of an endpoint has changed. All versions of a cluster share it, as they share endpoints.
@@ -64,7 +64,7 @@ pub(super) struct HealthChanges {
 pub(crate) struct Preference<'a> {
     /// The hash of its key. Without one, consistent hashing chooses at random.
     pub(crate) hash: Option<u64>,
-    /// The endpoints of earlier attempts. They are chosen only for want of others.
+    /// The endpoints of earlier attempts. They are chosen only for lack of others.
     pub(crate) tried: &'a [SocketAddr],
     /// The number of priorities that earlier attempts have used up. After the last one comes the first again.
     pub(crate) priorities_tried: usize,
@@ -82,16 +82,16 @@ impl Slot {
     fn healthy_since(&self, now: Instant) -> Option<Instant> {
         let since = match self.checker.as_ref().map(|checker| checker.verdict()) {
             None => self.joined,
-            Some(Verdict::Healthy { recovered }) => recovered.unwrap_or(self.joined),
-            Some(Verdict::Pending | Verdict::Unhealthy(_)) => return None,
+            Some(HealthVerdict::Healthy { recovered }) => recovered.unwrap_or(self.joined),
+            Some(HealthVerdict::Pending | HealthVerdict::Unhealthy(_)) => return None,
         };
         (self.healthy && !self.endpoint.health.is_ejected(now)).then_some(since)
     }
 
-    /// Why the endpoint is avoided at the moment, if it is.
+    /// Why the endpoint is unhealthy at the moment, if it is.
     pub(super) fn reason(&self, now: Instant) -> Option<String> {
         match self.checker.as_ref().map(|checker| checker.verdict()) {
-            Some(Verdict::Unhealthy(failure)) => Some(format!("fails its health check: it {failure}")),
+            Some(HealthVerdict::Unhealthy(failure)) => Some(format!("fails its health check: it {failure}")),
             _ => self.endpoint.health.reason(now),
         }
     }
@@ -123,12 +123,16 @@ impl Balancer {
     }
 
     fn has_pending(&self) -> bool {
-        self.slots.iter().flat_map(|slot| &slot.checker).any(|checker| matches!(checker.verdict(), Verdict::Pending))
+        self.slots
+            .iter()
+            .flat_map(|slot| &slot.checker)
+            .any(|checker| matches!(checker.verdict(), HealthVerdict::Pending))
     }
 
     /// Chooses an endpoint. `None` if none is healthy.
     pub(crate) fn pick(&self, now: Instant, preference: Preference<'_>) -> Option<&Arc<Endpoint>> {
-        let (plan, changes) = (self.plan.load(), self.changes.count.load(Ordering::Acquire));
+        let plan = self.plan.load();
+        let changes = self.changes.count.load(Ordering::Acquire);
         if let Some(plan) = plan.as_ref().filter(|plan| plan.holds(changes, now)) {
             return plan.pick(&self.slots, now, preference);
         }

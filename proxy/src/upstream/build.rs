@@ -18,7 +18,7 @@ use super::{
     balancer::{HealthChanges, Preference, Slot},
     connect::Connected,
     endpoint::{ConnectionSettings, Connector},
-    health_check::Checker,
+    health_check::EndpointHealthChecker,
     outlier::{RequestResult, may_eject},
     tunnel,
     web_tls::{self, ClientCertificates},
@@ -119,8 +119,8 @@ impl Cluster {
         }
     }
 
-    /// The endpoints that get no requests now, or only for want of others, with the reason.
-    pub(crate) fn avoided(&self, now: Instant) -> impl Iterator<Item = (SocketAddr, String)> {
+    /// The endpoints that get no requests now, or only for lack of others, with the reason.
+    pub(crate) fn unhealthy(&self, now: Instant) -> impl Iterator<Item = (SocketAddr, String)> {
         self.balancer.slots.iter().filter_map(move |slot| Some((slot.endpoint.address, slot.reason(now)?)))
     }
 
@@ -140,7 +140,7 @@ pub(crate) struct ClusterBuilder {
     telemetry: Arc<Telemetry>,
     limits: Limits,
     epoch: Instant,
-    /// The network of the workload.
+    /// The network namespace of the workload.
     app: AppNetwork,
 }
 
@@ -156,7 +156,7 @@ impl ClusterBuilder {
         }
     }
 
-    /// The workload is in this network.
+    /// The workload is in this network namespace.
     pub(crate) fn with_app(self, app: AppNetwork) -> Self {
         Self { app, ..self }
     }
@@ -196,7 +196,9 @@ impl ClusterBuilder {
         let known: HashMap<SocketAddr, &Slot> =
             old.iter().flat_map(|old| &old.balancer.slots).map(|slot| (slot.endpoint.address, slot)).collect();
         let logical = old.and_then(|old| old.logical(config));
-        let (mut connectors, mut slots, now) = (HashMap::new(), Vec::with_capacity(endpoints.len()), Instant::now());
+        let mut connectors = HashMap::new();
+        let mut slots = Vec::with_capacity(endpoints.len());
+        let now = Instant::now();
         for wire in endpoints {
             let before = known.get(&wire.address).copied();
             let settings = self.connection_settings(config, config.transport_of(&wire.transport_labels));
@@ -259,9 +261,11 @@ impl ClusterBuilder {
     fn connector(&self, settings: ConnectionSettings, is_inbound: bool) -> Connector {
         let tls = match &settings.transport {
             Transport::Plain => Ok(None),
-            Transport::Web(context) => web_tls::connector(context, &self.certificates).map(Some).inspect_err(|error| {
-                tracing::warn!(error, "no connection to a server outside of the mesh is possible");
-            }),
+            Transport::Web(context) => {
+                web_tls::connector(context, &self.certificates).map(Some).map_err(Arc::new).inspect_err(|error| {
+                    tracing::warn!(%error, "cannot set up TLS origination for an external service");
+                })
+            }
             Transport::Tls(context) => {
                 let alpn: Vec<&[u8]> = context.alpn.iter().map(Vec::as_slice).collect();
                 let client = tls::client_config(&self.credentials, context.peers.expect(), &alpn);
@@ -276,15 +280,19 @@ impl ClusterBuilder {
     }
 }
 
-/// The health checks of an endpoint. Those of its slot `before` go on if nothing has changed.
+/// The health checks of an endpoint. Those of its slot `before` continue if nothing has changed.
 fn checker(
     config: &ClusterConfig,
     endpoint: &Arc<Endpoint>,
     before: Option<&Slot>,
     changes: &Arc<HealthChanges>,
-) -> Option<Arc<Checker>> {
+) -> Option<Arc<EndpointHealthChecker>> {
     let settings = config.health_check.as_ref()?;
     let running = before.filter(|slot| Arc::ptr_eq(&slot.endpoint, endpoint)).and_then(|slot| slot.checker.clone());
     let running = running.filter(|checker| checker.settings == *settings);
-    Some(running.unwrap_or_else(|| Arc::new(Checker::start(settings.clone(), endpoint.clone(), changes.clone()))))
+    Some(
+        running.unwrap_or_else(|| {
+            Arc::new(EndpointHealthChecker::start(settings.clone(), endpoint.clone(), changes.clone()))
+        }),
+    )
 }

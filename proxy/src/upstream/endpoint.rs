@@ -14,7 +14,7 @@ use tls::Credentials;
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 use xds::{Keepalive, PeerLabels, Protocol, ProxyProtocol, Service, Transport, Workload};
 
-use super::{outlier::Health, pool::Pool};
+use super::{outlier::Health, pool::Pool, web_tls::TlsOriginationError};
 use crate::{
     app_network::AppNetwork,
     telemetry::{PeerLabelsId, Telemetry},
@@ -25,10 +25,10 @@ use crate::{
 pub(crate) struct Connector {
     pub(crate) settings: ConnectionSettings,
     /// `Err`: why no connection can be made, such as a missing file.
-    pub(crate) tls: Result<Option<(TlsConnector, ServerName<'static>)>, String>,
-    /// Ends connections to endpoints whose certificates are revoked.
+    pub(crate) tls: Result<Option<(TlsConnector, ServerName<'static>)>, Arc<TlsOriginationError>>,
+    /// Closes connections to endpoints whose certificates are revoked.
     pub(crate) credentials: Credentials,
-    /// The network of the endpoints. Only the workload's own ports may be in another one.
+    /// The network namespace of the endpoints. Only the workload's own ports may be in another one.
     pub(crate) network: AppNetwork,
 }
 
@@ -54,8 +54,8 @@ pub(crate) struct ConnectionSettings {
 }
 
 impl ConnectionSettings {
-    /// Whether a connection gets no more requests, after so many and at its age.
-    pub(super) fn is_worn(&self, served: u32, opened: Instant) -> bool {
+    /// Whether a connection has reached its maximum number of requests or its maximum age.
+    pub(super) fn is_retired(&self, served: u32, opened: Instant) -> bool {
         // With the PROXY protocol, a connection belongs to the client of its first request.
         self.proxy_protocol.is_some()
             || self.requests_per_connection.is_some_and(|max| served >= max)
@@ -129,16 +129,16 @@ impl Endpoint {
     }
 
     /// Counts one more request or connection, until the guard is dropped.
-    pub(crate) fn busy(self: &Arc<Self>) -> Busy {
+    pub(crate) fn busy(self: &Arc<Self>) -> InFlightGuard {
         self.active.fetch_add(1, Relaxed);
-        Busy(self.clone())
+        InFlightGuard(self.clone())
     }
 }
 
 /// Guard of one request or connection that an endpoint serves.
-pub(crate) struct Busy(pub(crate) Arc<Endpoint>);
+pub(crate) struct InFlightGuard(pub(crate) Arc<Endpoint>);
 
-impl Drop for Busy {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
         self.0.active.fetch_sub(1, Relaxed);
     }

@@ -9,23 +9,23 @@ use http::uri::Scheme;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::DropGuard;
-use xds::{ActiveCheck, CheckMethod, Transport};
+use xds::{CheckMethod, HealthCheckConfig, Transport};
 
 use super::{Endpoint, balancer::HealthChanges, pool::HttpVersion};
-use crate::probe::{self, Failure, Streak};
+use crate::probe::{self, Failure, ResultStreak};
 
 /// Checks an endpoint until it is dropped.
 #[derive(Debug)]
-pub(super) struct Checker {
-    pub(super) settings: Arc<ActiveCheck>,
-    verdict: Arc<Mutex<Verdict>>,
+pub(super) struct EndpointHealthChecker {
+    pub(super) settings: Arc<HealthCheckConfig>,
+    verdict: Arc<Mutex<HealthVerdict>>,
     _task: DropGuard,
 }
 
 /// What the checks so far say.
 #[derive(Clone, Debug)]
-pub(super) enum Verdict {
-    /// The first check is under way.
+pub(super) enum HealthVerdict {
+    /// The first check is in flight.
     Pending,
     /// `recovered`: when it stopped being unhealthy, if it ever was.
     Healthy {
@@ -34,9 +34,13 @@ pub(super) enum Verdict {
     Unhealthy(Arc<Failure>),
 }
 
-impl Checker {
-    pub(super) fn start(settings: Arc<ActiveCheck>, endpoint: Arc<Endpoint>, changes: Arc<HealthChanges>) -> Self {
-        let verdict = Arc::new(Mutex::new(Verdict::Pending));
+impl EndpointHealthChecker {
+    pub(super) fn start(
+        settings: Arc<HealthCheckConfig>,
+        endpoint: Arc<Endpoint>,
+        changes: Arc<HealthChanges>,
+    ) -> Self {
+        let verdict = Arc::new(Mutex::new(HealthVerdict::Pending));
         let supervisor = endpoint.telemetry.supervisor.clone();
         let task = supervisor.spawn_guarded("endpoint-health-check", {
             let settings = settings.clone();
@@ -46,18 +50,19 @@ impl Checker {
         Self { settings, verdict, _task: task }
     }
 
-    pub(super) fn verdict(&self) -> Verdict {
+    pub(super) fn verdict(&self) -> HealthVerdict {
         self.verdict.lock().clone()
     }
 }
 
 async fn repeat(
-    settings: Arc<ActiveCheck>,
+    settings: Arc<HealthCheckConfig>,
     endpoint: Arc<Endpoint>,
-    verdict: Arc<Mutex<Verdict>>,
+    verdict: Arc<Mutex<HealthVerdict>>,
     changes: Arc<HealthChanges>,
 ) {
-    let (mut is_healthy, mut streak) = (None, Streak::default());
+    let mut is_healthy = None;
+    let mut streak = ResultStreak::default();
     loop {
         // Boxed, so that the task is small while it sleeps.
         let outcome = timeout(settings.timeout, Box::pin(check(&settings.method, &endpoint))).await;
@@ -65,13 +70,14 @@ async fn repeat(
         let passes = outcome.is_ok();
         if is_healthy.is_none_or(|is_healthy| streak.reaches(threshold(&settings, &outcome), passes != is_healthy)) {
             if is_healthy.is_some() || !passes {
-                let (service, error) = (&endpoint.service.host, outcome.as_ref().err().map(ToString::to_string));
+                let service = &endpoint.service.host;
+                let error = outcome.as_ref().err().map(ToString::to_string);
                 tracing::info!(service, endpoint = %endpoint.address, healthy = passes, error, "endpoint's health changed");
             }
             let mut verdict = verdict.lock();
             *verdict = match outcome {
-                Ok(()) => Verdict::Healthy { recovered: is_healthy.map(|_| Instant::now()) },
-                Err(failure) => Verdict::Unhealthy(Arc::new(failure)),
+                Ok(()) => HealthVerdict::Healthy { recovered: is_healthy.map(|_| Instant::now()) },
+                Err(failure) => HealthVerdict::Unhealthy(Arc::new(failure)),
             };
             // Under the lock, so that a request which sees the verdict also gets a new plan.
             changes.announce();
@@ -81,8 +87,8 @@ async fn repeat(
     }
 }
 
-/// How often an outcome must occur in a row. An endpoint that says itself that it does not serve is believed at once.
-fn threshold(settings: &ActiveCheck, outcome: &Result<(), Failure>) -> u32 {
+/// How often an outcome must occur in a row. An endpoint that reports itself as not serving is unhealthy at once.
+fn threshold(settings: &HealthCheckConfig, outcome: &Result<(), Failure>) -> u32 {
     match outcome {
         Ok(()) => settings.healthy_threshold,
         Err(Failure::NotServing) => 1,

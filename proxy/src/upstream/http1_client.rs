@@ -1,9 +1,9 @@
 //! An HTTP/1.1 connection to an endpoint.
 //!
-//! - The request's body is sent while the response is awaited and read, by whoever polls the response.
-//! - An endpoint may answer and close before it has read the request. Its answer is still read.
+//! - The request's body is sent while the response is awaited and read, by the task that polls the response.
+//! - An endpoint may respond and close before it has read the request. Its response is still read.
 //! - An endpoint may close an idle connection just when a request leaves. The request is returned if nothing of it was
-//!   written, or if its method allows to repeat it. If the endpoint announces its timeout, the connection ends before.
+//!   written, or if its method is idempotent. If the endpoint announces its timeout, the connection ends before.
 
 use std::{
     future::poll_fn,
@@ -101,7 +101,8 @@ impl Client {
         let length = length_of(&body);
         self.outgoing.request(&head, length);
         self.upload = Some(body);
-        let (mut searched, mut interim) = (0, 0);
+        let mut searched = 0;
+        let mut interim = 0;
         let read = poll_fn(|cx| self.poll_head(cx, &head.method, &mut searched, &mut interim)).await;
         let first = !std::mem::replace(&mut self.reused, true);
         let last_part = std::mem::take(&mut self.last_part);
@@ -113,7 +114,7 @@ impl Client {
                 Ok(response.parts)
             }
             Err(ExchangeFailure::Io(error)) => {
-                // The endpoint may close a kept connection at any time (RFC 9112, section 9.3.1).
+                // The endpoint may close a persistent connection at any time (RFC 9112, section 9.3.1).
                 let silent = interim == 0 && self.wire.input.is_empty();
                 let unsent = !self.outgoing.begun || (!first && silent && head.method.is_idempotent());
                 if unsent && length == BodyLength::Exact(last_part.len() as u64) {
@@ -155,7 +156,7 @@ impl Client {
         }
     }
 
-    /// Sends what it can of the request. An endpoint that reads no more is no error, because it may still answer.
+    /// Sends what it can of the request. An endpoint that reads no more is not an error, because it may still respond.
     fn poll_upload(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BodyError>> {
         loop {
             let Some(body) = &mut self.upload else {
@@ -173,7 +174,7 @@ impl Client {
                 }
             }
             if ready!(self.outgoing.poll_write(&mut self.wire.io, cx)).is_err() {
-                // Nobody reads the rest. The response tells why, if there is one.
+                // The endpoint has stopped reading. The response tells why, if there is one.
                 (self.upload, self.keep_alive) = (None, false);
                 return Poll::Ready(Ok(()));
             }
@@ -199,7 +200,7 @@ impl Client {
         Ok(())
     }
 
-    /// Reads the next part of the response's body, and goes on sending the request's.
+    /// Reads the next part of the response's body, and continues sending the request's.
     pub(crate) fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         self.poll_progress(cx)?;
         loop {
@@ -271,8 +272,8 @@ mod tests {
     async fn used(headers: &str) -> (Client, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let stream = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connected");
-        let (mut client, (mut endpoint, _)) =
-            (Client::new(Io::Plain(stream), 1024), listener.accept().await.expect("accepted"));
+        let mut client = Client::new(Io::Plain(stream), 1024);
+        let (mut endpoint, _) = listener.accept().await.expect("accepted");
         endpoint.write_all(format!("HTTP/1.1 204 No Content\r\n{headers}\r\n").as_bytes()).await.expect("written");
         assert!(client.exchange(Request::new(RequestBody::Empty)).await.is_ok());
         (client, endpoint)

@@ -1,4 +1,4 @@
-//! The HTTP connections of one worker to one endpoint.
+//! The connection pool of one worker for one endpoint.
 //!
 //! - Only the pool's worker and the periodic sweep of idle connections lock the pool, so requests do not wait for the
 //!   lock.
@@ -23,14 +23,14 @@ use xds::{TcpTimeouts, Thresholds, Transport};
 
 use super::{
     Breakers, ClientAddresses, Cluster, ConnectFailure, Endpoint, Permit, Resource,
-    endpoint::{Busy, ConnectionSettings},
+    endpoint::{ConnectionSettings, InFlightGuard},
     http1_client::Client,
 };
 use crate::{body::RequestBody, http1::Wire, telemetry::PeerLabelsId};
 
 /// A proxy of the mesh is pinged this often while it processes requests over HTTP/2.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
-/// Without an answer to a ping for this time, the connection ends.
+/// Without a response to a ping for this time, the connection is closed.
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Idle and shared connections.
@@ -52,7 +52,7 @@ struct FailedAttempt {
 
 #[derive(Default)]
 struct State {
-    #[expect(clippy::vec_box, reason = "a lease takes the box as it is")]
+    #[expect(clippy::vec_box, reason = "a pooled connection takes the box as it is")]
     idle: Vec<Box<H1>>,
     h2: Vec<Arc<H2>>,
 }
@@ -66,7 +66,7 @@ pub(crate) struct H1 {
     served: u32,
     opened: Instant,
     since: Instant,
-    open: Open,
+    open: OpenConnectionGuard,
 }
 
 /// An HTTP/2 connection, shared by its streams.
@@ -77,7 +77,7 @@ pub(crate) struct H2 {
     streams: AtomicU32,
     served: AtomicU32,
     opened: Instant,
-    /// When the last request ended: milliseconds after `opened`.
+    /// When the last request finished: milliseconds after `opened`.
     last_end: AtomicU64,
     /// That of its pool.
     freed: Arc<Notify>,
@@ -85,13 +85,13 @@ pub(crate) struct H2 {
 
 impl H1 {
     fn is_usable(&mut self, settings: &ConnectionSettings) -> bool {
-        !settings.is_worn(self.served, self.opened) && self.client.is_reusable()
+        !settings.is_retired(self.served, self.opened) && self.client.is_reusable()
     }
 }
 
 impl H2 {
     fn is_usable(&self, settings: &ConnectionSettings) -> bool {
-        !settings.is_worn(self.served.load(Relaxed), self.opened) && !self.sender.is_closed()
+        !settings.is_retired(self.served.load(Relaxed), self.opened) && !self.sender.is_closed()
     }
 
     fn is_idle(&self, now: Instant, limit: Duration) -> bool {
@@ -137,16 +137,17 @@ pub(crate) enum CheckoutFailure {
 impl Pool {
     /// Closes connections that have been idle for too long, and those that the endpoint has closed.
     pub(crate) fn sweep(&self, now: Instant, settings: &ConnectionSettings) {
-        let (mut state, idle) = (self.state.lock(), settings.idle_timeout);
+        let mut state = self.state.lock();
+        let idle = settings.idle_timeout;
         let expired = |connection: &H1| now.saturating_duration_since(connection.since) >= idle;
         state.idle.retain_mut(|connection| !expired(connection) && connection.is_usable(settings));
         state.h2.retain(|connection| !connection.is_idle(now, idle) && connection.is_usable(settings));
     }
 
-    /// An open connection that has room for a request.
+    /// An open connection that can take another request.
     fn reuse(&self, version: HttpVersion, settings: &ConnectionSettings) -> Option<Checkout> {
-        let (shared, idle) =
-            (|| self.share_h2(settings).map(Checkout::H2), || self.take_idle(settings).map(Checkout::H1));
+        let shared = || self.share_h2(settings).map(Checkout::H2);
+        let idle = || self.take_idle(settings).map(Checkout::H1);
         match version {
             HttpVersion::H1 => idle(),
             HttpVersion::H2 => shared(),
@@ -189,22 +190,29 @@ impl Endpoint {
         if let Some(open) = pool.reuse(version, settings) {
             return Ok(open);
         }
+        // Only a request that has to wait for a connection counts as pending, as for Envoy's `max_pending_requests`.
         let _pending = breakers.acquire(Resource::Pending, thresholds.pending).ok_or(CheckoutFailure::Overflow)?;
         let arrived = Instant::now();
+        // One HTTP/2 connection serves many requests, so a burst must not open one each: they queue behind one attempt.
+        // HTTP/1.1 requests need a connection each, and connect in parallel.
         let turn = match version {
             HttpVersion::H1 => None,
             HttpVersion::H2 | HttpVersion::Negotiated => Some(pool.opening_h2.clone().lock_owned().await),
         };
         loop {
+            // A connection may have been opened or returned while this request waited.
             if let Some(open) = pool.reuse(version, settings) {
                 return Ok(open);
             }
+            // An attempt that failed while this request waited is its failure too. Otherwise the last of N waiters
+            // would fail only after N connect timeouts. An older failure says nothing about the endpoint now.
             if let Some(Some(failed)) = turn.as_deref()
                 && failed.ended > arrived
             {
                 return Err(CheckoutFailure::Connect(failed.failure.clone()));
             }
-            // Each worker may always open one connection, so that other workers' idle connections cannot block it.
+            // As in Envoy, each worker may always open one connection, even beyond the circuit breaker's limit.
+            // Otherwise the idle connections of other workers, which this one cannot use, could starve it.
             let first = pool.open.load(Relaxed) == 0;
             let permit = match breakers.acquire(Resource::Connections, thresholds.connections) {
                 Some(permit) => Some(permit),
@@ -219,6 +227,7 @@ impl Endpoint {
                 };
                 return opened.map_err(CheckoutFailure::Connect);
             }
+            // The circuit breaker allows no further connection, but this pool has one that will be returned or closed.
             pool.freed.notified().await;
         }
     }
@@ -230,21 +239,21 @@ impl Endpoint {
         cluster: &Cluster,
         request: Permit,
         client: Option<ClientAddresses>,
-    ) -> Result<(Wire, Lease, PeerLabelsId), CheckoutFailure> {
+    ) -> Result<(Wire, PooledConnection, PeerLabelsId), CheckoutFailure> {
         let permit = cluster.breakers.acquire(Resource::Connections, cluster.config.thresholds.connections);
-        let open = Open::new(self, worker, permit.ok_or(CheckoutFailure::Overflow)?);
+        let open = OpenConnectionGuard::new(self, worker, permit.ok_or(CheckoutFailure::Overflow)?);
         let busy = self.busy();
         let connected =
             cluster.open_stream(self, client).await.map_err(|failure| CheckoutFailure::Connect(failure.into()))?;
         let labels = self.labels(connected.peer.map(|peer| peer.to_string()));
-        let lease = Lease {
+        let pooled = PooledConnection {
             held: None,
             worker,
             busy,
             _request: request,
             tunnel: Some(Box::new((open, cluster.config.tcp.timeouts))),
         };
-        Ok((Wire::new(connected.io), lease, labels))
+        Ok((Wire::new(connected.io), pooled, labels))
     }
 
     async fn open(
@@ -254,7 +263,7 @@ impl Endpoint {
         permit: Permit,
         client: Option<ClientAddresses>,
     ) -> Result<Checkout, ConnectFailure> {
-        let open = Open::new(&self, worker, permit);
+        let open = OpenConnectionGuard::new(&self, worker, permit);
         let settings = &self.connector.settings;
         let connected = self.connect(Some(version), client).await?;
         let address = self.address;
@@ -290,8 +299,8 @@ impl Endpoint {
     }
 }
 
-/// Runs an attempt that other requests wait for. It is a task of the worker, so that it goes on if its own request is cancelled:
-/// otherwise each waiter would start over with a whole connect timeout. Envoy's pools do the same.
+/// Runs an attempt that other requests wait for. It is a task of the worker, so that it continues if its own request is
+/// cancelled: otherwise each waiter would start over with a whole connect timeout. Envoy's pools do the same.
 async fn open_shared(
     opening: impl Future<Output = Result<Checkout, ConnectFailure>> + Send + 'static,
     mut turn: OwnedMutexGuard<Option<FailedAttempt>>,
@@ -318,7 +327,7 @@ fn h2_builder(settings: &ConnectionSettings) -> http2::Builder<TokioExecutor> {
     if let Some((interval, timeout)) = settings.h2_pings {
         builder.keep_alive_interval(interval).keep_alive_timeout(timeout).keep_alive_while_idle(true);
     } else if let Transport::Tls(_) = settings.transport {
-        // Its streams must not wait for a host that is gone. Applications may refuse pings, the mesh's proxies do not.
+        // Its streams must not wait for a host that is gone. Applications may reject pings, the mesh's proxies do not.
         builder.keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
     }
     builder
@@ -326,7 +335,7 @@ fn h2_builder(settings: &ConnectionSettings) -> http2::Builder<TokioExecutor> {
 
 /// Runs a connection on the worker's runtime until it closes.
 fn drive(
-    open: Open,
+    open: OpenConnectionGuard,
     endpoint: SocketAddr,
     connection: impl Future<Output = Result<(), hyper::Error>> + Send + 'static,
 ) {
@@ -339,21 +348,21 @@ fn drive(
 }
 
 /// Guard of an open connection, which the pool and the circuit breaker count.
-struct Open {
-    /// Idle connections are in these pools, so they must not keep them.
+struct OpenConnectionGuard {
+    /// Weak, because idle connections are stored in these pools: a strong reference would be a cycle.
     pools: Weak<[Pool]>,
     worker: usize,
     _permit: Permit,
 }
 
-impl Open {
+impl OpenConnectionGuard {
     fn new(endpoint: &Endpoint, worker: usize, permit: Permit) -> Self {
         endpoint.pools[worker].open.fetch_add(1, Relaxed);
         Self { pools: Arc::downgrade(&endpoint.pools), worker, _permit: permit }
     }
 }
 
-impl Drop for Open {
+impl Drop for OpenConnectionGuard {
     fn drop(&mut self) {
         if let Some(pools) = self.pools.upgrade() {
             let pool = &pools[self.worker];
@@ -364,17 +373,17 @@ impl Drop for Open {
 }
 
 /// A connection in use by one request, until its response has been read.
-pub(crate) struct Lease {
+pub(crate) struct PooledConnection {
     held: Option<Checkout>,
     worker: usize,
-    busy: Busy,
+    busy: InFlightGuard,
     _request: Permit,
     /// Counts a connection that has become a tunnel.
-    tunnel: Option<Box<(Open, TcpTimeouts)>>,
+    tunnel: Option<Box<(OpenConnectionGuard, TcpTimeouts)>>,
 }
 
-impl Lease {
-    pub(crate) fn new(held: Checkout, worker: usize, busy: Busy, request: Permit) -> Self {
+impl PooledConnection {
+    pub(crate) fn new(held: Checkout, worker: usize, busy: InFlightGuard, request: Permit) -> Self {
         Self { held: Some(held), worker, busy, _request: request, tunnel: None }
     }
 
@@ -418,15 +427,17 @@ impl Lease {
         let settings = &endpoint.connector.settings;
         connection.served += 1;
         connection.since = Instant::now();
-        let worn = settings.is_worn(connection.served, connection.opened);
+        let retired = settings.is_retired(connection.served, connection.opened);
         let pool = &endpoint.pools[self.worker];
-        if !worn && connection.client.is_complete() {
+        // Bytes left over from an incomplete exchange would be read as the response to the next request.
+        if !retired && connection.client.is_complete() {
             connection.client.rest();
             let mut state = pool.state.lock();
             if state.idle.len() < settings.idle_max {
                 state.idle.push(connection);
             }
         }
+        // Also if the connection was not kept: a waiting request can then open a new one.
         pool.freed.notify_one();
     }
 }

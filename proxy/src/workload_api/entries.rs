@@ -3,7 +3,7 @@
 //! Owns: the entries, in memory and on disk.
 //! In:   the server's list, again after each change.
 //!
-//! - Before the first list, it is not known who gets what. Later the last one counts, also after a restart.
+//! - Before the first list, no caller can be matched. Later the last one counts, also after a restart.
 
 use std::{io, sync::Arc};
 
@@ -31,11 +31,11 @@ pub(super) struct Entry {
 }
 
 /// The entries, oldest first. `None` before the first list.
-pub(super) type Known = Option<Arc<[Entry]>>;
+pub(super) type KnownEntries = Option<Arc<[Entry]>>;
 
 /// Follows the server's list.
 pub(super) struct Entries {
-    known: watch::Sender<Known>,
+    known: watch::Sender<KnownEntries>,
     dir: StateDir,
 }
 
@@ -46,11 +46,11 @@ impl Entries {
         Ok(Self { known: watch::Sender::new(saved.map(read)), dir })
     }
 
-    pub(super) fn known(&self) -> watch::Receiver<Known> {
+    pub(super) fn known(&self) -> watch::Receiver<KnownEntries> {
         self.known.subscribe()
     }
 
-    /// Follows the list for ever.
+    /// Follows the list forever.
     pub(super) async fn follow(self, mut links: Links) {
         loop {
             let link = links.next().await;
@@ -71,7 +71,8 @@ impl Entries {
     }
 
     async fn replace(&self, list: RegistrationEntriesResponse) {
-        let (dir, bytes) = (self.dir.clone(), list.encode_to_vec());
+        let dir = self.dir.clone();
+        let bytes = list.encode_to_vec();
         self.known.send_replace(Some(read(list)));
         let saved = tokio::task::spawn_blocking(move || dir.write(FILE, &bytes)).await;
         if let Ok(Err(error)) = saved {

@@ -33,13 +33,13 @@ pub(super) struct Issued {
     servers: Servers,
     supervisor: Supervisor,
     /// By the name of the entry.
-    held: Mutex<BTreeMap<String, Arc<Held>>>,
+    held: Mutex<BTreeMap<String, Arc<HeldSvid>>>,
     /// Told after each change of a certificate.
     changed: watch::Sender<()>,
 }
 
 /// The certificate of one entry. It is renewed while a program's stream has a clone.
-pub(super) struct Held {
+pub(super) struct HeldSvid {
     entry: Entry,
     state: Arc<Mutex<State>>,
     _renewing: DropGuard,
@@ -47,19 +47,19 @@ pub(super) struct Held {
 
 #[derive(Clone)]
 pub(super) enum State {
-    /// The first request is under way.
+    /// The first request is in flight.
     Waiting,
     Ready(Svid),
     /// The last request failed. The next one follows.
     Failed(Status),
 }
 
-impl Held {
+impl HeldSvid {
     pub(super) fn state(&self) -> State {
         let state = self.state.lock().clone();
         match state {
             State::Ready(svid) if has_expired(&svid) => {
-                State::Failed(Status::unavailable("the certificate has expired, and no mesh server answers"))
+                State::Failed(Status::unavailable("the certificate has expired, and no mesh server responds"))
             }
             state => state,
         }
@@ -79,8 +79,8 @@ impl Issued {
         self.changed.subscribe()
     }
 
-    /// The certificate of the entry. `caller` fits the entry: it is the evidence if there is no certificate yet.
-    pub(super) fn get(self: &Arc<Self>, entry: &Entry, caller: &Caller) -> Arc<Held> {
+    /// The certificate of the entry. `caller` matches the entry: it is the evidence if there is no certificate yet.
+    pub(super) fn get(self: &Arc<Self>, entry: &Entry, caller: &Caller) -> Arc<HeldSvid> {
         let mut held = self.held.lock();
         if let Some(found) = held.get(&entry.name).filter(|found| found.entry == *entry) {
             return found.clone();
@@ -94,7 +94,7 @@ impl Issued {
             state: state.clone(),
         };
         let renewing = self.supervisor.spawn_guarded("program-certificate", move || renewal.clone().run());
-        let new = Arc::new(Held { entry: entry.clone(), state, _renewing: renewing });
+        let new = Arc::new(HeldSvid { entry: entry.clone(), state, _renewing: renewing });
         held.insert(entry.name.clone(), new.clone());
         new
     }
@@ -129,7 +129,8 @@ impl Renewal {
             match self.request().await {
                 Ok(svid) => {
                     tracing::info!(spiffe_id = %self.entry.identity, entry = self.entry.name, "certificate issued for a program");
-                    let (validity, now) = (svid.validity(), SystemTime::now());
+                    let validity = svid.validity();
+                    let now = SystemTime::now();
                     let next = Schedule::arrived(validity, now, Instant::now(), schedule.as_ref());
                     self.publish(State::Ready(svid));
                     next.due().await;

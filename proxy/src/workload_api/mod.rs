@@ -1,21 +1,21 @@
 //! Certificates for programs on this host that make their own TLS connections: the SPIFFE Workload API, and Envoy's SDS.
 //!
-//! Owns: the Unix socket, and the decision who gets which identity.
+//! Owns: the Unix socket, and the mapping from callers to identities.
 //! In:   the proxy's credentials; registration entries; connections of programs, which the kernel identifies.
 //! Out:  certificates with their keys and the roots, again at each change.
 //!
-//! - No caller has to prove anything: what the kernel says of it decides.
+//! - Callers present no credentials: the kernel's peer credentials identify them.
 //! - Keys go to programs only by the Unix socket.
 
-mod authority;
+mod authority_rewriter;
 mod caller;
 mod entries;
 mod identities;
 mod issued;
+mod jwt_svids;
 mod sds;
 mod service;
 mod socket;
-mod tokens;
 
 use std::{sync::Arc, time::Duration};
 
@@ -30,8 +30,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status, transport::Server};
 
 use self::{
-    caller::Caller, entries::Entries, identities::Identities, issued::Issued, sds::SecretDiscovery,
-    service::WorkloadApi, socket::Socket, tokens::Tokens,
+    caller::Caller, entries::Entries, identities::Identities, issued::Issued, jwt_svids::JwtSvids,
+    sds::SecretDiscovery, service::WorkloadApi, socket::Socket,
 };
 use crate::{
     error::{ProxyError, cannot},
@@ -45,7 +45,7 @@ use crate::{
 const STREAMS_MAX: u32 = 100;
 /// Longest request, bytes.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
-/// A connection without a sign of life is tested after this time.
+/// An idle connection is pinged after this time.
 const KEEP_ALIVE: Duration = Duration::from_mins(1);
 /// Time for the last responses after the end.
 const GRACE: Duration = Duration::from_secs(1);
@@ -53,7 +53,7 @@ const GRACE: Duration = Duration::from_secs(1);
 /// What the open API needs from the server.
 pub(crate) struct Programs {
     entries: Entries,
-    tokens: Arc<Tokens>,
+    jwt_svids: Arc<JwtSvids>,
     own: Credentials,
 }
 
@@ -71,24 +71,24 @@ impl Programs {
         let socket = Socket::bind(path, &config.handover)
             .map_err(|source| ProxyError::WorkloadApi { path: path.clone(), source })?;
         let entries = Entries::load(dir.clone()).map_err(cannot("read the state directory"))?;
-        tracing::info!(socket = %path.display(), "the workload API is open");
+        tracing::info!(socket = %path.display(), "the Workload API is listening");
         let issued = Arc::new(Issued::new(servers.clone(), config.supervisor.clone()));
         let stop = tasks.stop_token();
         let identities = Arc::new(Identities::new(own.clone(), entries.known(), issued, stop.clone()));
-        let tokens = Arc::new(Tokens::new(tokens_issued));
-        let service = WorkloadApi { identities, tokens: tokens.clone() };
+        let jwt_svids = Arc::new(JwtSvids::new(tokens_issued));
+        let service = WorkloadApi { identities, jwt_svids: jwt_svids.clone() };
         tasks.spawn_graceful(
             "workload-api",
             serve(socket, service, config.limits.workload_api_connections_max, stop.clone()),
         );
-        Ok(Some(Self { entries, tokens, own: own.clone() }))
+        Ok(Some(Self { entries, jwt_svids, own: own.clone() }))
     }
 
     /// Follows the server until `tasks` stop.
     pub(crate) fn follow(self, links: Links, tasks: &TaskGroup) {
-        let Self { entries, tokens, own } = self;
+        let Self { entries, jwt_svids, own } = self;
         tasks.spawn("registration-entries", entries.follow(links.clone()));
-        tasks.spawn("jwt-bundle", async move { tokens.follow(links, &own).await });
+        tasks.spawn("jwt-bundle", async move { jwt_svids.follow(links, &own).await });
     }
 }
 
@@ -104,7 +104,7 @@ async fn serve(socket: Socket, service: WorkloadApi, connections_max: usize, sto
     tokio::select! {
         ended = server.serve_with_incoming_shutdown(connections, stop.cancelled()) => {
             if let Err(error) = ended {
-                tracing::error!(%error, "the workload API has ended");
+                tracing::error!(%error, "the Workload API has stopped");
             }
         }
         () = async { stop.cancelled().await; sleep(GRACE).await } => {}

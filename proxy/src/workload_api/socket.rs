@@ -1,7 +1,7 @@
 //! The Unix socket: its file, and the connections on it.
 //!
-//! - Every user of this host may connect. Who gets what is decided by what the kernel says of the caller.
-//! - One user cannot take the connections of others.
+//! - Every user of this host may connect. Workload attestation decides which identities a caller gets.
+//! - One user cannot exhaust the connection limit of others.
 
 use std::{
     collections::HashMap,
@@ -27,10 +27,10 @@ use tokio::{
 };
 use tonic::transport::server::Connected;
 
-use super::{authority::Authorities, caller::Caller};
+use super::{authority_rewriter::AuthorityRewriter, caller::Caller};
 use crate::handover::Handover;
 
-/// Wait after an accept that failed, for example for want of file descriptors.
+/// Wait after an accept that failed, for example for lack of file descriptors.
 const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
 
 /// The socket. Its file is removed with it, unless a successor serves on it.
@@ -51,14 +51,14 @@ impl Socket {
         Ok(Self { listener, path: path.to_owned(), handover: handover.clone(), open: OpenByUser::default() })
     }
 
-    /// Creates the socket, and its folder if necessary. Replaces the file that a killed proxy left.
+    /// Creates the socket, and its directory if necessary. Replaces the file that a killed proxy left.
     fn create(path: &Path) -> io::Result<BlockingListener> {
-        if let Some(folder) = path.parent().filter(|folder| !folder.as_os_str().is_empty()) {
-            DirBuilder::new().recursive(true).mode(0o755).create(folder)?;
+        if let Some(directory) = path.parent().filter(|directory| !directory.as_os_str().is_empty()) {
+            DirBuilder::new().recursive(true).mode(0o755).create(directory)?;
         }
         if let Ok(found) = fs::symlink_metadata(path) {
             if !found.file_type().is_socket() {
-                return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the file exists and is no socket"));
+                return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the file exists and is not a socket"));
             }
             if BlockingStream::connect(path).is_ok() {
                 return Err(io::Error::new(io::ErrorKind::AddrInUse, "another program serves on it"));
@@ -82,7 +82,7 @@ impl Socket {
                         }
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "cannot accept a connection of the workload API");
+                        tracing::warn!(%error, "cannot accept a Workload API connection");
                         sleep(ACCEPT_BACK_OFF).await;
                     }
                 }
@@ -93,7 +93,7 @@ impl Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        // Without the file, clients see at once that nobody serves. It may be gone already.
+        // Without the file, clients see at once that the API is down. It may be gone already.
         if !self.handover.replaced.is_cancelled() {
             let _ = fs::remove_file(&self.path);
         }
@@ -104,7 +104,7 @@ impl Drop for Socket {
 pub(super) struct Connection {
     stream: UnixStream,
     caller: Caller,
-    authorities: Authorities,
+    authorities: AuthorityRewriter,
     open: OpenByUser,
 }
 
@@ -112,7 +112,8 @@ impl Connection {
     /// `None` if the caller is unknown, or has too many connections.
     fn open(stream: UnixStream, open: &OpenByUser, per_user: usize) -> Option<Self> {
         let caller = Caller::of(&stream);
-        let caller = caller.inspect_err(|error| tracing::warn!(%error, "cannot find out who connected")).ok()?;
+        let caller =
+            caller.inspect_err(|error| tracing::warn!(%error, "cannot read the caller's peer credentials")).ok()?;
         {
             let mut users = open.lock();
             let count = users.entry(caller.uid).or_default();
@@ -121,7 +122,7 @@ impl Connection {
             }
             *count += 1;
         }
-        Some(Self { stream, caller, authorities: Authorities::default(), open: open.clone() })
+        Some(Self { stream, caller, authorities: AuthorityRewriter::default(), open: open.clone() })
     }
 }
 
@@ -153,7 +154,7 @@ impl AsyncRead for Connection {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
-        self.authorities.mend(&mut buffer.filled_mut()[before..]);
+        self.authorities.rewrite(&mut buffer.filled_mut()[before..]);
         read
     }
 }

@@ -22,7 +22,7 @@ use crate::{
     routing::Fixture,
 };
 
-/// An endpoint that records each request and gives the same answer to all.
+/// An endpoint that records each request and gives the same response to all.
 struct Endpoint {
     address: SocketAddr,
     /// First line, framing headers and body of each request.
@@ -52,7 +52,7 @@ impl Endpoint {
                     while let Some(request) = read_request(&mut stream).await {
                         record.lock().unwrap().push(request);
                         stream.get_mut().write_all(answer.as_bytes()).await.unwrap();
-                        // Without a length, only the end of the connection ends the answer.
+                        // Without a length, only the end of the connection ends the response.
                         if !answer.contains("content-length")
                             && !answer.contains("chunked")
                             && !answer.contains(" 204 ")
@@ -69,7 +69,10 @@ impl Endpoint {
 
 /// Reads one request as a strict server does, and returns what matters of it.
 async fn read_request(stream: &mut BufReader<TcpStream>) -> Option<String> {
-    let (mut seen, mut length, mut chunked, mut line) = (String::new(), 0, false, String::new());
+    let mut seen = String::new();
+    let mut length = 0;
+    let mut chunked = false;
+    let mut line = String::new();
     while stream.read_line(&mut line).await.ok()? > 0 && line != "\r\n" {
         let text = line.strip_suffix("\r\n").unwrap();
         if let Some(value) = text.strip_prefix("content-length: ") {
@@ -113,7 +116,8 @@ fn statuses(answers: &str) -> Vec<u16> {
 }
 
 async fn fixture(answer: &'static str) -> (Fixture, Endpoint) {
-    let (fixture, endpoint) = (Fixture::start(vec![route_to("a")]).await, Endpoint::start(answer).await);
+    let fixture = Fixture::start(vec![route_to("a")]).await;
+    let endpoint = Endpoint::start(answer).await;
     point_to(&fixture, &endpoint).await;
     (fixture, endpoint)
 }
@@ -217,7 +221,7 @@ async fn a_response_means_the_same_before_the_proxy() {
     for (answer, expected) in RESPONSES {
         let endpoint = Endpoint::start(answer).await;
         point_to(&fixture, &endpoint).await;
-        // Twice, because what is left over of one answer must not begin the next one.
+        // Twice, because what is left over of one response must not begin the next one.
         for _ in 0..2 {
             let answer_to_client = talk(fixture.port, "GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").await;
             let (head, body) = answer_to_client.split_once("\r\n\r\n").unwrap();
@@ -238,7 +242,7 @@ async fn a_response_means_the_same_before_the_proxy() {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_request_gets_an_answer_that_arrives() {
     let (fixture, endpoint) = fixture("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await;
-    // More than the sockets hold: the client can read the answer only if the proxy goes on reading.
+    // More than the sockets hold: the client can read the response only if the proxy continues reading.
     let long = "x".repeat(8 << 20);
     let answers = talk(fixture.port, &format!("GET / HTTP/1.1\r\nhost: a\r\nx: {long}\r\n\r\n")).await;
     assert_eq!(statuses(&answers), [431]);
@@ -267,7 +271,9 @@ async fn each_request_gets_an_answer_that_arrives() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_that_stalls_ends_by_itself() {
-    let (mesh, dir, port) = (Mesh::start(), tempfile::tempdir().unwrap(), free_port());
+    let mesh = Mesh::start();
+    let dir = tempfile::tempdir().unwrap();
+    let port = free_port();
     let endpoint = Endpoint::start("HTTP/1.1 204 No Content\r\n\r\n").await;
     mesh.state.put("a", &cluster("a"));
     mesh.state.put("a", &assignment("a", &[endpoint.address]));
@@ -296,7 +302,8 @@ async fn a_kept_connection_that_the_endpoint_closes_costs_no_request() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
     // It answers one request on each connection, and closes it without having announced that.
     let listener = TcpListener::bind(local(0)).await.unwrap();
-    let (address, closed) = (listener.local_addr().unwrap(), Arc::new(AtomicUsize::new(0)));
+    let address = listener.local_addr().unwrap();
+    let closed = Arc::new(AtomicUsize::new(0));
     let count = closed.clone();
     let task = tokio::spawn(async move {
         loop {

@@ -32,7 +32,7 @@ use proto::{
         r#type::v3::Percent,
     },
     google::protobuf::{ListValue, Struct, Value, value::Kind},
-    mesh::{TapFilter, TapOrder},
+    mesh::{TapConfig, TapFilter},
     opentelemetry::trace::v1::{Span, span::SpanKind},
 };
 use tempfile::tempdir;
@@ -77,7 +77,9 @@ async fn forwarding(header: &'static str, port: u16) -> App {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_through_several_services_is_one_trace() {
     for header in ["traceparent", "b3"] {
-        let (mesh, dir, leaf) = (Mesh::start(), tempdir().unwrap(), App::echo("leaf").await);
+        let mesh = Mesh::start();
+        let dir = tempdir().unwrap();
+        let leaf = App::echo("leaf").await;
         let [first, inbound, second] = [free_port(), free_port(), free_port()];
         let middle = forwarding(header, second).await;
         let state = &mesh.state;
@@ -172,7 +174,8 @@ async fn unsampled_requests_say_so_and_others_keep_their_headers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_are_logged_where_the_configuration_says() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
-    let (state, path) = (&fixture.mesh.state, fixture.dir.path().join("access.log"));
+    let state = &fixture.mesh.state;
+    let path = fixture.dir.path().join("access.log");
     let fields = strings(&[("path", "%REQ(:PATH)%"), ("code", "%RESPONSE_CODE%"), ("trace", "%TRACE_ID%")]);
     let format = substitution_format_string::Format::JsonFormat(fields);
     let format = SubstitutionFormatString { format: Some(format), ..Default::default() };
@@ -219,7 +222,7 @@ async fn only_what_somebody_watches_is_sent() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
     let state = &fixture.mesh.state;
     let filters = vec![TapFilter { path_prefix: "/seen".to_owned(), ..Default::default() }];
-    state.observed.taps.send_replace(TapOrder { filters, rate_max: 1_000 });
+    state.observed.taps.send_replace(TapConfig { filters, rate_max: 1_000 });
     let seen = || state.observed.requests.lock().unwrap().clone();
     eventually("the request is sent", async || {
         get(local(fixture.port), "/unseen", &[]).await.unwrap();
@@ -231,7 +234,7 @@ async fn only_what_somebody_watches_is_sent() {
     assert!(requests.iter().all(|request| request.path == "/seen" && request.providers.is_empty()), "{requests:?}");
     let first = &requests[0];
     assert_eq!((first.response_code, first.user_agent.as_str(), first.method.as_str()), (200, "curl", "GET"));
-    state.observed.taps.send_replace(TapOrder::default());
+    state.observed.taps.send_replace(TapConfig::default());
     let admin = fixture.proxy.admin.to_string();
     eventually("a report has the address of the metrics", async || {
         state.observed.reports.lock().unwrap().iter().any(|report| report.metrics_address == admin)

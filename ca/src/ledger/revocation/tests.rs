@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     ledger::{
         Caller, LedgerCommand, Outcome,
-        tests::{HASH, create_token, issued, ledger_with_authority, order, wait_until},
+        tests::{HASH, create_token, issued, ledger_with_ca, order, wait_until},
     },
     testing::{START, TestLog, id, latest, spki, time},
 };
@@ -26,18 +26,19 @@ fn serial(number: u8) -> Serial {
 
 fn revoke(log: &TestLog, view: &LedgerView, target: RevocationTarget) -> Outcome {
     let (found, searched) = view.find(&target).unwrap();
-    let (reason, administrator) = ("stolen".to_owned(), "admin".to_owned());
+    let reason = "stolen".to_owned();
+    let administrator = "admin".to_owned();
     log.apply_one(LedgerCommand::Revoke(Revoke { time: time(START), target, reason, administrator, found, searched }))
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "compared with outcomes, which may be refusals")]
 fn revoked(certificates: u32, tokens: u32) -> Outcome {
-    Ok(LedgerAnswer::Revoked { certificates, tokens })
+    Ok(LedgerResponse::Revoked { certificates, tokens })
 }
 
 /// A ledger with a token's certificate 1, which 2 has renewed.
 fn with_two() -> (TestLog, LedgerView) {
-    let (log, view) = ledger_with_authority();
+    let (log, view) = ledger_with_ca();
     log.apply_one(create_token()).unwrap();
     assert_eq!(log.apply(vec![by_token(1), renew(1, 2)]), [issued(2), issued(3)]);
     (log, view)
@@ -105,16 +106,18 @@ fn the_servers_stay_reachable() {
     let (log, view) = with_two();
     let servers = RevocationTarget::Identity(id("meshstore-system", "server"));
     assert_eq!(revoke(&log, &view, servers), Err(Refusal::ServersRevoked));
-    let nobody = RevocationTarget::Identity(id("default", "nobody"));
-    assert_eq!(revoke(&log, &view, nobody), Err(Refusal::NothingToRevoke));
+    let anonymous = RevocationTarget::Identity(id("default", "nobody"));
+    assert_eq!(revoke(&log, &view, anonymous), Err(Refusal::NothingToRevoke));
 }
 
 #[test]
 fn what_the_proposer_has_not_seen_is_found() {
     let (log, _) = with_two();
     let target = RevocationTarget::Identity(id("default", "reviews"));
-    let (found, searched) = (vec![EntryNumber::new(2)], EntryNumber::new(3));
-    let (reason, administrator) = (String::new(), String::new());
+    let found = vec![EntryNumber::new(2)];
+    let searched = EntryNumber::new(3);
+    let reason = String::new();
+    let administrator = String::new();
     let revoke = Revoke { time: time(START), target, reason, administrator, found, searched };
     assert_eq!(log.apply_one(LedgerCommand::Revoke(revoke)), revoked(2, 0));
 }

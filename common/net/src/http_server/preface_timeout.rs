@@ -1,10 +1,10 @@
 //! Closes connections that send no complete protocol preface in time, and batches small responses into one write.
 //!
-//! - Until the preface has arrived, nobody knows whether a connection speaks HTTP/1.1 or HTTP/2. This module limits that
-//!   time; later timeouts are the protocol's.
-//! - When an HTTP/2 connection begins, h2 asks whether the socket supports vectored writes. If not, it copies frames of up
-//!   to 1,024 bytes into one buffer instead of 256, which saves writes. So the answer is "no" until the first write. After
-//!   that it is the truth, so that larger frames are written without a copy.
+//! - Until the preface has arrived, the server does not know whether a connection speaks HTTP/1.1 or HTTP/2. This
+//!   module limits that time; later timeouts are the protocol's.
+//! - When an HTTP/2 connection begins, h2 asks whether the socket supports vectored writes. If not, it copies frames of
+//!   up to 1,024 bytes into one buffer instead of 256, which saves writes. So this module reports "no" until the first
+//!   write. After that it reports the socket's real capability, so that larger frames are written without a copy.
 
 use std::{
     future::Future,
@@ -122,7 +122,8 @@ mod tests {
     async fn a_connection_without_a_whole_preface_times_out() {
         for sent in [0, PREFACE_BYTES - 1] {
             let (mut client, server) = tokio::io::duplex(64);
-            let (begun, mut server) = (Instant::now(), PrefaceTimeout::new(server, TIMEOUT));
+            let begun = Instant::now();
+            let mut server = PrefaceTimeout::new(server, TIMEOUT);
             client.write_all(&vec![b'P'; sent]).await.unwrap();
             let error = server.read_to_end(&mut Vec::new()).await.unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::TimedOut, "{sent}");
@@ -153,9 +154,9 @@ mod tests {
             })
         };
         tokio::spawn(async move {
-            let answer = service_fn(async |_| Ok::<_, Infallible>(Response::new(Full::new(ANSWER))));
+            let response = service_fn(async |_| Ok::<_, Infallible>(Response::new(Full::new(ANSWER))));
             let io = TokioIo::new(PrefaceTimeout::new(server, TIMEOUT));
-            auto::Builder::new(TokioExecutor::new()).serve_connection(io, answer).await
+            auto::Builder::new(TokioExecutor::new()).serve_connection(io, response).await
         });
         let (mut requests, connection) = h2::client::handshake(client).await.unwrap();
         tokio::spawn(connection);

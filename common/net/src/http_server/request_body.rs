@@ -29,15 +29,16 @@ types::limits! {
     /// What requests may cost before they have arrived completely.
     #[derive(Clone, Copy, Debug)]
     pub struct RequestLimits {
-        /// Bytes of a port's requests that have not arrived completely. One connection may hold at most half of them.
+        /// Bytes buffered for a port's incomplete requests. One connection may hold at most half of them.
         pub pending_request_bytes_max: usize = 128 << 20,
-        /// Time for a request to arrive completely; in a stream, for each message.
+        /// Timeout for receiving a complete request; in a stream, for each message.
         pub request_timeout: Duration = Duration::from_mins(1),
-        /// Bytes of a request on the mesh port from a caller without a certificate, such as a proxy that joins.
+        /// Maximum size of a request on the mesh port from an unauthenticated client, such as a proxy with a join
+        /// token.
         pub unauthenticated_request_bytes_max: usize = 64 << 10,
-        /// Concurrent requests on such a connection.
+        /// Concurrent requests on an unauthenticated connection to the mesh port.
         pub unauthenticated_streams_max: u32 = 8,
-        /// Such a connection is closed after this time.
+        /// Maximum age of an unauthenticated connection to the mesh port.
         pub unauthenticated_connection_age_max: Duration = Duration::from_mins(1),
     }
 }
@@ -74,7 +75,7 @@ impl Budget {
         self.limits.unauthenticated_connection_age_max
     }
 
-    /// `is_client`: the peer is no stranger.
+    /// `is_client`: the peer is authenticated.
     pub(super) fn connection(&self, is_client: bool) -> Arc<ConnectionBudget> {
         let request_bytes_max = if is_client { usize::MAX } else { self.limits.unauthenticated_request_bytes_max };
         Arc::new(ConnectionBudget { port: self.clone(), held: AtomicUsize::new(0), request_bytes_max })
@@ -216,9 +217,7 @@ impl Bounds {
         if let Some(less) = self.held.checked_sub(bytes) {
             self.connection.give_back(less);
         } else if !self.connection.take(bytes - self.held) {
-            return Err(Status::resource_exhausted(
-                "the server holds too many requests that have not arrived completely, try again",
-            ));
+            return Err(Status::resource_exhausted("the server is buffering too many incomplete requests, try again"));
         }
         self.held = bytes;
         Ok(())
@@ -328,11 +327,12 @@ mod tests {
     #[test]
     fn one_connection_leaves_half_of_the_budget_to_others() {
         let port = Budget::new(limits());
-        let (many, other) = (port.connection(true), port.connection(true));
+        let many = port.connection(true);
+        let other = port.connection(true);
         let mut unfinished: Vec<_> = (0..5).map(|_| request(BodyKind::One, &many)).collect();
         assert!(unfinished.iter_mut().all(|body| receive(body, &[0; 100]).is_ok()));
         let refused = receive(&mut unfinished[0], &[0]).expect_err("more than half");
-        assert!(refused.contains("too many requests"), "{refused}");
+        assert!(refused.contains("too many incomplete requests"), "{refused}");
         let mut small = request(BodyKind::One, &other);
         receive(&mut small, &[0; 100]).expect("others have room");
         drop((unfinished, small));
@@ -373,21 +373,22 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn messages_end_where_their_prefixes_say(lengths in prop::collection::vec(0_usize..9, 0..9), cut in 1_usize..9) {
-            let mut stream = Vec::new();
-            let mut ends = vec![0];
-            for length in lengths {
-                stream.extend([0, 0, 0, 0, u8::try_from(length).expect("short")]);
-                stream.extend(std::iter::repeat_n(7, length));
-                ends.push(stream.len());
-            }
-            let (mut framing, mut at) = (Framing::default(), 0);
-            for piece in stream.chunks(cut) {
-                at += piece.len();
-                let begun = ends.iter().rfind(|end| **end <= at).expect("0 is an end");
-                prop_assert_eq!(framing.advance(piece), at - begun);
+            #[test]
+            fn messages_end_where_their_prefixes_say(lengths in prop::collection::vec(0_usize..9, 0..9), cut in 1_usize..9) {
+                let mut stream = Vec::new();
+                let mut ends = vec![0];
+                for length in lengths {
+                    stream.extend([0, 0, 0, 0, u8::try_from(length).expect("short")]);
+                    stream.extend(std::iter::repeat_n(7, length));
+                    ends.push(stream.len());
+                }
+    let mut framing = Framing::default();
+    let mut at = 0;
+                for piece in stream.chunks(cut) {
+                    at += piece.len();
+                    let begun = ends.iter().rfind(|end| **end <= at).expect("0 is an end");
+                    prop_assert_eq!(framing.advance(piece), at - begun);
+                }
             }
         }
-    }
 }

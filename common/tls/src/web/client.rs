@@ -22,8 +22,8 @@ use crate::{CredentialsError, config, pem, provider};
 
 /// How a client outside the mesh checks a server's certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Trust {
-    /// By this PEM file: the certificate is in it, or was issued by an authority in it. The host name must match.
+pub enum ServerVerification {
+    /// By this PEM file: the certificate is in it, or was issued by a CA in it. The host name must match.
     File(PathBuf),
     /// As [`Self::File`], by PEM text.
     Pem {
@@ -32,16 +32,16 @@ pub enum Trust {
         /// Revocation lists. If there are any, one must be of the issuer of the server's certificate.
         revocations: Vec<u8>,
     },
-    /// By the authorities that this machine trusts. The host name must match.
+    /// By the CAs that this machine trusts. The host name must match.
     System,
-    /// Not at all. Anybody on the network path can read and change the traffic.
+    /// Not at all. An attacker on the network path can read and change the traffic.
     Unchecked,
 }
 
-/// For clients of servers outside the mesh. `identity`: PEM files of our chain and key, shown if the server asks for a
-/// certificate. The files are read once.
+/// For clients of servers outside the mesh. `identity`: PEM files of our chain and key, presented if the server asks
+/// for a certificate. The files are read once.
 pub fn client_config(
-    trust: &Trust,
+    trust: &ServerVerification,
     identity: Option<(&Path, &Path)>,
     alpn: &[&[u8]],
 ) -> Result<Arc<ClientConfig>, CredentialsError> {
@@ -52,7 +52,7 @@ pub fn client_config(
 /// that the client asks for. A name is a host name, an address or a URI.
 pub fn client_config_for(
     names: &[String],
-    trust: &Trust,
+    trust: &ServerVerification,
     identity: Option<(&Path, &Path)>,
     alpn: &[&[u8]],
 ) -> Result<Arc<ClientConfig>, CredentialsError> {
@@ -66,15 +66,15 @@ pub fn client_config_for(
         .with_protocol_versions(&[&TLS13, &TLS12])
         .expect("the provider has suites of both");
     let verifier: Arc<dyn ServerCertVerifier> = match trust {
-        Trust::File(ca) => Arc::new(trusted(pem::certificate_file(ca)?, &[], &ca.display().to_string())?),
-        Trust::Pem { authorities, revocations } => {
-            let origin = "the authorities";
+        ServerVerification::File(ca) => Arc::new(trusted(pem::certificate_file(ca)?, &[], &ca.display().to_string())?),
+        ServerVerification::Pem { authorities, revocations } => {
+            let origin = "the CA certificates";
             Arc::new(trusted(pem::certificates(authorities, origin)?, revocations, origin)?)
         }
-        Trust::System => system()?,
-        Trust::Unchecked => Arc::new(Unchecked),
+        ServerVerification::System => system()?,
+        ServerVerification::Unchecked => Arc::new(Unchecked),
     };
-    let verifier = if names.is_empty() { verifier } else { Arc::new(Named { hosts, uris, verifier }) };
+    let verifier = if names.is_empty() { verifier } else { Arc::new(NameVerifier { hosts, uris, verifier }) };
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
     let config = match identity {
         None => builder.with_no_client_auth(),
@@ -98,7 +98,7 @@ fn trusted(
     Ok(Trusted::new(certificates, authorities))
 }
 
-/// Checks by the authorities that this machine trusts. Unreadable ones are skipped, unless all are.
+/// Checks by the CAs that this machine trusts. Unreadable ones are skipped, unless all are.
 fn system() -> Result<Arc<WebPkiServerVerifier>, CredentialsError> {
     let found = rustls_native_certs::load_native_certs();
     let mut roots = RootCertStore::empty();
@@ -113,13 +113,13 @@ fn system() -> Result<Arc<WebPkiServerVerifier>, CredentialsError> {
 
 /// Checks that a certificate is valid for one of some names.
 #[derive(Debug)]
-struct Named {
+struct NameVerifier {
     hosts: Vec<ServerName<'static>>,
     uris: Vec<String>,
     verifier: Arc<dyn ServerCertVerifier>,
 }
 
-impl ServerCertVerifier for Named {
+impl ServerCertVerifier for NameVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,

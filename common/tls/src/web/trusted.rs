@@ -1,8 +1,8 @@
 //! The check of a server's certificate by a file of trusted certificates.
 //!
-//! - A certificate is trusted if an authority in the file issued it.
-//! - It is also trusted if it is in the file itself. `openssl req -x509` makes self-signed certificates that are marked as
-//!   an authority's; webpki refuses those as a server's own.
+//! - A certificate is trusted if a CA in the file issued it.
+//! - It is also trusted if it is in the file itself. `openssl req -x509` makes self-signed certificates that are marked
+//!   as a CA's; webpki refuses those as a server's own.
 
 use std::sync::Arc;
 
@@ -55,7 +55,8 @@ impl ServerCertVerifier for Trusted {
 /// Whether a certificate is valid at `now`.
 pub(super) fn check_time(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), Error> {
     let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
-    let (from, until) = (parsed.validity.not_before.timestamp(), parsed.validity.not_after.timestamp());
+    let from = parsed.validity.not_before.timestamp();
+    let until = parsed.validity.not_after.timestamp();
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
     if now < from {
         return Err(CertificateError::NotValidYet.into());

@@ -18,7 +18,7 @@ use crate::wire::{Invalid, header_option, number, optional_duration, reject_unre
 
 /// How, and how often, each endpoint is checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ActiveCheck {
+pub struct HealthCheckConfig {
     /// What each check does.
     pub method: CheckMethod,
     /// Time between two checks.
@@ -40,18 +40,18 @@ pub struct ActiveCheck {
 pub enum CheckMethod {
     /// Sends a GET request.
     Http(HttpCheck),
-    /// Asks gRPC's standard health service. An empty `service` means the whole server.
+    /// Calls `grpc.health.v1.Health/Check`. An empty `service` means the whole server.
     Grpc {
         /// The call's `:authority`.
         authority: Authority,
-        /// The service to ask for.
+        /// The service name in the request.
         service: String,
     },
-    /// Sends bytes, and waits for an answer that contains others. Both may be empty.
+    /// Sends a payload, and waits for a response that contains another. Both may be empty.
     Tcp {
         /// What is sent first.
         send: Vec<u8>,
-        /// What the answer must contain.
+        /// What the response must contain.
         expect: Vec<u8>,
     },
 }
@@ -70,7 +70,7 @@ pub struct HttpCheck {
     pub(crate) expected: Vec<Range<i64>>,
 }
 
-impl ActiveCheck {
+impl HealthCheckConfig {
     pub(super) fn compile(cluster: &mut Cluster) -> Result<Option<Self>, Invalid> {
         // An endpoint that was removed never gets requests, however healthy.
         cluster.ignore_health_on_host_removal = false;
@@ -116,7 +116,8 @@ impl CheckMethod {
                 Ok(Self::Grpc { authority, service })
             }
             HealthChecker::TcpHealthCheck(mut tcp) => {
-                let (send, expect) = (bytes(tcp.send.take())?, bytes(tcp.receive.pop())?);
+                let send = bytes(tcp.send.take())?;
+                let expect = bytes(tcp.receive.pop())?;
                 reject_unread_fields(&tcp)?;
                 Ok(Self::Tcp { send, expect })
             }

@@ -1,4 +1,4 @@
-//! What a service learns about a connection or request, in the words of Envoy's `CheckRequest`.
+//! Builds the `AttributeContext` of a check request. Source: Envoy's `envoy.service.auth.v3.CheckRequest`.
 
 use std::{
     collections::HashMap,
@@ -22,7 +22,7 @@ use proto::{
 
 use crate::{
     ConnectionInfo, FilterRequest,
-    matcher::Text,
+    matcher::StringMatcher,
     wire::{Invalid, reject_unread_fields},
 };
 
@@ -31,24 +31,24 @@ const PARTIAL_BODY: &str = "x-envoy-auth-partial-body";
 
 /// The beginning of a request's body, as a service gets it.
 #[derive(Debug)]
-pub struct ShownBody {
+pub struct BufferedBody {
     /// At most as many as the settings allow.
     pub bytes: Bytes,
     /// The number of bytes that the client has sent so far.
     pub received: u64,
-    /// Whether the body goes on.
+    /// Whether the body continues.
     pub is_partial: bool,
 }
 
 /// Which headers of a request a service gets.
 #[derive(Debug, Default)]
-pub(super) struct ShownHeaders {
+pub(super) struct AllowedHeaders {
     /// `None` means all.
-    allowed: Option<Vec<Text>>,
-    disallowed: Vec<Text>,
+    allowed: Option<Vec<StringMatcher>>,
+    disallowed: Vec<StringMatcher>,
 }
 
-impl ShownHeaders {
+impl AllowedHeaders {
     /// `always`: those that the service gets besides `allowed`.
     pub(super) fn compile(
         allowed: Option<ListStringMatcher>,
@@ -57,25 +57,25 @@ impl ShownHeaders {
     ) -> Result<Self, Invalid> {
         let mut allowed = allowed.map(texts).transpose()?;
         if !always.is_empty() {
-            allowed.get_or_insert_default().extend(always.iter().map(|name| Text::exact(name)));
+            allowed.get_or_insert_default().extend(always.iter().map(|name| StringMatcher::exact(name)));
         }
         Ok(Self { allowed, disallowed: disallowed.map(texts).transpose()?.unwrap_or_default() })
     }
 
     fn shows(&self, name: &str) -> bool {
-        let matches = |texts: &[Text]| texts.iter().any(|text| text.matches(name.as_bytes()));
+        let matches = |texts: &[StringMatcher]| texts.iter().any(|text| text.matches(name.as_bytes()));
         !matches(&self.disallowed) && self.allowed.as_deref().is_none_or(matches)
     }
 }
 
 /// Reads a list of matchers.
-pub(super) fn texts(mut list: ListStringMatcher) -> Result<Vec<Text>, Invalid> {
-    let texts = std::mem::take(&mut list.patterns).into_iter().map(Text::compile).collect();
+pub(super) fn texts(mut list: ListStringMatcher) -> Result<Vec<StringMatcher>, Invalid> {
+    let texts = std::mem::take(&mut list.patterns).into_iter().map(StringMatcher::compile).collect();
     reject_unread_fields(&list)?;
     texts
 }
 
-/// What a service learns about a connection. `own`: the proxy's SPIFFE ID.
+/// The attributes of a connection. `own` is the proxy's SPIFFE ID.
 pub(super) fn of_connection(connection: &ConnectionInfo, own: &str) -> AttributeContext {
     let peer = |address, principal: Option<&str>| Peer {
         address: Some(wire_address(address)),
@@ -85,18 +85,18 @@ pub(super) fn of_connection(connection: &ConnectionInfo, own: &str) -> Attribute
     let identity = connection.peer_identity.as_deref();
     AttributeContext {
         source: Some(peer(connection.peer_address, identity)),
-        // The proxy shows its own identity only to those that prove theirs.
+        // The proxy presents its own identity only to those that prove theirs.
         destination: Some(peer(connection.local_address, identity.map(|_| own))),
         ..AttributeContext::default()
     }
 }
 
-/// What a service learns about a request.
+/// The attributes of a request.
 pub(super) fn of_request(
     request: &FilterRequest<'_>,
     own: &str,
-    shown: &ShownHeaders,
-    body: Option<&ShownBody>,
+    shown: &AllowedHeaders,
+    body: Option<&BufferedBody>,
 ) -> AttributeContext {
     let mut attributes = of_connection(request.connection, own);
     if let (Some(source), Some(service)) =
@@ -110,13 +110,13 @@ pub(super) fn of_request(
         nanos: i32::try_from(now.subsec_nanos()).unwrap_or_default(),
     };
     attributes.request = Some(Request { time: Some(time), http: Some(http_request(request, shown, body)) });
-    // Envoy has these messages in each question, even if they are empty.
+    // Envoy sends these messages in every check request, even if they are empty.
     attributes.metadata_context = Some(Metadata::default());
     attributes.route_metadata_context = Some(Metadata::default());
     attributes
 }
 
-fn http_request(request: &FilterRequest<'_>, shown: &ShownHeaders, body: Option<&ShownBody>) -> HttpRequest {
+fn http_request(request: &FilterRequest<'_>, shown: &AllowedHeaders, body: Option<&BufferedBody>) -> HttpRequest {
     let view = request.view();
     let scheme = view.headers.get("x-forwarded-proto").map_or(view.scheme.into(), |scheme| text(scheme.as_bytes()));
     let target = request.head.uri.path_and_query().map_or("/", |target| target.as_str()).to_owned();

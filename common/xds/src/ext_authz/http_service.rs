@@ -1,4 +1,5 @@
-//! A service that is asked by HTTP, with the request's own method and path. Its status 200 allows a request.
+//! The protocol of an HTTP authorization service. The check request has the original method and path, and status 200
+//! allows it. Source: Envoy's `ext_authz` `HttpService`.
 
 use std::mem;
 
@@ -15,19 +16,19 @@ use proto::envoy::{
 };
 
 use super::{
-    AskedCluster, Failed, Reply, ShownBody,
-    answer::{Answer, Changes},
+    AuthzCluster, AuthzError, AuthzResponse, BufferedBody,
     attributes::texts,
+    check_result::{Changes, CheckResult},
 };
 use crate::{
-    matcher::Text,
+    matcher::StringMatcher,
     mutation::Mutations,
     wire::{Invalid, Within, optional_duration, reject_unread_fields},
 };
 
 /// Headers of each request that the service gets.
 pub(super) const ALWAYS_SHOWN: [&str; 4] = ["authorization", ":authority", ":method", ":path"];
-/// In an answer: the headers to remove from the request.
+/// Lists, in a check response, the headers to remove from the request.
 const HEADERS_TO_REMOVE: &str = "x-envoy-auth-headers-to-remove";
 
 #[derive(Debug)]
@@ -35,18 +36,18 @@ pub(super) struct HttpService {
     /// Precedes the path of the request.
     path_prefix: String,
     added: Mutations,
-    /// Headers of the answer that replace those of the request.
-    to_upstream: Vec<Text>,
-    /// Headers of the answer that the request gets besides its own.
-    added_upstream: Vec<Text>,
-    /// Headers of a refusal that the client gets. Empty means all.
-    to_client: Vec<Text>,
-    /// Headers of the answer that the client gets with the response to an allowed request.
-    to_client_on_success: Vec<Text>,
+    /// Headers of the check response that replace those of the request.
+    to_upstream: Vec<StringMatcher>,
+    /// Headers of the check response that are appended to the request.
+    added_upstream: Vec<StringMatcher>,
+    /// Headers of a denial that are sent to the client. Empty means all.
+    to_client: Vec<StringMatcher>,
+    /// Headers of the check response that are added to the response of an allowed request.
+    to_client_on_success: Vec<StringMatcher>,
 }
 
 impl HttpService {
-    pub(super) fn compile(mut wire: WireService) -> Result<(Self, AskedCluster), Invalid> {
+    pub(super) fn compile(mut wire: WireService) -> Result<(Self, AuthzCluster), Invalid> {
         let server = wire.server_uri.take().ok_or(Invalid::Missing("server_uri"))?;
         let timeout = optional_duration("timeout", server.timeout)?;
         let Some(HttpUpstreamType::Cluster(cluster)) = server.http_upstream_type else {
@@ -79,11 +80,15 @@ impl HttpService {
         }
         reject_unread_fields(&response)?;
         reject_unread_fields(&wire)?;
-        Ok((service, AskedCluster { name: cluster.into(), timeout }))
+        Ok((service, AuthzCluster { name: cluster.into(), timeout }))
     }
 
-    /// `asked`: the request, with the headers that the service may see.
-    pub(super) fn question(&self, asked: &HttpRequest, body: Option<ShownBody>) -> Result<Request<Bytes>, http::Error> {
+    /// `asked` is the original request, reduced to the allowed headers.
+    pub(super) fn check_request(
+        &self,
+        asked: &HttpRequest,
+        body: Option<BufferedBody>,
+    ) -> Result<Request<Bytes>, http::Error> {
         let target = if asked.path.starts_with('/') { &asked.path } else { "/" };
         let mut request = Request::builder()
             .method(asked.method.as_str())
@@ -101,10 +106,10 @@ impl HttpService {
     }
 
     /// Reads a reply.
-    pub(super) fn answer(&self, reply: Reply) -> Result<Answer, Failed> {
-        let Reply { status, mut headers, body, .. } = reply;
+    pub(super) fn check_result(&self, reply: AuthzResponse) -> Result<CheckResult, AuthzError> {
+        let AuthzResponse { status, mut headers, body, .. } = reply;
         if status.is_server_error() {
-            return Err(Failed::NoAnswer(format!("the service answers with the status {status}")));
+            return Err(AuthzError::Unavailable(format!("the authorization service responded with status {status}")));
         }
         if status != StatusCode::OK {
             headers.remove(CONTENT_LENGTH);
@@ -113,15 +118,15 @@ impl HttpService {
                 let always = [WWW_AUTHENTICATE, LOCATION].contains(name);
                 self.to_client.is_empty() || always || lists(&self.to_client, name)
             };
-            return Ok(Answer::Denied { status, headers: only(&headers, shown), body: body.into() });
+            return Ok(CheckResult::Denied { status, headers: only(&headers, shown), body: body.into() });
         }
         let mut changes = Changes::default();
         let removed = headers.remove(HEADERS_TO_REMOVE);
         let removed = removed.as_ref().and_then(|names| names.to_str().ok()).unwrap_or_default();
         removed.split(',').map(str::trim).filter(|name| !name.is_empty()).try_for_each(|name| changes.remove(name))?;
         for (name, value) in &headers {
-            let (overwrite, add) =
-                (HeaderAppendAction::OverwriteIfExistsOrAdd, HeaderAppendAction::AppendIfExistsOrAdd);
+            let overwrite = HeaderAppendAction::OverwriteIfExistsOrAdd;
+            let add = HeaderAppendAction::AppendIfExistsOrAdd;
             if lists(&self.to_upstream, name) {
                 changes.set(name.as_str(), value.as_bytes(), overwrite)?;
             }
@@ -132,11 +137,11 @@ impl HttpService {
                 changes.response.add(name.as_str(), value.as_bytes(), add)?;
             }
         }
-        Ok(Answer::Allowed(Box::new(changes)))
+        Ok(CheckResult::Allowed(Box::new(changes)))
     }
 }
 
-fn lists(texts: &[Text], name: &HeaderName) -> bool {
+fn lists(texts: &[StringMatcher], name: &HeaderName) -> bool {
     texts.iter().any(|text| text.matches(name.as_str().as_bytes()))
 }
 

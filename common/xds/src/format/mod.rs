@@ -1,6 +1,6 @@
 //! Envoy's format language for logs and headers: text with command operators such as `%RESPONSE_CODE%`.
 //!
-//! - An unknown operator is refused by name. A value that is missing is written as `-`, or as `null` in JSON.
+//! - An unknown operator is rejected by name. A value that is missing is written as `-`, or as `null` in JSON.
 
 mod operators;
 mod time;
@@ -18,7 +18,7 @@ use super::{
     wire::{Invalid, inline, reject_unread_fields},
 };
 
-/// A text with operators.
+/// A string with operators.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Format(Vec<Part>);
 
@@ -31,21 +31,22 @@ enum Part {
 
 /// What an operator finds in a record.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Found {
-    Nothing,
+pub(super) enum OperatorValue {
+    Missing,
     Number(u64),
     Text(String),
 }
 
-impl From<&str> for Found {
+impl From<&str> for OperatorValue {
     fn from(text: &str) -> Self {
-        if text.is_empty() { Self::Nothing } else { Self::Text(text.to_owned()) }
+        if text.is_empty() { Self::Missing } else { Self::Text(text.to_owned()) }
     }
 }
 
 impl Format {
     pub(crate) fn compile(text: &str) -> Result<Self, Invalid> {
-        let (mut parts, mut rest) = (Vec::new(), text);
+        let mut parts = Vec::new();
+        let mut rest = text;
         while let Some((before, after)) = rest.split_once('%') {
             push_text(&mut parts, before);
             if let Some(after) = after.strip_prefix('%') {
@@ -53,7 +54,7 @@ impl Format {
                 rest = after;
                 continue;
             }
-            let malformed = || format!("%{after:?} is no command operator; write %% for a percent sign");
+            let malformed = || format!("%{after:?} is not a command operator; write %% for a percent sign");
             let (command, after) = Command::read(after).ok_or_else(|| Invalid::bad("format", malformed()))?;
             parts.push(Part::Operator(Operator::compile(command.name, command.arguments)?, command.length));
             rest = after;
@@ -62,7 +63,7 @@ impl Format {
         Ok(Self(parts))
     }
 
-    /// A text without operators.
+    /// A string without operators.
     pub(crate) fn literal(text: String) -> Self {
         Self(vec![Part::Text(text)])
     }
@@ -88,9 +89,9 @@ impl Format {
             match part {
                 Part::Text(literal) => text.push_str(literal),
                 Part::Operator(operator, length) => match operator.find(record) {
-                    Found::Nothing => text.push_str(missing),
-                    Found::Number(number) => text.push_str(&number.to_string()),
-                    Found::Text(found) => text.push_str(shortened(&found, *length)),
+                    OperatorValue::Missing => text.push_str(missing),
+                    OperatorValue::Number(number) => text.push_str(&number.to_string()),
+                    OperatorValue::Text(found) => text.push_str(shortened(&found, *length)),
                 },
             }
         }
@@ -101,9 +102,9 @@ impl Format {
     fn json(&self, record: &Record) -> Json {
         let [Part::Operator(operator, length)] = &self.0[..] else { return self.text(record, "-").into() };
         match operator.find(record) {
-            Found::Nothing => Json::Null,
-            Found::Number(number) => number.into(),
-            Found::Text(found) => shortened(&found, *length).into(),
+            OperatorValue::Missing => Json::Null,
+            OperatorValue::Number(number) => number.into(),
+            OperatorValue::Text(found) => shortened(&found, *length).into(),
         }
     }
 }

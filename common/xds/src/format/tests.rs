@@ -47,13 +47,13 @@ fn operators_are_replaced_as_in_envoy() {
 }
 
 #[test]
-fn what_is_not_supported_is_refused_by_name() {
+fn what_is_not_supported_is_rejected_by_name() {
     for (format, expected) in [
         ("%FILTER_STATE(a)%", "%FILTER_STATE%"),
         ("%DURATION(a)%", "%DURATION(a)%"),
         ("%START_TIME(%Q)%", "%Q"),
-        ("50 % off", "no command operator"),
-        ("%REQ(a%", "no command operator"),
+        ("50 % off", "not a command operator"),
+        ("%REQ(a%", "not a command operator"),
     ] {
         let reason = Format::compile(format).expect_err(format).to_string();
         assert!(reason.contains(expected), "{reason}");

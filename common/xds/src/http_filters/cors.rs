@@ -1,6 +1,7 @@
-//! Cross-origin resource sharing (CORS): answers preflight requests, and lets pages of allowed origins read responses.
+//! The CORS filter: responds to preflight requests, and adds CORS headers to responses for allowed origins. Source:
+//! Envoy's `envoy.filters.http.cors`.
 //!
-//! - The filter refuses no request. Without its headers, it is the browser that keeps a response from the page.
+//! - The filter rejects no request. Without its headers, it is the browser that keeps a response from the page.
 //! - The policy belongs to a route. The listener's filter only gives it its place among the others.
 
 use std::{mem, sync::Arc};
@@ -16,9 +17,9 @@ use http::{
 };
 use proto::{envoy::extensions::filters::http::cors::v3::CorsPolicy, google::protobuf::Any};
 
-use super::{Answer, Decision, FilterRequest, HttpFilter};
+use super::{Decision, FilterRequest, HttpFilter, LocalReply};
 use crate::{
-    matcher::{Share, Text},
+    matcher::{Share, StringMatcher},
     wire::{Invalid, enabled, flag, optional_header_value, reject_unread_fields, unpack},
 };
 
@@ -30,7 +31,7 @@ pub(super) struct NoPolicy;
 struct Policy {
     /// The requests that the policy applies to.
     share: Share,
-    origins: Vec<Text>,
+    origins: Vec<StringMatcher>,
     methods: Option<HeaderValue>,
     headers: Option<HeaderValue>,
     exposed: Option<HeaderValue>,
@@ -49,7 +50,7 @@ pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, Invalid> {
     let origins = mem::take(&mut wire.allow_origin_string_match);
     let policy = Policy {
         share: Share::or_all(wire.filter_enabled.take())?,
-        origins: origins.into_iter().map(Text::compile).collect::<Result<_, _>>()?,
+        origins: origins.into_iter().map(StringMatcher::compile).collect::<Result<_, _>>()?,
         methods: optional_header_value("allow_methods", &mut wire.allow_methods)?,
         headers: optional_header_value("allow_headers", &mut wire.allow_headers)?,
         exposed: optional_header_value("expose_headers", &mut wire.expose_headers)?,
@@ -61,7 +62,7 @@ pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, Invalid> {
     Ok(Arc::new(policy))
 }
 
-/// Whether a browser asks by this request if it may send another one.
+/// Whether this is a CORS preflight request.
 pub(super) fn is_preflight(head: &Parts) -> bool {
     let has = |name| head.headers.get(name).is_some_and(|value| !value.is_empty());
     head.method == Method::OPTIONS && has(ORIGIN) && has(ACCESS_CONTROL_REQUEST_METHOD)
@@ -86,7 +87,11 @@ impl HttpFilter for Policy {
             return Decision::Continue;
         }
         let headers = if is_allowed { self.permissions(&head.headers) } else { HeaderMap::new() };
-        Decision::Answer(Answer { headers, details: Some("cors_response".into()), ..Answer::new(StatusCode::OK, "") })
+        Decision::LocalReply(LocalReply {
+            headers,
+            details: Some("cors_response".into()),
+            ..LocalReply::new(StatusCode::OK, "")
+        })
     }
 
     fn response(&self, notes: &Extensions, headers: &mut HeaderMap) {
@@ -107,9 +112,9 @@ impl Policy {
         self.origins.iter().any(|allowed| allowed.matches(origin.as_bytes()) || allowed.matches(b"*"))
     }
 
-    /// The headers that only the answer to a preflight request has.
+    /// The headers that only a preflight response has.
     fn permissions(&self, request: &HeaderMap) -> HeaderMap {
-        // Browsers take `*` literally in requests with credentials, so the answer repeats what they asked for.
+        // Browsers take `*` literally in requests with credentials, so the response echoes the requested values.
         let granted = |allowed: &Option<HeaderValue>, asked| match allowed {
             Some(all) if all == "*" => request.get(asked).cloned(),
             listed => listed.clone(),

@@ -1,7 +1,7 @@
 //! HTTP filters: each request passes them after its route was matched and before the proxy acts on that route.
 //!
-//! - Filters run in the order of the listener's `http_filters`. Every request passes them, whether its route forwards
-//!   it, redirects it or answers it, and also when no route matches.
+//! - Filters run in the order of the listener's `http_filters`. They see every request, whatever its route's action,
+//!   and also when no route matches.
 //! - A route's `typed_per_filter_config` replaces the listener's configuration of the filter with the same name.
 //! - A filter decides and does no I/O. The proxy carries the decision out.
 //!
@@ -33,14 +33,14 @@ use proto::{
 };
 
 use super::{
-    Answer, Failed, FilterRequest, Reply,
+    AuthzError, AuthzResponse, FilterRequest, LocalReply,
     ext_authz::Authorizer,
     wire::{Invalid, Within, unpack},
 };
 
 pub use grpc_web::{GrpcWebCall, WebEncoding};
-pub use rbac::Audited;
-pub(crate) use rbac::Decisive;
+pub use rbac::AuditedRules;
+pub(crate) use rbac::MatchedRules;
 
 /// Reads the configuration of one filter.
 type Compile = fn(&Any) -> Result<Arc<dyn HttpFilter>, Invalid>;
@@ -65,7 +65,7 @@ pub trait HttpFilter: Debug + Send + Sync {
     /// reverse order. `notes` is what the filters left in the request's extensions.
     fn response(&self, _notes: &Extensions, _headers: &mut HeaderMap) {}
 
-    /// The cluster that it asks.
+    /// The cluster that it calls.
     fn cluster(&self) -> Option<&Arc<str>> {
         None
     }
@@ -76,32 +76,32 @@ pub trait HttpFilter: Debug + Send + Sync {
 pub enum Decision {
     /// The next filter sees the request.
     Continue,
-    /// The client gets this answer. Neither later filters nor an endpoint see the request.
-    Answer(Answer),
+    /// The client gets this local reply. Neither later filters nor an endpoint see the request.
+    LocalReply(LocalReply),
     /// The request waits, flagged `DI`; then the next decision applies.
     Delay(Duration, Box<Decision>),
     /// Another service decides.
-    Ask(Question),
+    ExtAuthz(ExtAuthzCheck),
     /// The route is chosen again, since the filter has changed the request. Then the next filter sees it.
     RouteAgain,
 }
 
-/// Who decides about a request.
+/// A pending external authorization check.
 #[derive(Clone, Debug)]
-pub struct Question {
+pub struct ExtAuthzCheck {
     /// The service.
     pub authorizer: Arc<Authorizer>,
-    /// The rule because of which the service is asked.
+    /// The shadow rule that triggered the check.
     pub(crate) rule: Option<Arc<str>>,
 }
 
-impl Question {
+impl ExtAuthzCheck {
     /// What happens to the request after the service's reply.
-    pub fn decide(&self, request: &mut FilterRequest<'_>, reply: Result<Reply, Failed>) -> Decision {
+    pub fn decide(&self, request: &mut FilterRequest<'_>, reply: Result<AuthzResponse, AuthzError>) -> Decision {
         match self.authorizer.decide(request, self.rule.as_deref(), reply) {
             Ok(true) => Decision::RouteAgain,
             Ok(false) => Decision::Continue,
-            Err(refusal) => Decision::Answer(*refusal),
+            Err(refusal) => Decision::LocalReply(*refusal),
         }
     }
 }
@@ -128,7 +128,8 @@ impl HttpFilters {
         };
         let mut filters = Vec::new();
         for filter in wire {
-            let (name, optional) = (filter.name.clone(), filter.is_optional);
+            let name = filter.name.clone();
+            let optional = filter.is_optional;
             let place = || format!("HTTP filter {name:?}");
             let config = typed_config(filter).within(place)?.unwrap_or_default();
             // The filter of Envoy's dynamic forward proxy looks up hosts, which our cluster does itself.
@@ -149,7 +150,7 @@ impl HttpFilters {
         self.filters.iter().map(move |(name, filter)| &**route.and_then(|route| route.0.get(name)).unwrap_or(filter))
     }
 
-    /// The clusters that filters ask.
+    /// The clusters that filters call.
     pub fn clusters(&self) -> impl Iterator<Item = &Arc<str>> {
         self.filters.iter().filter_map(|(_, filter)| filter.cluster())
     }
@@ -214,7 +215,7 @@ mod tests {
         any(&HttpFault { abort: Some(abort), ..HttpFault::default() })
     }
 
-    /// The statuses with which the filters would answer.
+    /// The statuses of the filters' local replies.
     fn statuses<'a>(filters: impl Iterator<Item = &'a dyn HttpFilter>) -> Vec<u16> {
         let (mut head, ()) = http::Request::new(()).into_parts();
         let address = ([127, 0, 0, 1], 1).into();
@@ -228,7 +229,7 @@ mod tests {
         };
         let mut request = FilterRequest { head: &mut head, connection: &connection, client: |_| None };
         let status = |filter: &dyn HttpFilter| match filter.request(&mut request) {
-            Decision::Answer(answer) => answer.status.as_u16(),
+            Decision::LocalReply(reply) => reply.status.as_u16(),
             other => panic!("{other:?}"),
         };
         filters.map(status).collect()
@@ -249,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unsupported_filter_is_refused_by_name_unless_it_is_optional() {
+    fn an_unsupported_filter_is_rejected_by_name_unless_it_is_optional() {
         let router = || filter("router", any(&Router::default()));
         let other = filter("other", any(&RouteConfiguration::default()));
         let refused = |filters| HttpFilters::compile(filters).expect_err("refused").to_string();

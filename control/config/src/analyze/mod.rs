@@ -22,9 +22,9 @@ use crate::{
 pub enum Level {
     /// Good to know.
     Info,
-    /// Something has no effect, or another one than it seems.
+    /// Something has no effect, or an unexpected one.
     Warning,
-    /// The files are refused, or traffic will fail.
+    /// The files are rejected, or traffic will fail.
     Error,
 }
 
@@ -56,7 +56,7 @@ pub fn analyze(sources: Vec<mesh::Source>, default_namespace: &str) -> Vec<Messa
     all.into_iter().map(|(level, problem)| message(level, problem)).collect()
 }
 
-/// The resources that the files declare, without their content. Documents that cannot be read are left out.
+/// The resources that the files declare, without their content. Documents that cannot be read are omitted.
 #[must_use]
 pub fn declared_resources(sources: Vec<mesh::Source>, default_namespace: &str) -> Vec<mesh::Resource> {
     let Documents { parsed, deleted, .. } = Documents::read(&wire::sources(sources), default_namespace);
@@ -66,7 +66,8 @@ pub fn declared_resources(sources: Vec<mesh::Source>, default_namespace: &str) -
 /// The problems and the warnings of a mesh that consists of these resources.
 fn check_together(parsed: &[Parsed]) -> [Vec<Problem>; 2] {
     let revision = Revision::FIRST.next();
-    let (before, mut after) = (Snapshot::empty(Revision::FIRST), Snapshot::empty(revision));
+    let before = Snapshot::empty(Revision::FIRST);
+    let mut after = Snapshot::empty(revision);
     for Parsed { resource, .. } in parsed {
         after.put(Arc::new(Stored::new(resource.clone(), revision, revision)));
     }

@@ -1,7 +1,7 @@
-//! The way in for the callers of other clusters: east-west gateways, and the ports of exported workloads.
+//! Inbound traffic from federated clusters: east-west gateways, and the ports of exported workloads.
 //!
-//! - A gateway forwards by the TLS server name, `[SUBSET.]PORT.SERVICE.NAMESPACE.PEER.peer`, and cannot see who calls. So it
-//!   forwards only to proxies that end mutual TLS, and never to another cluster.
+//! - A gateway routes by the SNI `[SUBSET.]PORT.SERVICE.NAMESPACE.PEER.peer`, and cannot authenticate the client. So it
+//!   forwards only to proxies that terminate mutual TLS, and never to another cluster.
 //! - An exported port has filter chains for each peer. They trust that peer's roots, and accept only its trust domain. All other
 //!   chains trust our own roots alone.
 
@@ -26,13 +26,14 @@ use super::{
     wire::{duration, socket},
 };
 use crate::{
-    mesh::{Host, Peer, Port, Snapshot, destination_rules::Merged, export_of},
+    mesh::{Host, Peer, Port, Snapshot, destination_rules::MergedRules, export_of},
     proxy::Proxy,
 };
 
 /// The callers of a gateway try again when it closes their connection. So it gives a silent workload up soon.
 const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
-/// The server name, and the missing cluster, of a gateway without exports. Envoy refuses a listener without filter chains.
+/// The server name, and the missing cluster, of a gateway without exports. Envoy rejects a listener without filter
+/// chains.
 const NOTHING: &str = "nothing.invalid";
 
 /// The workloads of a subset behind one port of an exported service.
@@ -47,7 +48,8 @@ struct Target<'a> {
 
 impl Target<'_> {
     fn server_name(&self, peer: &Peer) -> String {
-        let (id, dot) = (self.host.stored.id(), if self.subset.is_empty() { "" } else { "." });
+        let id = self.host.stored.id();
+        let dot = if self.subset.is_empty() { "" } else { "." };
         format!("{}{dot}{}.{}.{}.{}", self.subset, self.port.number, id.name, id.namespace, domain(peer))
     }
 
@@ -86,10 +88,10 @@ fn targets<'a>(compiled: &Compiled, host: &'a Host, port: &'a Port) -> Vec<Targe
     let policies = compiled.peer_authentications.of(host.namespace());
     let serving = host.endpoints().into_iter().filter_map(|(_, workload)| Some((workload, port.at(workload)?)));
     let guarded: Vec<_> = serving
-        .filter(|(workload, number)| workload.has_ip() && endpoint::ends_mtls(&policies, port, workload, *number))
+        .filter(|(workload, number)| workload.has_ip() && endpoint::terminates_mtls(&policies, port, workload, *number))
         .collect();
     let rules = compiled.destination_rules.of(&host.name, host.namespace(), host.namespace());
-    let merged = Merged(&rules);
+    let merged = MergedRules(&rules);
     let subsets = merged.subsets().into_iter().map(|subset| {
         let workloads = guarded.iter().filter(|(workload, _)| selects(&subset.labels, &workload.labels));
         Target { host, port, subset: subset.name.clone(), workloads: workloads.copied().collect() }
@@ -97,7 +99,7 @@ fn targets<'a>(compiled: &Compiled, host: &'a Host, port: &'a Port) -> Vec<Targe
     once(Target { host, port, subset: String::new(), workloads: guarded.clone() }).chain(subsets).collect()
 }
 
-/// What `peer` learns of the services that it may call. It learns no address of a workload.
+/// The services that are exported to `peer`. They include no workload addresses.
 pub fn exports(compiled: &Compiled, peer: &Peer) -> Vec<ExportedService> {
     let subset = |target: Target<'_>| ExportedSubset {
         server_name: target.server_name(peer),
@@ -140,7 +142,8 @@ pub fn gateways(snapshot: &Snapshot) -> Vec<Gateway> {
     let workloads =
         snapshot.all_in::<WorkloadEntry>(GATEWAY_NAMESPACE).filter_map(|stored| stored.spec::<WorkloadEntry>());
     let gateway = |workload: &WorkloadEntry| {
-        let (host, port) = (&workload.address, u16::try_from(*workload.ports.get(GATEWAY_PORT_NAME)?).ok()?);
+        let host = &workload.address;
+        let port = u16::try_from(*workload.ports.get(GATEWAY_PORT_NAME)?).ok()?;
         let address =
             host.parse().map_or_else(|_| format!("{host}:{port}"), |ip| SocketAddr::new(ip, port).to_string());
         let locality = workload.locality().0.join("/").trim_end_matches('/').to_owned();
@@ -157,7 +160,9 @@ pub(super) fn gateway(compiled: &Compiled, proxy: &Proxy) -> Option<(Listener, V
     let chain = |name, cluster: &str| {
         listener::chain(vec![name], None, vec![listener::tcp(&stats, vec![(cluster.to_owned(), 1)])])
     };
-    let (peers, mut chains, mut clusters) = (Peer::all(&compiled.snapshot), Vec::new(), Vec::new());
+    let peers = Peer::all(&compiled.snapshot);
+    let mut chains = Vec::new();
+    let mut clusters = Vec::new();
     for (host, export) in exported_hosts(compiled) {
         for target in host.ports.iter().flat_map(|port| targets(compiled, host, port)) {
             let cluster = target.cluster();
@@ -194,7 +199,7 @@ pub(super) fn admit_peers<'a>(
     listener
 }
 
-/// A copy of a chain for the callers of `peer`. `None` unless the chain ends mutual TLS.
+/// A copy of a chain for the callers of `peer`. `None` unless the chain terminates mutual TLS.
 fn chain_for(peer: &Peer, own: &FilterChain, authorization: &Authorization) -> Option<FilterChain> {
     let transport_socket = Some(tls::downstream_for(peer, own.transport_socket.clone()?));
     let mut chain = FilterChain { name: format!("{}-{}", own.name, domain(peer)), transport_socket, ..own.clone() };

@@ -18,10 +18,10 @@ use types::TrustDomain;
 
 use super::{
     Authorization, cluster,
-    detection::{self, Accepts},
     east_west::admit_peers,
     listener::{self, Routes, Side},
     names::inbound_cluster,
+    protocol_detection::{self, AcceptedTransports},
     routes::{default_route, inbound_retry_policy},
     tls,
 };
@@ -33,8 +33,8 @@ use crate::{
     proxy::{Inbound, Proxy},
 };
 
-/// Other spellings of `x-forwarded-client-cert`. Many applications read `_` in a header's name as `-`, and would take a
-/// client's own text for the identity that the proxy proved.
+/// Other spellings of `x-forwarded-client-cert`. Many applications read `_` in a header name as `-`, and would mistake
+/// a spoofed value for the identity that the proxy verified.
 const SPOOFED_IDENTITY: [&str; 7] = [
     "x-forwarded-client_cert",
     "x-forwarded_client-cert",
@@ -52,7 +52,8 @@ pub(super) fn with_ingress(proxy: &Proxy, sidecar: Option<&Sidecar>) -> Proxy {
         let declared = ingress.port.clone().unwrap_or_default();
         if let Some(address) = ingress.own_address().filter(|address| !proxy.uses_port(address.port())) {
             // As in Istio, policies name the port of the listener.
-            let (bind, port) = (address.ip(), address.port());
+            let bind = address.ip();
+            let port = address.port();
             proxy.inbound.push(Inbound { name: declared.name, protocol: String::new(), bind, port, app_port: port });
         }
         let undeclared = proxy.inbound.iter_mut().filter(|inbound| Protocol::parse(&inbound.protocol).is_none());
@@ -91,7 +92,7 @@ pub(super) fn listeners(
             (tls::downstream(trust_domain, served, &snapshot.settings), filters)
         };
         let accepts = accepts(mode(&policies, &proxy.labels, &ports), protocol);
-        detection::inbound((inbound.bind, inbound.port), protocol, accepts, snapshot, serve)
+        protocol_detection::inbound((inbound.bind, inbound.port), protocol, accepts, snapshot, serve)
     };
     let hosts = |inbound| serving(catalog, proxy, inbound).map(|(host, _)| host);
     proxy.inbound.iter().map(|inbound| admit_peers(one(inbound), snapshot, authorization, hosts(inbound))).collect()
@@ -162,13 +163,13 @@ pub(super) fn services(catalog: &Catalog, proxy: &Proxy, inbound: &Inbound) -> V
     serving(catalog, proxy, inbound).map(|(host, _)| host.name.clone()).collect()
 }
 
-fn accepts(mode: MutualTlsMode, protocol: Protocol) -> Accepts {
+fn accepts(mode: MutualTlsMode, protocol: Protocol) -> AcceptedTransports {
     match mode {
-        MutualTlsMode::Strict => Accepts::Tls,
-        // Callers learn the mode a moment later or earlier than this proxy. Meanwhile their connections by TLS succeed, too.
-        // On a TCP port, TLS may be the workload's own.
-        MutualTlsMode::Disable if protocol.is_http() && protocol != Protocol::Unknown => Accepts::Both,
-        MutualTlsMode::Disable => Accepts::Plain,
-        MutualTlsMode::Permissive | MutualTlsMode::Unset => Accepts::Both,
+        MutualTlsMode::Strict => AcceptedTransports::Tls,
+        // Clients receive the new mode slightly before or after this proxy, so their mTLS connections must still
+        // succeed. On a TCP port that is not possible: the TLS may be the application's own.
+        MutualTlsMode::Disable if protocol.is_http() && protocol != Protocol::Unknown => AcceptedTransports::Both,
+        MutualTlsMode::Disable => AcceptedTransports::Plain,
+        MutualTlsMode::Permissive | MutualTlsMode::Unset => AcceptedTransports::Both,
     }
 }

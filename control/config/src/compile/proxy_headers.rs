@@ -28,7 +28,7 @@ pub(super) fn manager(side: Side, settings: &MeshConfig) -> HttpConnectionManage
         server_name,
         server_header_transformation: server.into(),
         generate_request_id: headers.request_id.and_then(|id| boolean(!id.disabled)),
-        // The port of an outbound listener means nothing to anybody else.
+        // The port of an outbound listener means nothing to the destination.
         append_x_forwarded_port: headers.x_forwarded_port.is_some_and(|port| port.enabled)
             && !matches!(side, Side::Outbound),
         forward_client_cert_details: mode.into(),
@@ -38,8 +38,8 @@ pub(super) fn manager(side: Side, settings: &MeshConfig) -> HttpConnectionManage
 }
 
 fn client_cert_mode(side: Side, settings: &MeshConfig) -> Mode {
-    let (of_gateways, of_all) =
-        (mode(settings.gateway_client_cert()), mode(settings.proxy_headers().forwarded_client_cert));
+    let of_gateways = mode(settings.gateway_client_cert());
+    let of_all = mode(settings.proxy_headers().forwarded_client_cert);
     match side {
         Side::Outbound => Mode::Sanitize,
         Side::Gateway { .. } => of_gateways.or(of_all).unwrap_or(Mode::SanitizeSet),
@@ -63,12 +63,11 @@ fn mode(chosen: ForwardClientCert) -> Option<Mode> {
 
 fn client_cert_details(side: Side, settings: &MeshConfig) -> SetCurrentClientCertDetails {
     let chosen = settings.proxy_headers().set_current_client_cert_details.unwrap_or_default();
-    // A certificate of the mesh says nothing beside its URI.
+    // Source: Istio's gateways set subject, cert, DNS and URI. A mesh certificate has only a URI, so sidecars set only that.
     let at_gateway = matches!(side, Side::Gateway { .. });
     SetCurrentClientCertDetails {
         subject: chosen.subject.or(at_gateway.then_some(true)).and_then(boolean),
-        // Gateways of release 0.2.0 refuse this, so it needs a setting.
-        cert: chosen.cert.unwrap_or(at_gateway && settings.gateway_client_cert() != ForwardClientCert::Undefined),
+        cert: chosen.cert.unwrap_or(at_gateway),
         chain: chosen.chain.unwrap_or(false),
         dns: chosen.dns.unwrap_or(at_gateway),
         uri: chosen.uri.unwrap_or(true),

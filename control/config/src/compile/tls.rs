@@ -40,7 +40,7 @@ pub(crate) use server::{downstream, edge, istio_mutual};
 
 /// The secret with the proxy's certificate and key.
 const CERTIFICATE: &str = "default";
-/// The authorities that a host trusts, on most Linux distributions. Our proxy reads it as the host's own, wherever they are.
+/// The system trust store on most Linux distributions. Our proxy maps this path to its host's store, wherever that is.
 const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 /// The servers that a client accepts.
@@ -69,13 +69,13 @@ pub(super) fn upstream(accept: &Accept, server_name: String, protocol: Protocol)
 #[derive(Default)]
 pub(super) struct Credential {
     /// PEM.
-    pub(super) authorities: Option<Vec<u8>>,
+    pub(super) ca_certificates: Option<Vec<u8>>,
     pub(super) revocations: Option<Vec<u8>>,
-    /// The name of the secret whose certificate the client shows.
+    /// The name of the secret with the client certificate.
     pub(super) certificate: Option<String>,
 }
 
-/// The TLS settings of a client towards `host`, which is outside of the mesh.
+/// The TLS settings of a client towards `host`, which is outside the mesh.
 pub(super) fn web(settings: &ClientTls, credential: Credential, host: &str, protocol: Protocol) -> TransportSocket {
     // A certificate for all names of a wildcard is valid for this one.
     let concrete = |name: &str| name.replacen('*', "any", 1);
@@ -97,7 +97,7 @@ pub(super) fn web(settings: &ClientTls, credential: Credential, host: &str, prot
     };
     let from_secret = |name: &String| SdsSecretConfig { name: certificate_name(name), sds_config: Some(from_ads()) };
     let validation = CertificateValidationContext {
-        trusted_ca: credential.authorities.map_or_else(|| file_source(roots), inline),
+        trusted_ca: credential.ca_certificates.map_or_else(|| file_source(roots), inline),
         only_verify_leaf_cert_crl: crl.is_some(),
         crl,
         match_typed_subject_alt_names: names.into_iter().map(typed).collect(),
@@ -136,12 +136,12 @@ fn file_source(path: &str) -> Option<DataSource> {
     Some(DataSource { specifier: Some(data_source::Specifier::Filename(path.to_owned())), ..Default::default() })
 }
 
-/// The name under which a proxy asks for the certificate of a `Secret`, as in Istio.
+/// The SDS name of a `Secret`'s certificate. Source: Istio.
 fn certificate_name(secret: &str) -> String {
     format!("kubernetes://{secret}")
 }
 
-fn authorities_name(secret: &str) -> String {
+fn ca_secret_name(secret: &str) -> String {
     format!("kubernetes://{secret}-cacert")
 }
 
@@ -152,7 +152,7 @@ pub(super) fn certificate_secret(secret: &str, chain: Vec<u8>, key: Vec<u8>) -> 
     Secret { name: certificate_name(secret), r#type: Some(secret::Type::TlsCertificate(certificate)) }
 }
 
-/// The roots of the mesh and the revocation lists of its authorities, PEM.
+/// The roots of the mesh and the revocation lists of its CAs, PEM.
 pub fn roots_secret(roots: &str, revocations: &str) -> Secret {
     let has_lists = !revocations.is_empty();
     let context = CertificateValidationContext {
@@ -165,7 +165,7 @@ pub fn roots_secret(roots: &str, revocations: &str) -> Secret {
     Secret { name: ROOTS_SECRET.to_owned(), r#type: Some(secret::Type::ValidationContext(context)) }
 }
 
-/// The same for another cluster. It has the name of its trust domain, as in SPIRE.
+/// The roots and CRLs of a federated cluster. The secret is named after its trust domain, as in SPIRE.
 pub(super) fn peer_roots_secret(peer: &Peer) -> Secret {
     let (roots, revocations) = peer.trust();
     Secret { name: peer_roots_name(peer), ..roots_secret(roots, revocations) }
@@ -193,14 +193,14 @@ pub(super) fn downstream_for(peer: &Peer, mut socket: TransportSocket) -> Transp
     with_roots_of(peer, socket)
 }
 
-/// The authorities of clients and their revocation lists, PEM.
-pub(super) fn authorities_secret(secret: &str, authorities: Vec<u8>, revocations: Option<Vec<u8>>) -> Secret {
+/// The CA certificates that verify clients, and their CRLs, PEM.
+pub(super) fn ca_secret(secret: &str, ca_certificates: Vec<u8>, revocations: Option<Vec<u8>>) -> Secret {
     let context = CertificateValidationContext {
-        trusted_ca: inline(authorities),
+        trusted_ca: inline(ca_certificates),
         crl: revocations.and_then(inline),
         ..Default::default()
     };
-    Secret { name: authorities_name(secret), r#type: Some(secret::Type::ValidationContext(context)) }
+    Secret { name: ca_secret_name(secret), r#type: Some(secret::Type::ValidationContext(context)) }
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "every field that takes it is optional")]
@@ -238,21 +238,21 @@ fn versions() -> TlsParameters {
     }
 }
 
-/// The same resource for an Envoy that reads its secrets from files in `folder`. It notices when they are replaced.
-pub fn with_secrets_from(folder: &str, resource: &Encoded) -> Encoded {
+/// The same resource for an Envoy that reads its secrets from files in `directory`. It notices when they are replaced.
+pub fn with_secrets_from(directory: &str, resource: &Encoded) -> Encoded {
     let mut body = resource.body.clone();
     edit(&mut body, |cluster: &mut Cluster| {
         let by_match = cluster.transport_socket_matches.iter_mut().map(|one| &mut one.transport_socket);
-        by_match.chain([&mut cluster.transport_socket]).flatten().for_each(|socket| set_source(socket, folder));
+        by_match.chain([&mut cluster.transport_socket]).flatten().for_each(|socket| set_source(socket, directory));
     });
     edit(&mut body, |listener: &mut Listener| {
         let chains = listener.filter_chains.iter_mut().chain(&mut listener.default_filter_chain);
-        chains.filter_map(|chain| chain.transport_socket.as_mut()).for_each(|socket| set_source(socket, folder));
+        chains.filter_map(|chain| chain.transport_socket.as_mut()).for_each(|socket| set_source(socket, directory));
     });
     Encoded { name: resource.name.clone(), version: resource.version, body }
 }
 
-fn set_source(socket: &mut TransportSocket, folder: &str) {
+fn set_source(socket: &mut TransportSocket, directory: &str) {
     edit_common(socket, |common| {
         let roots = match &mut common.validation_context_type {
             Some(ValidationContextType::CombinedValidationContext(combined)) => {
@@ -263,7 +263,7 @@ fn set_source(socket: &mut TransportSocket, folder: &str) {
         let all = common.tls_certificate_sds_secret_configs.iter_mut().chain(roots);
         // Those with a source come from the control plane.
         for secret in all.filter(|secret| secret.sds_config.is_none()) {
-            secret.sds_config = Some(file(folder, &secret.name));
+            secret.sds_config = Some(file(directory, &secret.name));
         }
     });
 }
@@ -275,10 +275,10 @@ fn edit_common(socket: &mut TransportSocket, set: impl Fn(&mut CommonTlsContext)
 }
 
 /// The file `FOLDER/NAME.json`.
-fn file(folder: &str, name: &str) -> ConfigSource {
+fn file(directory: &str, name: &str) -> ConfigSource {
     let source = PathConfigSource {
-        path: format!("{folder}/{name}.json"),
-        watched_directory: Some(WatchedDirectory { path: folder.to_owned(), ..Default::default() }),
+        path: format!("{directory}/{name}.json"),
+        watched_directory: Some(WatchedDirectory { path: directory.to_owned(), ..Default::default() }),
         ..Default::default()
     };
     ConfigSource {

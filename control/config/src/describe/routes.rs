@@ -10,7 +10,7 @@ use resources::{
 };
 
 use super::{DestinationDescription, SplitDescription, gateway_api};
-use crate::{compile::Compiled, mesh::destination_rules::Merged};
+use crate::{compile::Compiled, mesh::destination_rules::MergedRules};
 
 /// The routes that lead to `host`, in the order of their resources and rules.
 pub(super) fn to(compiled: &Compiled, host: &str) -> Vec<SplitDescription> {
@@ -86,7 +86,7 @@ impl Routes<'_> {
     fn version(&self, host: &str, subset: &str) -> String {
         let owner = self.compiled.catalog.first(host).map(|host| host.namespace()).unwrap_or_default();
         let rules = self.compiled.destination_rules.of(host, owner, &self.stored.id().namespace);
-        let subsets = Merged(&rules).subsets();
+        let subsets = MergedRules(&rules).subsets();
         let found = subsets.iter().find(|known| known.name == subset);
         found.and_then(|found| found.labels.get("version").cloned()).unwrap_or_default()
     }
@@ -136,13 +136,13 @@ fn tcp_match(matched: &L4Match) -> Vec<String> {
 }
 
 fn tls_match(matched: &TlsMatch) -> Vec<String> {
-    let names = (!matched.sni_hosts.is_empty()).then(|| format!("server name is {}", matched.sni_hosts.join(" or ")));
+    let names = (!matched.sni_hosts.is_empty()).then(|| format!("SNI is {}", matched.sni_hosts.join(" or ")));
     names.into_iter().chain(at_gateways(&matched.gateways)).collect()
 }
 
 fn callers(labels: &BTreeMap<String, String>, namespace: &str) -> Vec<String> {
-    let labels = labels.iter().map(|(name, value)| format!("the caller has {name}={value}"));
-    labels.chain((!namespace.is_empty()).then(|| format!("the caller is in {namespace}"))).collect()
+    let labels = labels.iter().map(|(name, value)| format!("the client has {name}={value}"));
+    labels.chain((!namespace.is_empty()).then(|| format!("the client is in {namespace}"))).collect()
 }
 
 fn at_gateways(gateways: &[String]) -> Option<String> {

@@ -1,4 +1,4 @@
-// What needs a person, the worst first: the same as on the cards, for those who have just opened the map.
+// What needs attention, the worst first: the same as on the cards, for those who have just opened the map.
 import type { Graph, GraphNode, Health } from "../api.generated";
 import { HealthMark } from "../parts/health";
 import { open } from "./state";
@@ -41,7 +41,9 @@ function needingAttention(nodes: GraphNode[]): GraphNode[] {
   }
   const services = new Map(nodes.map((node) => [node.id, severityOf(node)]));
   const isWorst = (node: GraphNode) =>
-    node.parent ? severityOf(node) > (services.get(node.parent) ?? 0) : severityOf(node) >= (worstVersion.get(node.id) ?? 0);
+    node.parent
+      ? severityOf(node) > (services.get(node.parent) ?? 0)
+      : severityOf(node) >= (worstVersion.get(node.id) ?? 0);
   const worst = nodes.filter((node) => severityOf(node) > 0 && isWorst(node));
   return worst.sort((a, b) => severityOf(b) - severityOf(a) || b.numbers.errorPercent - a.numbers.errorPercent);
 }

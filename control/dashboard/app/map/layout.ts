@@ -22,7 +22,7 @@ interface Size {
 export interface LayoutRequest {
   key: string;
   direction: Direction;
-  /** Room for the numbers of a link. */
+  /** Space for the numbers of a link. */
   label: Size;
   window: Size;
   cards: { id: string; width: number; height: number }[];
@@ -38,7 +38,7 @@ export interface Route {
 export interface Layout extends Size {
   key: string;
   direction: Direction;
-  /** Links of a large mesh have no room for numbers. */
+  /** Links of a large mesh have no space for numbers. */
   isFolded: boolean;
   /** The middle of each card. */
   cards: Record<string, Point>;
@@ -110,9 +110,11 @@ function routes(graph: dagre.Graph, request: LayoutRequest): Record<string, Rout
   const groups = groupBy(request.links, (link) => `${link.from} ${link.to}`);
   const found: Record<string, Route> = {};
   for (const links of groups.values()) {
-    const free = links.map((link) => route(graph.edge(link.from, link.to, link.id))).sort((a, b) => across(a) - across(b));
+    const free = links
+      .map((link) => route(graph.edge(link.from, link.to, link.id)))
+      .sort((a, b) => across(a) - across(b));
     const byRow = [...links].sort((a, b) => a.fromRow - b.fromRow || a.toRow - b.toRow);
-    byRow.forEach((link, at) => (found[link.id] = free[at]!));
+    for (const [at, link] of byRow.entries()) found[link.id] = free[at]!;
   }
   return found;
 }

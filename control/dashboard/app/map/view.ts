@@ -30,7 +30,7 @@ const CLICK_MAX = 5;
 
 export class View {
   readonly position: Signal<Position> = signal({ x: 0, y: 0, scale: 1, isGliding: false });
-  /** Whether a person has chosen the position. Then it stays when the window or the graph changes. */
+  /** Whether the user has chosen the position. Then it stays when the window or the graph changes. */
   isChosen = false;
   private element: HTMLElement | undefined;
   private drawing: Size = { width: 1, height: 1 };
@@ -74,8 +74,11 @@ export class View {
   listen(element: HTMLElement): () => void {
     this.element = element;
     const stop = new AbortController();
-    const on = <K extends keyof HTMLElementEventMap>(name: K, handle: (event: HTMLElementEventMap[K]) => void, options = {}) =>
-      element.addEventListener(name, handle, { signal: stop.signal, ...options });
+    const on = <K extends keyof HTMLElementEventMap>(
+      name: K,
+      handle: (event: HTMLElementEventMap[K]) => void,
+      options = {},
+    ) => element.addEventListener(name, handle, { signal: stop.signal, ...options });
     on("wheel", this.onWheel, { passive: false });
     on("pointerdown", this.onDown);
     on("pointermove", this.onMove);

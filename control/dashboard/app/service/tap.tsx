@@ -12,7 +12,7 @@ export function Tap({ service, startsWithFailures }: { service: string; startsWi
     if (startsWithFailures) section.current?.scrollIntoView();
   }, []);
   const list = useRef<HTMLDivElement>(null);
-  // A row must not move away from who reads it or is about to click it.
+  // A row must not move away while the user reads it or is about to click it.
   const isInUse = () => !!list.current?.matches(":hover, :focus-within");
   const { requests, waiting, isBroken } = useTap(service, onlyFailed, isRunning, isInUse);
   return (
@@ -23,8 +23,12 @@ export function Tap({ service, startsWithFailures }: { service: string; startsWi
           {isRunning ? "Stop" : "Start"}
         </button>
         <label>
-          <input type="checkbox" checked={onlyFailed} onChange={(event) => setOnlyFailed(event.currentTarget.checked)} />
-          Only failed ones
+          <input
+            type="checkbox"
+            checked={onlyFailed}
+            onChange={(event) => setOnlyFailed(event.currentTarget.checked)}
+          />
+          Only failures
         </label>
         {isRunning && waiting > 0 && <span class="soft">{waiting} more when you leave the list</span>}
         {isRunning && isBroken && <span class="bad">The member ended the stream. Trying again …</span>}
@@ -32,7 +36,9 @@ export function Tap({ service, startsWithFailures }: { service: string; startsWi
       {isRunning && requests.length === 0 && (
         <p class="empty">Waiting for {onlyFailed ? "a request that fails" : "requests"} …</p>
       )}
-      {!isRunning && requests.length === 0 && <p class="empty">Shows each request with its answer, and why it failed.</p>}
+      {!isRunning && requests.length === 0 && (
+        <p class="empty">Shows each request with its response, and why it failed.</p>
+      )}
       <div class="requests" ref={list}>
         {requests.map((request) => (
           <RequestRow key={request.key} request={request} />

@@ -25,11 +25,11 @@ use tonic::transport::Channel;
 use tracing::{debug, error, warn};
 use types::RateLimiter;
 
-use crate::{Config, dial, ledger::KnownLedger, status::Record};
+use crate::{Config, dial, error::PeerCallError, ledger::KnownLedger, status::Record};
 
 /// The delays after a failure of the store.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(2));
-/// The most changes that are paid for and committed at once.
+/// Maximum number of changes that are paid for and committed at once.
 const CHANGES_MAX: usize = 100;
 /// The shortest wait for the budget of writes.
 const BUDGET_WAIT_MIN: Duration = Duration::from_millis(500);
@@ -43,7 +43,7 @@ const AUDIT_INTERVAL: Duration = Duration::from_mins(10);
 enum LinkError {
     #[error(transparent)]
     Store(#[from] ClientError),
-    #[error("the peer was changed, or another member has taken over")]
+    #[error("the peer was changed, or another member took over")]
     Replaced,
     #[error("{}: {}", .0.resource, .0.message)]
     Refused(Box<Problem>),
@@ -70,7 +70,7 @@ pub(crate) async fn run(config: Arc<Config>, peer: Peer, has_lock: Comparison) {
     loop {
         let started = Instant::now();
         let Err(error) = Box::pin(run_once(&config, &peer, &has_lock, &budget)).await;
-        warn!(peer = peer.name(), %error, "cannot store what another cluster has sent");
+        warn!(peer = peer.name(), %error, "cannot store a peer cluster's update");
         backoff.reset_if_stable(started.elapsed());
         backoff.sleep().await;
     }
@@ -109,12 +109,12 @@ async fn run_once(
 }
 
 impl Link<'_> {
-    async fn connect(&self) -> Result<Channel, String> {
+    async fn connect(&self) -> Result<Channel, PeerCallError> {
         let servers = self.learned.borrow().servers.clone();
         dial::peer(self.config, self.peer, servers).await
     }
 
-    /// The conditions of each write: this member has the lock, and nobody has changed or removed the `ClusterPeer`.
+    /// The conditions of each write: this member has the lock, and the `ClusterPeer` is unchanged.
     fn fence(&self) -> Vec<Comparison> {
         vec![self.has_lock.clone(), Compare::mod_revision(self.peer.id().key()).equal(self.peer.declared_at().get())]
     }
@@ -144,12 +144,15 @@ impl Link<'_> {
         Ok(())
     }
 
-    /// Waits until the budget has so many bytes.
+    /// Waits until the budget has this many bytes.
     async fn spend(&self, bytes: u64) {
         let take =
             || self.budget.lock().take(&(), bytes.min(self.config.limits.peer_written_bytes_max), Instant::now());
         while let Err(wait) = take() {
-            warn!(peer = self.peer.name(), "updates of another cluster wait for the limit peer-written-bytes-max");
+            warn!(
+                peer = self.peer.name(),
+                "updates from a peer cluster are throttled by the limit peer-written-bytes-max"
+            );
             sleep(wait.max(BUDGET_WAIT_MIN)).await;
         }
     }
@@ -163,22 +166,26 @@ impl Link<'_> {
             match self.audit(&known).await {
                 Ok(ledger) => {
                     if ledger.problem != known.problem {
-                        error!(peer = self.peer.name(), problem = ledger.problem, "a peer's ledger is not what it was");
+                        error!(
+                            peer = self.peer.name(),
+                            problem = ledger.problem,
+                            "a peer's ledger failed its consistency proof"
+                        );
                     }
                     change(&self.record, |record| record.ledger = ledger);
                 }
                 Err(error) if self.record.borrow().connected => {
-                    warn!(peer = self.peer.name(), error, "cannot check a peer's ledger");
+                    warn!(peer = self.peer.name(), %error, "cannot check a peer's ledger");
                 }
-                Err(error) => debug!(peer = self.peer.name(), error, "cannot check a peer's ledger"),
+                Err(error) => debug!(peer = self.peer.name(), %error, "cannot check a peer's ledger"),
             }
             sleep(AUDIT_PAUSE).await;
         }
     }
 
-    async fn audit(&self, known: &KnownLedger) -> Result<KnownLedger, String> {
+    async fn audit(&self, known: &KnownLedger) -> Result<KnownLedger, PeerCallError> {
         let roots = TrustBundle::from_pem(self.learned.borrow().trust.roots.as_bytes());
-        known.advance(self.connect().await?, &roots.map_err(|error| error.to_string())?).await
+        known.advance(self.connect().await?, &roots?).await
     }
 }
 

@@ -1,6 +1,7 @@
 //! Receives the updates of a peer.
 //!
-//! - A part that is refused is reported, and does not hold back the others. So a bad service never delays a revocation.
+//! - A part that is rejected is reported, and does not hold back the others. So a bad service never delays a
+//!   revocation.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +14,7 @@ use control::{
     federation::{Import, put_import, read_imports},
 };
 use prost::Message;
-use proto::federation::{ExportedService, FollowRequest, Topology, Trust, Update, peering_client::PeeringClient};
+use proto::federation::{ExportedService, FollowRequest, PeerTrust, Topology, Update, peering_client::PeeringClient};
 use resources::kinds::cluster_peer::{ADDRESSES_MAX, is_host_port};
 use tasks::Backoff;
 use tls::TrustBundle;
@@ -22,24 +23,29 @@ use tonic::Streaming;
 use tracing::{info, warn};
 
 use super::{Link, LinkError, change};
-use crate::{HEARTBEAT, MESSAGE_BYTES_MAX, dial, excerpt, status::now};
+use crate::{
+    HEARTBEAT, MESSAGE_BYTES_MAX, dial,
+    error::{PeerCallError, UpdateRejection},
+    excerpt,
+    status::now,
+};
 
 /// A stream without an update for this time is broken.
 const SILENCE_MAX: Duration = HEARTBEAT.saturating_mul(4);
 /// The delays before the next connection.
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
-/// The reasons of so many failures in a row are all stored.
+/// The reasons of this many consecutive failures are all stored.
 const FIRST_FAILURES: u64 = 6;
 /// While a peer is away, a new reason is stored at most this often. Each of its servers has another.
 const REASON_INTERVAL: Duration = Duration::from_secs(30);
-/// The most refused parts that are remembered.
+/// The most rejected parts that are remembered.
 const REFUSALS_MAX: usize = 16;
 
 struct Receiver<'a> {
     link: &'a Link<'a>,
     /// By `NAMESPACE/NAME`.
     imports: BTreeMap<String, Import>,
-    /// The parts that were refused on this stream, each with the reason.
+    /// The parts that were rejected on this stream, each with the reason.
     refused: BTreeMap<String, String>,
 }
 
@@ -54,7 +60,7 @@ pub(super) async fn follow(link: &Link<'_>) -> Result<Infallible, LinkError> {
     loop {
         let reason = receiver.receive().await?;
         if link.record.borrow().connected {
-            warn!(peer = link.peer.name(), reason, "lost the link to another cluster, keeping what it has sent");
+            warn!(peer = link.peer.name(), reason, "lost the link to a peer cluster, keeping its last state");
             backoff.reset();
             failures = 0;
         }
@@ -73,7 +79,7 @@ impl Receiver<'_> {
     async fn receive(&mut self) -> Result<String, LinkError> {
         let mut updates = match self.open().await {
             Ok(updates) => updates,
-            Err(reason) => return Ok(reason),
+            Err(error) => return Ok(error.to_string()),
         };
         self.refused.clear();
         loop {
@@ -86,11 +92,11 @@ impl Receiver<'_> {
         }
     }
 
-    async fn open(&self) -> Result<Streaming<Update>, String> {
+    async fn open(&self) -> Result<Streaming<Update>, PeerCallError> {
         let mut client = PeeringClient::new(self.link.connect().await?).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let trust = self.link.learned.borrow().trust.digest.clone();
         let services = self.imports.iter().map(|(name, import)| (name.clone(), import.digest.clone())).collect();
-        dial::answer(client.follow(FollowRequest { trust, services })).await
+        dial::response_of(client.follow(FollowRequest { trust, services })).await
     }
 
     async fn apply(
@@ -120,20 +126,20 @@ impl Receiver<'_> {
             record.heard_at = Some(now());
             false
         });
-        let problem = self.refused.first_key_value().map(|(part, reason)| format!("refused its {part}: {reason}"));
+        let problem = self.refused.first_key_value().map(|(part, reason)| format!("rejected its {part}: {reason}"));
         change(&link.record, |record| (record.connected, record.problem) = (true, problem.unwrap_or_default()));
         Ok(())
     }
 
-    fn take_trust(&self, trust: Trust) -> Result<(), String> {
+    fn take_trust(&self, trust: PeerTrust) -> Result<(), UpdateRejection> {
         let Link { config, peer, learned, .. } = self.link;
         if trust.encoded_len() > config.limits.peer_trust_bytes_max {
-            return Err("they exceed the limit peer-trust-bytes-max".to_owned());
+            return Err(UpdateRejection::TrustTooLarge);
         }
         let bundle = TrustBundle::federated(peer.trust_domain(), trust.roots.as_bytes(), trust.revocations.as_bytes());
         // Proxies get only the certificates that were checked, without any text around them.
-        let roots = bundle.map_err(|error| error.to_string())?.to_pem();
-        change(learned, |learned| learned.trust = Trust { roots, ..trust });
+        let roots = bundle?.to_pem();
+        change(learned, |learned| learned.trust = PeerTrust { roots, ..trust });
         Ok(())
     }
 
@@ -156,7 +162,8 @@ impl Receiver<'_> {
     }
 
     fn take_services(&mut self, services: Vec<ExportedService>) -> Vec<Change> {
-        let (mut changes, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut changes = Vec::new();
+        let mut seen = BTreeSet::new();
         for service in services {
             let name = format!("{}/{}", service.namespace, service.name);
             // A transaction must not write a key twice.
@@ -168,22 +175,22 @@ impl Receiver<'_> {
         changes
     }
 
-    fn take_service(&mut self, name: &str, service: ExportedService) -> Result<Change, String> {
+    fn take_service(&mut self, name: &str, service: ExportedService) -> Result<Change, UpdateRejection> {
         if !self.imports.contains_key(name) && self.imports.len() >= self.link.config.limits.peer_services_max {
-            return Err("it exceeds the limit peer-services-max".to_owned());
+            return Err(UpdateRejection::TooManyServices);
         }
         let (import, put) = put_import(self.link.peer, service)?;
         self.imports.insert(import.service.clone(), import);
         Ok(put)
     }
 
-    fn note(&mut self, part: &str, outcome: Result<(), String>) {
+    fn note(&mut self, part: &str, outcome: Result<(), UpdateRejection>) {
         let part = excerpt(part);
         self.refused.remove(&part);
         if let Err(reason) = outcome
             && self.refused.len() < REFUSALS_MAX
         {
-            self.refused.insert(part, excerpt(&reason));
+            self.refused.insert(part, excerpt(&reason.to_string()));
         }
     }
 }

@@ -9,7 +9,7 @@ use http::StatusCode;
 use serde_json::json;
 use tonic::{Code, Status};
 
-/// Why a request was refused, for people.
+/// Why a request was rejected, as a message for the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ApiError {
     status: StatusCode,
@@ -60,9 +60,9 @@ impl From<JsonRejection> for ApiError {
 }
 
 pub(super) async fn not_found() -> ApiError {
-    ApiError::new(StatusCode::NOT_FOUND, "there is nothing at this path")
+    ApiError::new(StatusCode::NOT_FOUND, "no such path")
 }
 
 pub(super) async fn only_get() -> ApiError {
-    ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "this path does not take this method")
+    ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "method not allowed")
 }

@@ -1,4 +1,4 @@
-//! Another cluster of the federation, for people.
+//! A peer cluster, as the command line and the dashboard show it.
 
 use proto::federation::PeerStatus;
 use serde::Serialize;
@@ -12,10 +12,10 @@ pub struct PeerDescription {
     pub name: String,
     /// Its trust domain.
     pub trust_domain: String,
-    /// `connected`, `unreachable`, or `connecting` if it has never answered.
+    /// `connected`, `unreachable`, or `connecting` if it has never responded.
     #[cfg_attr(test, ts(type = r#""connected" | "connecting" | "unreachable""#))]
     pub state: &'static str,
-    /// The age of what this cluster knows of it; null if it has never answered.
+    /// The age of what this cluster knows of it; null if it has never responded.
     pub lag_seconds: Option<u64>,
     /// The addresses of its east-west gateways.
     pub gateways: Vec<String>,
@@ -37,9 +37,9 @@ impl From<PeerStatus> for PeerDescription {
         let mut problems: Vec<_> =
             [peer.problem, peer.ledger_problem].into_iter().filter(|one| !one.is_empty()).collect();
         let lost = gateways.iter().filter(|gateway| gateway.unreachable);
-        problems.extend(lost.map(|gateway| format!("its gateway {} does not answer", gateway.address)));
+        problems.extend(lost.map(|gateway| format!("its gateway {} is unreachable", gateway.address)));
         if gateways.is_empty() && !imports.is_empty() {
-            problems.push("it exports services, but has no east-west gateway at an address for other hosts".to_owned());
+            problems.push("it exports services, but has no east-west gateway that other hosts can reach".to_owned());
         }
         let state = match (peer.connected, lag_seconds) {
             (true, _) => "connected",

@@ -4,14 +4,14 @@ use proto::mesh::{ObservedProxy, ProxiesResponse};
 
 use super::{
     telemetry,
-    types::{Member, MeshStatus, Proxy},
+    types::{Member, MeshStatus, ProxyStatus},
 };
 use crate::{
-    Shared,
+    ObserveState,
     proxies::{ConfigState, ProxyNode, proxy_problems},
 };
 
-/// Proxies that are behind, refuse their configuration, report a problem, or are gone.
+/// Proxies that are behind, reject their configuration, report a problem, or are disconnected.
 pub(super) fn with_problems(all: &ProxiesResponse) -> usize {
     let is_well = |proxy: &&ObservedProxy| {
         proxy.stopping
@@ -20,7 +20,7 @@ pub(super) fn with_problems(all: &ProxiesResponse) -> usize {
     all.proxies.iter().filter(|proxy| !is_well(proxy)).count()
 }
 
-pub(super) async fn status(shared: &Shared, all: &ProxiesResponse) -> MeshStatus {
+pub(super) async fn status(shared: &ObserveState, all: &ProxiesResponse) -> MeshStatus {
     let members = all.members.iter().map(|member| Member {
         name: member.name.clone(),
         address: member.address.clone(),
@@ -37,10 +37,10 @@ pub(super) async fn status(shared: &Shared, all: &ProxiesResponse) -> MeshStatus
     }
 }
 
-fn describe(proxy: &ObservedProxy, revisions: &[i64]) -> Proxy {
+fn describe(proxy: &ObservedProxy, revisions: &[i64]) -> ProxyStatus {
     let state = proxy.state.clone().unwrap_or_default();
     let node = ProxyNode::parse(&state.id);
-    Proxy {
+    ProxyStatus {
         namespace: node.namespace.to_owned(),
         name: node.name.to_owned(),
         kind: node.kind.to_owned(),

@@ -1,7 +1,7 @@
-//! Empties the queue of a back end.
+//! Empties the queue of a backend.
 //!
 //! - After a failure, the same batch is sent again, after a wait that grows.
-//! - After several failures, the back end is paused: it is tried again only now and then.
+//! - After several failures, the backend is paused: it is tried again only now and then.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,22 +12,22 @@ use tracing::{info, warn};
 
 use super::{
     Backend,
-    exporter::{ExportError, Exporter, Taken},
+    exporter::{ExportAck, ExportError, Exporter},
 };
 
 /// Time in which small parts gather to a batch.
 const GATHER: Duration = Duration::from_millis(200);
 /// The wait after the first failure. It doubles with each further one.
 const WAIT_MIN: Duration = Duration::from_millis(200);
-/// Failures in a row from which the back end is paused.
+/// Consecutive failures from which the backend is paused.
 const PAUSED_FROM: u32 = 5;
 
 /// How the last deliveries went.
 #[derive(Default)]
-pub(super) struct Health(Mutex<Last>);
+pub(super) struct Health(Mutex<LastOutcome>);
 
 #[derive(Default)]
-struct Last {
+struct LastOutcome {
     failures: u32,
     error: String,
 }
@@ -44,9 +44,9 @@ impl Health {
         (state, last.error.clone())
     }
 
-    /// Returns the number of failures in a row before.
+    /// Returns the number of consecutive failures before.
     pub(super) fn set(&self, failures: u32, error: String) -> u32 {
-        std::mem::replace(&mut *self.0.lock(), Last { failures, error }).failures
+        std::mem::replace(&mut *self.0.lock(), LastOutcome { failures, error }).failures
     }
 }
 
@@ -70,19 +70,19 @@ pub(super) async fn run(backend: Arc<Backend>, pause_max: Duration) {
     }
 }
 
-/// Sends one batch. Returns whether the back end has answered.
+/// Sends one batch. Returns whether the backend has responded.
 async fn deliver(backend: &Backend, exporter: &dyn Exporter, failures: u32) -> bool {
     let Some(batch) = backend.queue.take(exporter.batch_bytes()) else { return true };
     let limit = backend.settings.timeout;
     let sent = timeout(limit, exporter.send(batch.signal, batch.body())).await;
-    let sent = sent.unwrap_or_else(|_| Err(ExportError::Failed(format!("no answer within {limit:?}"))));
+    let sent = sent.unwrap_or_else(|_| Err(ExportError::Failed(format!("no response within {limit:?}"))));
     let name = &backend.name;
     match sent {
-        Ok(Taken { rejected, reason }) => {
+        Ok(ExportAck { rejected, reason }) => {
             batch.taken(rejected);
             let reason = if rejected > 0 { backend.secrets.hide(&reason) } else { String::new() };
             if backend.health.set(0, reason) > 0 {
-                info!(backend = %name, "a back end for telemetry answers again");
+                info!(backend = %name, "telemetry backend recovered");
             }
             true
         }
@@ -90,7 +90,7 @@ async fn deliver(backend: &Backend, exporter: &dyn Exporter, failures: u32) -> b
             batch.refused();
             let error = backend.secrets.hide(&error);
             if backend.health.shown().1 != error {
-                warn!(backend = %name, %error, "a back end refuses telemetry, dropping it");
+                warn!(backend = %name, %error, "telemetry backend rejected a batch, dropping it");
             }
             backend.health.set(0, error);
             true
@@ -99,7 +99,7 @@ async fn deliver(backend: &Backend, exporter: &dyn Exporter, failures: u32) -> b
             drop(batch);
             let error = backend.secrets.hide(&error);
             if failures == 0 {
-                warn!(backend = %name, %error, "a back end for telemetry does not answer, will try again");
+                warn!(backend = %name, %error, "telemetry backend is unavailable, will retry");
             }
             backend.health.set(failures + 1, error);
             false

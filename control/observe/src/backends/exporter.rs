@@ -1,4 +1,6 @@
-//! What a back end has to do.
+//! The interface that every kind of telemetry backend implements.
+
+use std::path::PathBuf;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -6,7 +8,7 @@ use proto::opentelemetry::collector::{logs::v1::ExportLogsServiceRequest, trace:
 
 use super::metrics::Metrics;
 
-/// A kind of data. Back ends take each on its own.
+/// A kind of data. Backends take each on its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Signal {
     Traces,
@@ -14,7 +16,7 @@ pub(super) enum Signal {
     Logs,
 }
 
-/// Data for a back end.
+/// Data for a backend.
 pub(super) enum Data<'a> {
     Traces(&'a ExportTraceServiceRequest),
     Metrics(&'a Metrics),
@@ -45,7 +47,28 @@ impl Data<'_> {
     }
 }
 
-/// Why a back end did not take a batch.
+/// Why the settings of a backend are unusable. No variant holds the URL or the value of a header, which may be secrets.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SettingsError {
+    #[error("the URL is malformed")]
+    MalformedUrl,
+    #[error("the URL has no host")]
+    NoHost,
+    #[error("credentials belong in a header, not in the URL")]
+    CredentialsInUrl,
+    #[error("the URL must start with http:// or https://")]
+    Scheme,
+    #[error("{0:?} is not a valid header name")]
+    HeaderName(String),
+    #[error("the value of the header {0} has characters that are not allowed")]
+    HeaderValue(String),
+    #[error("{} is not a path below {}", path.display(), directory.display())]
+    Path { path: PathBuf, directory: PathBuf },
+    #[error(transparent)]
+    Tls(#[from] tls::CredentialsError),
+}
+
+/// Why a backend did not take a batch.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ExportError {
     /// It may take it later.
@@ -56,18 +79,18 @@ pub(super) enum ExportError {
     Refused(String),
 }
 
-/// A back end has taken a batch.
+/// A backend has taken a batch.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Taken {
+pub(super) struct ExportAck {
     /// The number of spans, metrics or log entries that it did not want.
     pub(super) rejected: u64,
     /// Why it did not want them.
     pub(super) reason: String,
 }
 
-/// Writes data in the form of a back end, and sends it.
+/// Writes data in the form of a backend, and sends it.
 pub(super) trait Exporter: Send + Sync {
-    /// Writes data. A batch is the concatenation of what this returns. `None` if the back end takes no such data.
+    /// Writes data. A batch is the concatenation of what this returns. `None` if the backend takes no such data.
     fn encode(&self, data: &Data<'_>) -> Option<Bytes>;
 
     /// Bytes of a batch, unless a single part has more. With 0, each part is sent alone.
@@ -76,5 +99,5 @@ pub(super) trait Exporter: Send + Sync {
     }
 
     /// Sends a batch. It can be dropped at any time; the batch is then sent again.
-    fn send(&self, signal: Signal, batch: Bytes) -> BoxFuture<'_, Result<Taken, ExportError>>;
+    fn send(&self, signal: Signal, batch: Bytes) -> BoxFuture<'_, Result<ExportAck, ExportError>>;
 }

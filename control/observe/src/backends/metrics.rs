@@ -1,4 +1,4 @@
-//! The metrics of this member's proxies, for back ends.
+//! The metrics of this member's proxies, for backends.
 
 use std::{
     sync::Arc,
@@ -8,7 +8,7 @@ use std::{
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::{Backend, exporter::Data};
-use crate::{Shared, series::Series};
+use crate::{ObserveState, series::Series};
 
 /// Metrics in one message. A histogram has some twenty samples.
 const SERIES_MAX: usize = 200;
@@ -33,7 +33,7 @@ pub(super) struct Metrics {
     pub(super) series: Vec<Series>,
 }
 
-/// Puts the metrics into the queue of a back end, at its interval, until dropped.
+/// Puts the metrics into the queue of a backend, at its interval, until dropped.
 pub(super) async fn run(backend: Arc<Backend>, source: MetricsSource) {
     let since = SystemTime::now();
     let mut ticks = interval(backend.settings.metrics_interval.max(INTERVAL_MIN));
@@ -48,8 +48,8 @@ pub(super) async fn run(backend: Arc<Backend>, source: MetricsSource) {
     }
 }
 
-impl Shared {
-    /// The metrics that this member sends to back ends.
+impl ObserveState {
+    /// The metrics that this member sends to backends.
     pub(crate) fn own_series(&self) -> Vec<Series> {
         self.series().into_iter().chain(self.objectives.own_series()).collect()
     }

@@ -1,15 +1,15 @@
-//! Back ends for telemetry: where members send spans, access logs and metrics.
+//! Telemetry backends: where members send spans, access logs and metrics.
 //!
-//! Owns: the queue of each back end, and the task that empties it.
+//! Owns: the queue of each backend, and the task that empties it.
 //! In:   the settings of the configuration; spans and requests from `requests`; the metrics of this member's proxies.
-//! Out:  the back ends, and their state for people.
+//! Out:  the backends, and their state for `mesh status`.
 //!
-//! - Each back end has a queue of its own, so a dead one slows nothing.
-//! - Nothing is lost that fits the queue: a batch leaves it only after the back end has taken it.
-//! - The values of headers are secrets. They appear in no log, error or answer.
+//! - Each backend has a queue of its own, so a dead one slows nothing.
+//! - Nothing is lost that fits the queue: a batch leaves it only after the backend has taken it.
+//! - The values of headers are secrets. They appear in no log, error or response.
 //!
-//! **A new kind of back end** is one file here that implements [`Exporter`], a variant of `resources::kinds::telemetry_backend::BackendTarget` and a line in
-//! [`exporter`].
+//! **A new kind of backend** is one file here that implements [`Exporter`], a variant of
+//! `resources::kinds::telemetry_backend::BackendTarget` and a line in [`exporter`].
 
 mod delivery;
 mod exporter;
@@ -42,7 +42,7 @@ use tracing::{info, warn};
 pub(crate) use self::metrics::MetricsSource;
 use self::{
     delivery::Health,
-    exporter::{Data, Exporter},
+    exporter::{Data, Exporter, SettingsError},
     file::File,
     otlp::Otlp,
     queue::Queue,
@@ -50,21 +50,21 @@ use self::{
     secrets::Secrets,
 };
 
-/// How long a back end that was removed still gets what waits for it.
+/// How long a backend that was removed still gets what waits for it.
 const LEAVING_MAX: Duration = Duration::from_mins(1);
 
-/// What is the same for all back ends of a member.
+/// What is the same for all backends of a member.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     /// The name of the member.
     pub(crate) member: String,
-    /// The folder for the files of back ends.
-    pub(crate) folder: PathBuf,
-    /// The longest time until a back end that is down is tried again.
+    /// The directory for the files of backends.
+    pub(crate) directory: PathBuf,
+    /// The longest time until a backend that is down is tried again.
     pub(crate) pause_max: Duration,
 }
 
-/// A back end, as the configuration has it now.
+/// A backend, as the configuration has it now.
 struct Backend {
     name: String,
     settings: BackendSettings,
@@ -75,7 +75,7 @@ struct Backend {
     health: Health,
 }
 
-/// The back ends of one member.
+/// The backends of one member.
 pub(crate) struct Backends {
     settings: Settings,
     current: RwLock<Arc<BTreeMap<String, Arc<Backend>>>>,
@@ -90,7 +90,7 @@ impl Backends {
         Arc::clone(&self.current.read())
     }
 
-    /// Sends spans to these back ends, or to all that take traces.
+    /// Sends spans to these backends, or to all that take traces.
     pub(crate) fn trace(&self, names: Option<&[String]>, spans: &ExportTraceServiceRequest) {
         for (name, backend) in &*self.current() {
             if backend.settings.traces && names.is_none_or(|names| names.contains(name)) {
@@ -99,7 +99,7 @@ impl Backends {
         }
     }
 
-    /// Sends requests to the back ends that they name.
+    /// Sends requests to the backends that they name.
     pub(crate) fn log(&self, requests: &[LoggedRequest]) {
         for (name, backend) in self.current().iter().filter(|(_, backend)| backend.settings.logs) {
             let named = requests.iter().filter(|request| request.providers.contains(name));
@@ -110,14 +110,15 @@ impl Backends {
         }
     }
 
-    /// The state of each back end.
+    /// The state of each backend.
     pub(crate) fn states(&self) -> Vec<BackendState> {
         self.current().values().map(|backend| backend.state(&self.settings.member)).collect()
     }
 
     /// Follows the configuration until dropped.
     pub(crate) async fn run(&self, mut settings: watch::Receiver<Arc<TelemetrySettings>>, metrics: MetricsSource) {
-        let (mut running, mut leaving) = (BTreeMap::new(), JoinSet::new());
+        let mut running = BTreeMap::new();
+        let mut leaving = JoinSet::new();
         loop {
             let wanted = Arc::clone(&settings.borrow_and_update());
             running = self.change(running, &wanted.backends, &metrics, &mut leaving);
@@ -132,7 +133,7 @@ impl Backends {
         }
     }
 
-    /// Starts, replaces and stops back ends. What waits for a removed one is still sent, by `leaving`.
+    /// Starts, replaces and stops backends. What waits for a removed one is still sent, by `leaving`.
     fn change(
         &self,
         mut before: BTreeMap<String, Running>,
@@ -165,13 +166,15 @@ impl Backends {
 
     fn start(&self, name: &str, settings: &BackendSettings, queue: Arc<Queue>, metrics: &MetricsSource) -> Running {
         queue.resize(settings.queue_bytes_max);
-        let (secrets, health) = (Secrets::of(&settings.target), Health::default());
-        let exporter = exporter(&settings.target, &self.settings.folder).map_err(|problem| {
-            let problem = secrets.hide(&problem);
-            warn!(backend = name, %problem, "cannot use the settings of a back end for telemetry");
+        let secrets = Secrets::of(&settings.target);
+        let health = Health::default();
+        let exporter = exporter(&settings.target, &self.settings.directory).map_err(|problem| {
+            let problem = secrets.hide(&problem.to_string());
+            warn!(backend = name, %problem, "invalid telemetry backend configuration");
             health.set(0, problem);
         });
-        let (name, settings) = (name.to_owned(), settings.clone());
+        let name = name.to_owned();
+        let settings = settings.clone();
         let backend = Arc::new(Backend { name, exporter: exporter.ok(), secrets, queue, health, settings });
         let delivery = tokio::spawn(delivery::run(Arc::clone(&backend), self.settings.pause_max));
         let metrics =
@@ -190,7 +193,7 @@ impl Backends {
     }
 }
 
-/// A back end with its tasks.
+/// A backend with its tasks.
 struct Running {
     backend: Arc<Backend>,
     delivery: AbortOnDropHandle<()>,
@@ -206,13 +209,13 @@ impl Running {
     async fn leave(self) {
         drop(self.metrics);
         let _late = timeout(LEAVING_MAX, self.backend.queue.empty()).await;
-        info!(backend = %self.backend.name, lost_bytes = self.backend.queue.bytes(), "a back end for telemetry was removed");
+        info!(backend = %self.backend.name, lost_bytes = self.backend.queue.bytes(), "telemetry backend removed");
         drop(self.delivery);
     }
 }
 
 impl Backend {
-    /// Puts data into the queue, if the back end takes such data.
+    /// Puts data into the queue, if the backend takes such data.
     fn push(&self, data: &Data<'_>) {
         if let Some(bytes) = self.exporter.as_ref().and_then(|exporter| exporter.encode(data)) {
             self.queue.push(data.signal(), data.count(), bytes);
@@ -240,12 +243,12 @@ fn is_same_kind(one: &BackendTarget, other: &BackendTarget) -> bool {
     std::mem::discriminant(one) == std::mem::discriminant(other)
 }
 
-/// The exporter of a target. Fails with a text for people.
-fn exporter(target: &BackendTarget, folder: &Path) -> Result<Box<dyn Exporter>, String> {
+/// The exporter of a target.
+fn exporter(target: &BackendTarget, directory: &Path) -> Result<Box<dyn Exporter>, SettingsError> {
     Ok(match target {
         BackendTarget::Otlp { endpoint, headers } => Box::new(Otlp::new(endpoint, headers)?),
         BackendTarget::PrometheusRemoteWrite { url, headers } => Box::new(RemoteWrite::new(url, headers)?),
-        BackendTarget::File { path } => Box::new(File::new(folder, path)?),
+        BackendTarget::File { path } => Box::new(File::new(directory, path)?),
     })
 }
 

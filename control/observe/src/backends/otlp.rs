@@ -19,7 +19,7 @@ use tonic::{
 };
 
 use super::{
-    exporter::{Data, ExportError, Exporter, Signal, Taken},
+    exporter::{Data, ExportAck, ExportError, Exporter, SettingsError, Signal},
     messages,
     secrets::{sensitive_headers, url},
 };
@@ -31,21 +31,21 @@ pub(super) struct Otlp {
 
 impl Otlp {
     /// `endpoint`: for example `http://collector:4317`.
-    pub(super) fn new(endpoint: &str, headers: &BTreeMap<String, String>) -> Result<Self, String> {
+    pub(super) fn new(endpoint: &str, headers: &BTreeMap<String, String>) -> Result<Self, SettingsError> {
         let uri = url(endpoint)?;
-        let connector = Connector::for_url(&uri, tls::H2).map_err(|error| error.to_string())?;
+        let connector = Connector::for_url(&uri, tls::H2)?;
         let headers = MetadataMap::from_headers(sensitive_headers(headers)?);
         Ok(Self { channel: Endpoint::from(uri).connect_with_connector_lazy(connector), headers })
     }
 
-    async fn export(&self, path: &'static str, batch: Bytes) -> Result<Taken, Status> {
+    async fn export(&self, path: &'static str, batch: Bytes) -> Result<ExportAck, Status> {
         let mut client = Grpc::new(self.channel.clone());
         client.ready().await.map_err(|error| Status::unavailable(net::connect_error(&error)))?;
         let mut request = Request::new(batch);
         *request.metadata_mut() = self.headers.clone();
-        let answer = client.unary(request, PathAndQuery::from_static(path), EncodedCodec).await?.into_inner();
-        let partial = answer.partial_success.unwrap_or_default();
-        Ok(Taken { rejected: u64::try_from(partial.rejected_spans).unwrap_or(0), reason: partial.error_message })
+        let response = client.unary(request, PathAndQuery::from_static(path), EncodedCodec).await?.into_inner();
+        let partial = response.partial_success.unwrap_or_default();
+        Ok(ExportAck { rejected: u64::try_from(partial.rejected_spans).unwrap_or(0), reason: partial.error_message })
     }
 }
 
@@ -58,7 +58,7 @@ impl Exporter for Otlp {
         })
     }
 
-    fn send(&self, signal: Signal, batch: Bytes) -> BoxFuture<'_, Result<Taken, ExportError>> {
+    fn send(&self, signal: Signal, batch: Bytes) -> BoxFuture<'_, Result<ExportAck, ExportError>> {
         let path = match signal {
             Signal::Traces => "/opentelemetry.proto.collector.trace.v1.TraceService/Export",
             Signal::Metrics => "/opentelemetry.proto.collector.metrics.v1.MetricsService/Export",
@@ -68,8 +68,8 @@ impl Exporter for Otlp {
     }
 }
 
-/// A collector without a service for the signal, or that cannot read the batch, will never take it. Wrong credentials can be
-/// mended; until then the batch waits.
+/// A collector without a service for the signal, or that cannot read the batch, will never take it. Wrong credentials
+/// can be fixed; until then the batch waits.
 fn error(status: &Status) -> ExportError {
     let text = call_error(status);
     match status.code() {
@@ -80,7 +80,7 @@ fn error(status: &Status) -> ExportError {
     }
 }
 
-/// Sends messages that are encoded already. The answers for all signals have the same form.
+/// Sends messages that are encoded already. The responses for all signals have the same form.
 #[derive(Clone, Copy, Debug, Default)]
 struct EncodedCodec;
 
@@ -114,7 +114,7 @@ impl Decoder for EncodedCodec {
     type Error = Status;
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Self::Item>, Status> {
-        let answer = ExportTraceServiceResponse::decode(buffer);
-        answer.map(Some).map_err(|error| Status::internal(error.to_string()))
+        let response = ExportTraceServiceResponse::decode(buffer);
+        response.map(Some).map_err(|error| Status::internal(error.to_string()))
     }
 }

@@ -1,4 +1,4 @@
-//! What waits for a back end.
+//! The bounded queue of a telemetry backend.
 //!
 //! - The bytes are bounded. If there are more, the oldest are dropped.
 //! - A batch that was not delivered returns to the front.
@@ -22,14 +22,14 @@ pub(super) struct Queue {
 struct State {
     bytes_max: usize,
     last_number: u64,
-    traces: VecDeque<Part>,
-    metrics: VecDeque<Part>,
-    logs: VecDeque<Part>,
+    traces: VecDeque<QueuePart>,
+    metrics: VecDeque<QueuePart>,
+    logs: VecDeque<QueuePart>,
     sent: u64,
     dropped: u64,
 }
 
-struct Part {
+struct QueuePart {
     /// Later parts have higher numbers.
     number: u64,
     /// Spans, metrics or log entries.
@@ -38,7 +38,7 @@ struct Part {
 }
 
 /// The numbers of a queue.
-pub(super) struct Counted {
+pub(super) struct QueueStats {
     pub(super) bytes: usize,
     pub(super) bytes_max: usize,
     pub(super) sent: u64,
@@ -69,11 +69,11 @@ impl Queue {
         }
         state.last_number += 1;
         let number = state.last_number;
-        state.parts(signal).push_back(Part { number, count, bytes });
+        state.parts(signal).push_back(QueuePart { number, count, bytes });
         self.bytes.send_modify(|bytes| *bytes += length);
     }
 
-    /// Drops the oldest parts until there is room for `more` bytes, or until nothing waits.
+    /// Drops the oldest parts until `more` bytes fit, or until nothing waits.
     fn shrink(&self, state: &mut State, more: usize) {
         while *self.bytes.borrow() + more > state.bytes_max {
             let Some(oldest) = state.oldest().and_then(|signal| state.parts(signal).pop_front()) else { return };
@@ -103,16 +103,18 @@ impl Queue {
         *self.bytes.borrow()
     }
 
-    pub(super) fn counted(&self) -> Counted {
+    pub(super) fn counted(&self) -> QueueStats {
         let state = self.state.lock();
-        Counted { bytes: self.bytes(), bytes_max: state.bytes_max, sent: state.sent, dropped: state.dropped }
+        QueueStats { bytes: self.bytes(), bytes_max: state.bytes_max, sent: state.sent, dropped: state.dropped }
     }
 
     /// Takes the oldest part, with others of the same signal as long as they have at most `batch_bytes`.
     pub(super) fn take(self: &Arc<Self>, batch_bytes: usize) -> Option<Batch> {
         let mut state = self.state.lock();
         let signal = state.oldest()?;
-        let (waiting, mut parts, mut bytes) = (state.parts(signal), Vec::new(), 0);
+        let waiting = state.parts(signal);
+        let mut parts = Vec::new();
+        let mut bytes = 0;
         while let Some(part) = waiting.pop_front_if(|part| parts.is_empty() || bytes + part.bytes.len() <= batch_bytes)
         {
             bytes += part.bytes.len();
@@ -123,7 +125,7 @@ impl Queue {
 }
 
 impl State {
-    fn parts(&mut self, signal: Signal) -> &mut VecDeque<Part> {
+    fn parts(&mut self, signal: Signal) -> &mut VecDeque<QueuePart> {
         match signal {
             Signal::Traces => &mut self.traces,
             Signal::Metrics => &mut self.metrics,
@@ -143,7 +145,7 @@ impl State {
 pub(super) struct Batch {
     queue: Arc<Queue>,
     pub(super) signal: Signal,
-    parts: Vec<Part>,
+    parts: Vec<QueuePart>,
 }
 
 impl Batch {
@@ -156,12 +158,12 @@ impl Batch {
         body.freeze()
     }
 
-    /// The back end has taken all but `rejected` spans, metrics or log entries.
+    /// The backend has taken all but `rejected` spans, metrics or log entries.
     pub(super) fn taken(self, rejected: u64) {
         self.end(rejected);
     }
 
-    /// The back end will never take it.
+    /// The backend will never take it.
     pub(super) fn refused(self) {
         self.end(u64::MAX);
     }

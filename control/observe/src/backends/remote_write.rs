@@ -12,7 +12,7 @@ use prost::Message;
 use proto::prometheus::{Label, Sample, TimeSeries, WriteRequest};
 
 use super::{
-    exporter::{Data, ExportError, Exporter, Signal, Taken},
+    exporter::{Data, ExportAck, ExportError, Exporter, SettingsError, Signal},
     metrics::Metrics,
     secrets::{sensitive_headers, url},
 };
@@ -29,9 +29,9 @@ pub(super) struct RemoteWrite {
 
 impl RemoteWrite {
     /// `endpoint`: for example `http://prometheus:9090/api/v1/write`.
-    pub(super) fn new(endpoint: &str, headers: &BTreeMap<String, String>) -> Result<Self, String> {
+    pub(super) fn new(endpoint: &str, headers: &BTreeMap<String, String>) -> Result<Self, SettingsError> {
         let uri = url(endpoint)?;
-        let connector = Connector::for_url(&uri, &[b"http/1.1"]).map_err(|error| error.to_string())?;
+        let connector = Connector::for_url(&uri, &[b"http/1.1"])?;
         let mut all = sensitive_headers(headers)?;
         for (name, value) in [
             ("content-encoding", "snappy"),
@@ -60,7 +60,7 @@ impl RemoteWrite {
     }
 }
 
-/// Wrong credentials can be mended, and so can a wrong path; until then the batch waits.
+/// Wrong credentials can be fixed, and so can a wrong path; until then the batch waits.
 fn may_succeed_later(status: StatusCode) -> bool {
     let temporary =
         [StatusCode::TOO_MANY_REQUESTS, StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN, StatusCode::NOT_FOUND];
@@ -78,8 +78,8 @@ impl Exporter for RemoteWrite {
         0
     }
 
-    fn send(&self, _signal: Signal, batch: Bytes) -> BoxFuture<'_, Result<Taken, ExportError>> {
-        Box::pin(async move { self.write(batch).await.map(|()| Taken::default()) })
+    fn send(&self, _signal: Signal, batch: Bytes) -> BoxFuture<'_, Result<ExportAck, ExportError>> {
+        Box::pin(async move { self.write(batch).await.map(|()| ExportAck::default()) })
     }
 }
 

@@ -1,4 +1,4 @@
-//! Back ends that are down, change and answer again. They are real services on local ports.
+//! Backends that are down, change and answer again. They are real services on local ports.
 
 use std::net::SocketAddr;
 
@@ -66,25 +66,25 @@ fn span(name: &str) -> ExportTraceServiceRequest {
     ExportTraceServiceRequest { resource_spans: vec![ResourceSpans { scope_spans, ..ResourceSpans::default() }] }
 }
 
-/// Back ends that follow `settings`.
+/// Backends that follow `settings`.
 struct Running {
     backends: Arc<Backends>,
     settings: watch::Sender<Arc<TelemetrySettings>>,
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     _task: AbortOnDropHandle<()>,
 }
 
 impl Running {
     fn start() -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
+        let directory = tempfile::tempdir().expect("a folder");
         let pause_max = Duration::from_millis(300);
         let backends =
-            Arc::new(Backends::new(Settings { member: "a".into(), folder: folder.path().into(), pause_max }));
+            Arc::new(Backends::new(Settings { member: "a".into(), directory: directory.path().into(), pause_max }));
         let (settings, receiver) = watch::channel(Arc::default());
         let metrics = MetricsSource { member: "a".into(), read: Arc::new(Vec::new) };
         let running = Arc::clone(&backends);
         let task = tokio::spawn(async move { running.run(receiver, metrics).await });
-        Self { backends, settings, folder, _task: AbortOnDropHandle::new(task) }
+        Self { backends, settings, directory, _task: AbortOnDropHandle::new(task) }
     }
 
     async fn set(&self, name: &str, settings: BackendSettings) {
@@ -109,7 +109,9 @@ impl Running {
 
 #[tokio::test]
 async fn what_waits_for_a_dead_back_end_arrives_once_it_is_back() {
-    let (running, collector, address) = (Running::start(), Collector::default(), free_port().await);
+    let running = Running::start();
+    let collector = Collector::default();
+    let address = free_port().await;
     running.set("jaeger", otlp(address, TOKEN)).await;
     running.backends.trace(None, &span("first"));
     running.backends.trace(Some(&["other".to_owned()]), &span("for another one"));
@@ -126,7 +128,9 @@ async fn what_waits_for_a_dead_back_end_arrives_once_it_is_back() {
 
 #[tokio::test]
 async fn new_settings_take_over_what_waits() {
-    let (running, collector, address) = (Running::start(), Collector::default(), free_port().await);
+    let running = Running::start();
+    let collector = Collector::default();
+    let address = free_port().await;
     let _serving = serve(&collector, address);
     running.set("jaeger", otlp(address, "Bearer mistyped-token")).await;
     running.backends.trace(None, &span("first"));
@@ -146,14 +150,14 @@ async fn a_file_has_a_message_in_each_line() {
         ..otlp(([127, 0, 0, 1], 1).into(), "")
     };
     running.set("file", target("../elsewhere")).await;
-    assert!(running.state().error.contains("is no path below"), "{}", running.state().error);
+    assert!(running.state().error.contains("is not a path below"), "{}", running.state().error);
 
     running.set("file", target("logs/requests.json")).await;
     let request = LoggedRequest { path: "/a".into(), providers: vec!["file".into()], ..LoggedRequest::default() };
     running.backends.log(&[request.clone(), LoggedRequest { providers: vec!["other".into()], ..request }]);
     running.backends.trace(None, &span("first"));
     running.backends.flush(Duration::from_secs(30)).await;
-    let text = std::fs::read_to_string(running.folder.path().join("logs/requests.json")).expect("written");
+    let text = std::fs::read_to_string(running.directory.path().join("logs/requests.json")).expect("written");
     let lines: Vec<serde_json::Value> = text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
     assert_eq!(lines.len(), 2, "{text}");
     let spans = lines.iter().find_map(|line| line.pointer("/resourceSpans/0/scopeSpans/0/spans/0/name"));

@@ -37,7 +37,8 @@ pub(super) struct Steps {
 
 impl Steps {
     pub(super) fn new(bytes_max: usize) -> Self {
-        let (short, minutes) = (VecDeque::new(), VecDeque::new());
+        let short = VecDeque::new();
+        let minutes = VecDeque::new();
         Self { bytes_max, bytes: 0, short, minutes, start: 0, present: BTreeMap::new() }
     }
 
@@ -47,7 +48,7 @@ impl Steps {
         merge(self.present.entry(edge).or_default(), traffic);
     }
 
-    /// Ends the steps before `now`. If the clock was set back, the present step goes on.
+    /// Ends the steps before `now`. If the clock was set back, the present step continues.
     pub(super) fn advance(&mut self, now: u64) {
         let start = now - now % SHORT;
         if start <= self.start {

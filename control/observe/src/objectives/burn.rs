@@ -1,4 +1,4 @@
-//! How fast the error budget is spent.
+//! Burn rates: how fast an SLO's error budget is spent.
 //!
 //! - The windows and limits are those of Google's SRE workbook, "Alerting on SLOs": a budget burns only if it does so over a long
 //!   and over a short window. So a short outage does not count, and an outage that is over does not either.
@@ -21,23 +21,23 @@ const HOUR: Duration = Duration::from_hours(1);
 const BAD_MIN: u64 = 10;
 
 /// A long and a short window. Above `limit` in both, the budget burns.
-struct Pair {
+struct BurnWindows {
     long: Duration,
     short: Duration,
     limit: f64,
     state: &'static str,
 }
 
-/// The state of an objective that spends its budget far too fast.
+/// The state of an SLO that spends its budget far too fast.
 pub(super) const FAST: &str = "fast burn";
 
-const PAIRS: [Pair; 3] = [
-    Pair { long: HOUR, short: MINUTE.saturating_mul(5), limit: 14.4, state: FAST },
-    Pair { long: HOUR.saturating_mul(6), short: MINUTE.saturating_mul(30), limit: 6.0, state: FAST },
-    Pair { long: HOUR.saturating_mul(72), short: HOUR.saturating_mul(6), limit: 1.0, state: "slow burn" },
+const PAIRS: [BurnWindows; 3] = [
+    BurnWindows { long: HOUR, short: MINUTE.saturating_mul(5), limit: 14.4, state: FAST },
+    BurnWindows { long: HOUR.saturating_mul(6), short: MINUTE.saturating_mul(30), limit: 6.0, state: FAST },
+    BurnWindows { long: HOUR.saturating_mul(72), short: HOUR.saturating_mul(6), limit: 1.0, state: "slow burn" },
 ];
 
-/// The state of an objective at a minute of Unix time.
+/// The state of an SLO at a minute of Unix time.
 pub(super) fn state(name: &(String, String), settings: &ObjectiveSettings, sums: &Sums, minute: u64) -> ObjectiveState {
     let whole = sums.within(minute, settings.window);
     // A target of 100 % leaves no budget. One failed request spends it.
@@ -45,7 +45,8 @@ pub(super) fn state(name: &(String, String), settings: &ObjectiveSettings, sums:
     let rate = |counts: Counts| share(counts.bad(), counts.all) / budget;
     let pairs = || PAIRS.iter().filter(|pair| pair.long <= settings.window.max(HOUR));
     let burns = pairs().find(|pair| {
-        let (long, short) = (sums.within(minute, pair.long), sums.within(minute, pair.short));
+        let long = sums.within(minute, pair.long);
+        let short = sums.within(minute, pair.short);
         long.bad() >= BAD_MIN && rate(long) >= pair.limit && rate(short) >= pair.limit
     });
     let mut windows: Vec<_> = pairs().flat_map(|pair| [pair.long, pair.short]).collect();
@@ -104,7 +105,7 @@ mod tests {
 
     const NOW: u64 = 30_000_000;
 
-    /// The state of an objective of 99 %, if these shares of a hundred requests a minute fail: in the last 40 minutes, the
+    /// The state of an SLO of 99 %, if these shares of a hundred requests a minute fail: in the last 40 minutes, the
     /// hour before that, and earlier.
     fn with_bad(bad: [u64; 3]) -> ObjectiveState {
         let settings = ObjectiveSettings {

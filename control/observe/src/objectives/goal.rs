@@ -56,7 +56,8 @@ fn counts(traffic: &Traffic, goal: Goal) -> Counts {
 /// The requests that took at most this time. Between the bounds of a bucket it is estimated.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a part of a count")]
 fn within(durations: &[u64], limit: Duration) -> u64 {
-    let (mut total, mut lower) = (0, Duration::ZERO);
+    let mut total = 0;
+    let mut lower = Duration::ZERO;
     for (count, upper) in durations.iter().zip(Durations::MESH) {
         if limit < *upper {
             let part = limit.saturating_sub(lower).as_secs_f64() / upper.saturating_sub(lower).as_secs_f64();
@@ -73,14 +74,14 @@ pub(super) fn text(settings: &ObjectiveSettings) -> String {
     let percent = (settings.target * 1e6).round() / 1e4;
     let good = match settings.goal {
         Goal::Availability => "succeed".to_owned(),
-        Goal::Latency(limit) => format!("are answered within {limit:?}"),
+        Goal::Latency(limit) => format!("complete within {limit:?}"),
     };
     format!("{percent} % of requests {good} in {}", span_words(settings.window))
 }
 
 #[cfg(test)]
 mod tests {
-    use proto::mesh::{Edge, Party, Step};
+    use proto::mesh::{Edge, Step, TrafficPeer};
 
     use super::*;
 
@@ -115,7 +116,7 @@ mod tests {
     fn only_calls_of_the_service_count() {
         let edge = |service: &str, start| {
             let traffic = Some(Traffic { succeeded: 1, ..Traffic::default() });
-            let destination = Some(Party { service: service.into(), ..Party::default() });
+            let destination = Some(TrafficPeer { service: service.into(), ..TrafficPeer::default() });
             Edge { destination, steps: vec![Step { start, traffic }], ..Edge::default() }
         };
         let edges = vec![edge("orders", 60), edge("orders", 115), edge("orders", 120), edge("ratings", 60)];

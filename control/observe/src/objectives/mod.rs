@@ -1,15 +1,15 @@
-//! Objectives: the share of good requests that a service should have, and how fast its error budget is spent.
+//! SLOs: the share of good requests that a service should have, and how fast its error budget is spent.
 //!
-//! Owns: the counts of each objective by hour, in the store under `/mesh/objectives/`.
-//! In:   the objectives of the configuration, and the traffic of the whole mesh.
-//! Out:  the state of each objective; a `VirtualService` that is set back.
+//! Owns: the counts of each SLO by hour, in the store under `/mesh/objectives/`.
+//! In:   the SLOs of the configuration, and the traffic of the whole mesh.
+//! Out:  the state of each SLO; a `VirtualService` that is rolled back.
 //!
-//! - One member computes all objectives. It is elected, and another one takes over within seconds.
+//! - One member computes all SLOs. It is elected, and another one takes over within seconds.
 //! - The counts of whole hours survive restarts of all members. Windows of up to six hours are counted from memory.
 
 mod burn;
+mod evaluator;
 mod goal;
-mod keeper;
 mod record;
 mod rollback;
 mod sums;
@@ -20,13 +20,13 @@ use client::Client;
 use parking_lot::Mutex;
 use proto::mesh::{ObjectiveState, ObjectivesRequest, ObserveRequest, observe_client::ObserveClient};
 
-pub(crate) use self::keeper::run;
+pub(crate) use self::evaluator::run;
 use crate::{
-    Shared,
+    ObserveState,
     series::{Sample, Series},
 };
 
-/// What the member that computes the objectives needs.
+/// What the member that computes the SLOs needs.
 #[derive(Clone, Debug)]
 pub struct Clients {
     /// The store. It may write `/mesh/objectives/`.
@@ -35,7 +35,7 @@ pub struct Clients {
     pub editor: control::Editor,
 }
 
-/// The states of all objectives, if this member computes them.
+/// The states of all SLOs, if this member computes them.
 #[derive(Default)]
 pub(crate) struct Objectives(Mutex<Option<Arc<Vec<ObjectiveState>>>>);
 
@@ -49,14 +49,14 @@ impl Objectives {
         self.0.lock().clone()
     }
 
-    /// The metrics of the objectives that this member computes.
+    /// The metrics of the SLOs that this member computes.
     pub(crate) fn own_series(&self) -> Vec<Series> {
         self.own().map(|states| series(&states)).unwrap_or_default()
     }
 }
 
-impl Shared {
-    /// The states of all objectives, from whichever member computes them.
+impl ObserveState {
+    /// The states of all SLOs, from whichever member computes them.
     pub(crate) async fn objectives(&self) -> Vec<ObjectiveState> {
         if let Some(own) = self.objectives.own() {
             return own.to_vec();
@@ -67,13 +67,13 @@ impl Shared {
         let ask = |mut client: ObserveClient<_>, _| async move {
             client.objectives(ObjectivesRequest { this_member: true }).await
         };
-        let answers = self.others.ask(self.other_members(), &ObserveRequest::default(), ask).await;
-        let states = answers.into_iter().filter_map(|(_, answer)| answer).map(|answer| answer.objectives);
+        let responses = self.others.ask(self.other_members(), &ObserveRequest::default(), ask).await;
+        let states = responses.into_iter().filter_map(|(_, response)| response).map(|response| response.objectives);
         states.max_by_key(Vec::len).unwrap_or_default()
     }
 }
 
-/// The metrics of objectives. Series with the same name follow each other.
+/// The metrics of SLOs. Series with the same name follow each other.
 pub(crate) fn series(states: &[ObjectiveState]) -> Vec<Series> {
     let mut all: Vec<_> = states.iter().flat_map(state_series).collect();
     all.sort_by_key(|series| series.name);
@@ -90,9 +90,9 @@ fn state_series(state: &ObjectiveState) -> Vec<Series> {
         labels.extend(window.map(|window| ("window", window)));
         Series { name, help, labels, value: Sample::Gauge(value) }
     };
-    let left = "Share of the error budget that is left; below 0 when it is overspent.";
-    let target = "Share of good requests that the objective asks for.";
-    let rate = "How fast the error budget is spent; at 1 it lasts exactly for the objective's window.";
+    let left = "Fraction of the error budget that remains; negative when it is overspent.";
+    let target = "The SLO's target: the required fraction of good requests.";
+    let rate = "Burn rate of the error budget; at 1 the budget lasts exactly for the SLO's window.";
     let rates = state.burn_rates.iter().map(|burn| {
         gauge("meshstore_objective_burn_rate", rate, Some(burn::span_text(burn.window_seconds.into())), burn.rate)
     });

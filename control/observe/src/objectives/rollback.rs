@@ -1,8 +1,8 @@
-//! Sets a `VirtualService` back, if a change of it burns the error budget of an objective.
+//! Rolls back a `VirtualService` if a change to it burns the error budget of an SLO.
 //!
 //! - A change counts if the fast burn began after it, within an hour.
 //! - A rollback that fails is tried again at each evaluation, as long as the change is to blame.
-//! - It happens once for each change. The change that sets the resource back is none.
+//! - It happens once for each change. A rollback does not count as a change.
 
 use client::ClientError;
 use control::{Change, Editor, Mode};
@@ -27,21 +27,21 @@ enum RollbackError {
     Refused(String),
 }
 
-/// Notes changes of the resource, and sets it back if it has to be. Returns whether the record has changed.
+/// Notes changes of the resource, and rolls it back if necessary. Returns whether the record has changed.
 pub(super) async fn follow(editor: &Editor, objective: &Name, route: &Name, record: &mut Record, now: u64) -> bool {
     let route = Id::new(Kind::VirtualService, &route.0, &route.1);
     let current = match editor.get(&route, None).await {
         Ok(Some(current)) => current.version,
         Ok(None) => return false,
         Err(error) => {
-            debug!(%error, "cannot read the VirtualService of an objective, will try again");
+            debug!(%error, "cannot read the VirtualService of an SLO, will try again");
             return false;
         }
     };
     let before = record.clone();
     note_change(record, current.modified.get(), now);
     if is_to_blame(record, now) {
-        set_back(editor, Author::Rollback(format!("{}/{}", objective.0, objective.1)), &route, current, record).await;
+        roll_back(editor, Author::Rollback(format!("{}/{}", objective.0, objective.1)), &route, current, record).await;
     }
     *record != before
 }
@@ -62,13 +62,13 @@ fn is_to_blame(record: &Record, now: u64) -> bool {
         && record.decided != record.route_revision
 }
 
-async fn set_back(editor: &Editor, author: Author, route: &Id, current: Version, record: &mut Record) {
+async fn roll_back(editor: &Editor, author: Author, route: &Id, current: Version, record: &mut Record) {
     let changed = current.modified.get();
     record.rollout = match apply_earlier(editor, author, route, current).await {
         Ok(Some(revision)) => {
             (record.route_revision, record.decided) = (revision, revision);
             let text = format!(
-                "{route} was set back at revision {revision}: its change at revision {changed} burned the error budget"
+                "{route} was rolled back at revision {revision}: its change at revision {changed} burned the error budget"
             );
             warn!(objective = %record.counted, "{text}");
             text
@@ -78,7 +78,7 @@ async fn set_back(editor: &Editor, author: Author, route: &Id, current: Version,
             format!("{route} burns the error budget, but there is no earlier version of it")
         }
         Err(problem) => {
-            let text = format!("{route} burns the error budget, and could not be set back: {problem}");
+            let text = format!("{route} burns the error budget, and could not be rolled back: {problem}");
             if text != record.rollout {
                 error!(objective = %record.counted, "{text}");
             }
@@ -134,7 +134,7 @@ mod tests {
         let [created, modified] = [10, 12].map(|revision| Revision::new(revision).unwrap());
         let current = Version { created, modified, generation: 2, lease: None };
         let route = Id::new(Kind::VirtualService, "default", "reviews");
-        set_back(&editor, Author::Rollback("default/slo".to_owned()), &route, current, &mut record).await;
+        roll_back(&editor, Author::Rollback("default/slo".to_owned()), &route, current, &mut record).await;
         assert!(record.rollout.contains("could not be"), "{}", record.rollout);
         assert!(is_to_blame(&record, 2100));
     }

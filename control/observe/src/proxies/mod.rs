@@ -1,6 +1,6 @@
 //! The last report of each proxy.
 //!
-//! - A proxy whose connection broke stays listed for some time. One that was asked to stop does not.
+//! - A proxy whose connection broke stays listed for some time. One that shut down gracefully does not.
 
 mod newest;
 mod state;
@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use proto::mesh::{AvoidedEndpoint, ObservedProxy, ProxyReport, ProxyState};
+use proto::mesh::{ObservedProxy, ProxyReport, ProxyState, UnhealthyEndpoint};
 use types::SpiffeId;
 
 pub(crate) use newest::newest;
@@ -20,8 +20,8 @@ pub use state::{ConfigState, ProxyNode, proxy_problems};
 const PROBLEMS_MAX: usize = 16;
 /// Characters of one problem.
 const PROBLEM_LENGTH_MAX: usize = 512;
-/// Avoided endpoints of one proxy that are kept.
-const AVOIDED_MAX: usize = 100;
+/// Unhealthy endpoints of one proxy that are kept.
+const UNHEALTHY_MAX: usize = 100;
 
 /// A proxy, by its certificate and the ID of its xDS node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -31,14 +31,14 @@ pub(crate) struct ProxyKey {
 }
 
 #[derive(Debug)]
-struct Reported {
+struct LastReport {
     /// The number of the stream that the report came by.
     stream: u64,
     certificate_not_after: i64,
     problems: Vec<String>,
     stopping: bool,
     metrics_address: String,
-    avoided: Vec<AvoidedEndpoint>,
+    unhealthy: Vec<UnhealthyEndpoint>,
     gone: Option<Instant>,
 }
 
@@ -48,7 +48,7 @@ pub(crate) struct Reports {
     max: usize,
     account_max: usize,
     last_stream: u64,
-    proxies: HashMap<ProxyKey, Reported>,
+    proxies: HashMap<ProxyKey, LastReport>,
 }
 
 impl Reports {
@@ -64,29 +64,30 @@ impl Reports {
     }
 
     pub(crate) fn put(&mut self, key: &ProxyKey, stream: u64, report: &ProxyReport) {
-        if !self.proxies.contains_key(key) && !self.has_room(&key.account) {
+        if !self.proxies.contains_key(key) && !self.has_capacity(&key.account) {
             return;
         }
         let shorten = |text: &String| text.chars().take(PROBLEM_LENGTH_MAX).collect::<String>();
-        let avoided = report.avoided.iter().take(AVOIDED_MAX).map(|endpoint| AvoidedEndpoint {
+        let unhealthy = report.unhealthy.iter().take(UNHEALTHY_MAX).map(|endpoint| UnhealthyEndpoint {
             service: shorten(&endpoint.service),
             address: shorten(&endpoint.address),
             reason: shorten(&endpoint.reason),
         });
-        let reported = Reported {
+        let reported = LastReport {
             stream,
             certificate_not_after: report.certificate_not_after,
             problems: report.problems.iter().take(PROBLEMS_MAX).map(shorten).collect(),
             stopping: report.stopping,
             metrics_address: shorten(&report.metrics_address),
-            avoided: avoided.collect(),
+            unhealthy: unhealthy.collect(),
             gone: None,
         };
         self.proxies.insert(key.clone(), reported);
     }
 
-    /// Whether the account may have one more proxy. Forgets its proxy that has been gone for longest, if it has to.
-    fn has_room(&mut self, account: &SpiffeId) -> bool {
+    /// Whether the account may have one more proxy. Evicts its proxy that has been disconnected for longest, if it has
+    /// to.
+    fn has_capacity(&mut self, account: &SpiffeId) -> bool {
         let own = self.proxies.iter().filter(|(key, _)| key.account == *account);
         if own.clone().count() >= self.account_max {
             let gone = own.filter_map(|(key, reported)| Some((reported.gone?, key.clone())));
@@ -106,7 +107,7 @@ impl Reports {
         }
     }
 
-    /// Adds the reports to the states of the connected proxies, and the proxies that are gone.
+    /// Adds the reports to the states of the connected proxies, and the proxies that are disconnected.
     pub(crate) fn with(
         &mut self,
         connected: Vec<ProxyState>,
@@ -120,15 +121,17 @@ impl Reports {
             .iter()
             .map(|(key, reported)| ((key.account.to_string(), key.node.clone()), reported))
             .collect();
-        let observed = |state: ProxyState, reported: Option<&Reported>| ObservedProxy {
+        let observed = |state: ProxyState, reported: Option<&LastReport>| ObservedProxy {
             state: Some(state),
             member: member.to_owned(),
             certificate_not_after: reported.map_or(0, |reported| reported.certificate_not_after),
             problems: reported.map(|reported| reported.problems.clone()).unwrap_or_default(),
-            gone_seconds: reported.and_then(|reported| reported.gone).map_or(0, |gone| gone.elapsed().as_secs().max(1)),
+            disconnected_seconds: reported
+                .and_then(|reported| reported.gone)
+                .map_or(0, |gone| gone.elapsed().as_secs().max(1)),
             stopping: reported.is_some_and(|reported| reported.stopping),
             metrics_address: reported.map(|reported| reported.metrics_address.clone()).unwrap_or_default(),
-            avoided: reported.map(|reported| reported.avoided.clone()).unwrap_or_default(),
+            unhealthy: reported.map(|reported| reported.unhealthy.clone()).unwrap_or_default(),
         };
         let mut all: Vec<_> = connected
             .into_iter()
@@ -174,7 +177,7 @@ mod tests {
         let mut all: Vec<_> = reports
             .with(connected, "m", Duration::from_mins(1))
             .into_iter()
-            .map(|proxy| (proxy.state.expect("set").id, proxy.gone_seconds > 0))
+            .map(|proxy| (proxy.state.expect("set").id, proxy.disconnected_seconds > 0))
             .collect();
         all.sort();
         all
@@ -183,7 +186,8 @@ mod tests {
     #[test]
     fn a_proxy_that_is_gone_stays_listed_unless_it_was_stopped() {
         let mut reports = Reports::new(10, 10);
-        let (dies, stops) = (reports.new_stream(), reports.new_stream());
+        let dies = reports.new_stream();
+        let stops = reports.new_stream();
         reports.put(&key("dies"), dies, &ProxyReport::default());
         reports.put(&key("stops"), stops, &ProxyReport { stopping: true, ..ProxyReport::default() });
         assert_eq!(listed(&mut reports, &["dies", "stops", "envoy"]).iter().filter(|(_, gone)| *gone).count(), 0);
@@ -196,7 +200,8 @@ mod tests {
     #[test]
     fn the_end_of_an_old_stream_does_not_matter() {
         let mut reports = Reports::new(10, 10);
-        let (old, new) = (reports.new_stream(), reports.new_stream());
+        let old = reports.new_stream();
+        let new = reports.new_stream();
         reports.put(&key("a"), old, &ProxyReport::default());
         reports.put(&key("a"), new, &ProxyReport::default());
         reports.end(&key("a"), old);

@@ -1,4 +1,4 @@
-//! How a proxy is doing, for people.
+//! The sync status and the problems of a proxy, as `mesh status` shows them.
 
 use proto::mesh::{ObservedProxy, TypeStatus};
 
@@ -11,7 +11,7 @@ pub enum ConfigState {
     Synced,
     /// The number of newer revisions.
     Behind(usize),
-    /// It refused the newest configuration, and runs an older one.
+    /// It rejected (NACK) the newest configuration, and runs an older one.
     Refused,
     /// Its connection broke.
     Gone,
@@ -21,7 +21,7 @@ impl ConfigState {
     /// `revisions`: those of the configuration, in order.
     pub fn of(proxy: &ObservedProxy, revisions: &[i64]) -> Self {
         let types = proxy.state.as_ref().map(|state| state.types.as_slice()).unwrap_or_default();
-        if proxy.gone_seconds > 0 {
+        if proxy.disconnected_seconds > 0 {
             return Self::Gone;
         }
         if types.iter().any(|one| one.rejected > 0) {
@@ -70,7 +70,8 @@ impl<'a> ProxyNode<'a> {
             Some("router") => "gateway",
             _ => "-",
         };
-        let (address, full_name) = (parts.next().unwrap_or_default(), parts.next().unwrap_or(id));
+        let address = parts.next().unwrap_or_default();
+        let full_name = parts.next().unwrap_or(id);
         let (name, namespace) = full_name.rsplit_once('.').unwrap_or((full_name, ""));
         Self { kind, address, namespace, name }
     }
@@ -81,12 +82,12 @@ impl<'a> ProxyNode<'a> {
     }
 }
 
-/// What is wrong with a proxy, for people.
+/// The problems of a proxy, as messages.
 pub fn proxy_problems(proxy: &ObservedProxy) -> Vec<String> {
     let types = proxy.state.iter().flat_map(|state| &state.types).filter(|one| one.rejected > 0);
     let refused =
-        types.map(|one| format!("refused {} of revision {}: {}", content(one), one.rejected, one.reject_reason));
-    let gone = (proxy.gone_seconds > 0).then(|| format!("no connection since {} s", proxy.gone_seconds));
+        types.map(|one| format!("rejected {} of revision {}: {}", content(one), one.rejected, one.reject_reason));
+    let gone = (proxy.disconnected_seconds > 0).then(|| format!("disconnected for {} s", proxy.disconnected_seconds));
     let stopping = proxy.stopping.then(|| "is stopping".to_owned());
     gone.into_iter().chain(stopping).chain(refused).chain(proxy.problems.iter().cloned()).collect()
 }

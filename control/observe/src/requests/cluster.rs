@@ -1,7 +1,7 @@
 //! A tap of the whole cluster.
 //!
-//! - The member that is asked reads the requests of all others, and joins what two proxies say about one request.
-//! - Members that start later, or answer again, are read too.
+//! - The member that serves the tap reads the requests of all others, and joins what two proxies say about one request.
+//! - Members that start later, or become reachable again, are read too.
 
 use std::{collections::HashMap, sync::Arc, time::Instant};
 
@@ -19,17 +19,17 @@ use tonic::Status;
 use types::RateLimiter;
 
 use super::{pairs::Pairs, reasons::explained, taps::OpenTap};
-use crate::Shared;
+use crate::ObserveState;
 
 /// Messages that wait for a slow reader. More requests are left out.
 const QUEUE_MESSAGES: usize = 64;
 /// How often the list of members is read.
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Requests of the whole cluster as they end, or those of this member's proxies alone. Each is there once, although two proxies
-/// log it. Dropping the result ends the tap.
+/// Requests of the whole cluster as they complete, or those of this member's proxies alone. Each is there once,
+/// although two proxies log it. Dropping the result ends the tap.
 pub(crate) fn tap(
-    shared: &Arc<Shared>,
+    shared: &Arc<ObserveState>,
     request: TapRequest,
 ) -> Result<BoxStream<'static, Result<LoggedRequests, Status>>, Status> {
     let rate = shared.requests.taps.rate(request.rate_max);
@@ -47,28 +47,29 @@ pub(crate) fn tap(
         tasks.spawn(join_pairs(receiver, joined, rate));
         whole
     };
-    let state = Open { receiver, _own: own, _tasks: tasks };
+    let state = TapSession { receiver, _own: own, _tasks: tasks };
     let stop = shared.stop.clone();
     let requests = stream::unfold(state, |mut state| async { Some((Ok(state.receiver.recv().await?), state)) });
     Ok(requests.take_until(stop.cancelled_owned()).boxed())
 }
 
 /// What a tap needs while it is open.
-struct Open {
+struct TapSession {
     receiver: mpsc::Receiver<LoggedRequests>,
     _own: OpenTap,
     _tasks: JoinSet<()>,
 }
 
 /// Reads the requests of all other members.
-async fn read_others(shared: Arc<Shared>, filter: TapFilter, rate: u32, sender: mpsc::Sender<LoggedRequests>) {
+async fn read_others(shared: Arc<ObserveState>, filter: TapFilter, rate: u32, sender: mpsc::Sender<LoggedRequests>) {
     let request = TapRequest { filter: Some(filter), rate_max: rate, this_member: true };
     let (mut reading, mut tasks) = (HashMap::<String, AbortHandle>::new(), JoinSet::new());
     loop {
         while tasks.try_join_next().is_some() {}
         reading.retain(|_, task| !task.is_finished());
         for member in shared.other_members() {
-            let (shared, address) = (Arc::clone(&shared), member.address.clone());
+            let shared = Arc::clone(&shared);
+            let address = member.address.clone();
             reading
                 .entry(member.address)
                 .or_insert_with(|| tasks.spawn(read_member(shared, address, request.clone(), sender.clone())));
@@ -77,11 +78,16 @@ async fn read_others(shared: Arc<Shared>, filter: TapFilter, rate: u32, sender: 
     }
 }
 
-async fn read_member(shared: Arc<Shared>, address: String, request: TapRequest, sender: mpsc::Sender<LoggedRequests>) {
+async fn read_member(
+    shared: Arc<ObserveState>,
+    address: String,
+    request: TapRequest,
+    sender: mpsc::Sender<LoggedRequests>,
+) {
     let Ok(mut client) = shared.others.client(&address) else { return };
     match client.tap(request).await {
-        Ok(answer) => {
-            let mut requests = answer.into_inner();
+        Ok(response) => {
+            let mut requests = response.into_inner();
             while let Ok(Some(message)) = requests.message().await {
                 if sender.send(message).await.is_err() {
                     return;
@@ -96,7 +102,8 @@ async fn read_member(shared: Arc<Shared>, address: String, request: TapRequest, 
 
 /// Joins what two proxies say about a request, and keeps the limit of the whole cluster.
 async fn join_pairs(mut receiver: mpsc::Receiver<LoggedRequests>, sender: mpsc::Sender<LoggedRequests>, rate: u32) {
-    let (mut pairs, mut limiter) = (Pairs::default(), RateLimiter::new(rate.into(), Duration::from_secs(1), 1));
+    let mut pairs = Pairs::default();
+    let mut limiter = RateLimiter::new(rate.into(), Duration::from_secs(1), 1);
     let mut dropped = 0;
     loop {
         let due = pairs.next_due().map(tokio::time::Instant::from_std);

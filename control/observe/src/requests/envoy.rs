@@ -1,6 +1,6 @@
 //! Envoy's access log service. Source: `envoy.service.accesslog.v3.AccessLogService`.
 //!
-//! - The log `meshstore` is for taps, and counts as traffic. The name of every other log is that of a back end.
+//! - The log `meshstore` is for taps, and counts as traffic. The name of every other log is that of a backend.
 //! - An Envoy opens a stream for each log and each of its threads.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
@@ -12,20 +12,20 @@ use proto::{
         access_log_service_server::{AccessLogService, AccessLogServiceServer},
         stream_access_logs_message::{Identifier, LogEntries},
     },
-    mesh::{LoggedRequest, Party, ReportedEdge, Responses, Traffic},
+    mesh::{LoggedRequest, ReportedEdge, Responses, Traffic, TrafficPeer},
 };
 use tonic::{Request, Response, Status, Streaming};
 use types::{Durations, SpiffeId};
 
 use super::{envoy_entry, log::checked};
-use crate::{Shared, report::own_party, series::number};
+use crate::{ObserveState, report::own_peer, series::number};
 
 /// The log that every Envoy of the mesh has.
 const MESH_LOG: &str = "meshstore";
 
 /// Receives the access logs of Envoys.
 #[derive(Clone)]
-pub struct AccessLogs(pub(crate) Arc<Shared>);
+pub struct AccessLogs(pub(crate) Arc<ObserveState>);
 
 impl AccessLogs {
     /// The gRPC service.
@@ -61,8 +61,8 @@ impl AccessLogService for AccessLogs {
     }
 }
 
-impl Shared {
-    fn receive_log(&self, account: &SpiffeId, own: &Party, log: &str, message: StreamAccessLogsMessage) {
+impl ObserveState {
+    fn receive_log(&self, account: &SpiffeId, own: &TrafficPeer, log: &str, message: StreamAccessLogsMessage) {
         let requests: Vec<_> = match message.log_entries {
             Some(LogEntries::HttpLogs(logs)) => {
                 logs.log_entry.into_iter().map(|entry| envoy_entry::http(entry, own)).collect()
@@ -74,7 +74,7 @@ impl Shared {
         };
         let mut requests: Vec<_> = requests.into_iter().map(|request| checked(request, account)).collect();
         if log == MESH_LOG {
-            self.add_edges(&own_party(account, own.clone()), requests.iter().map(edge).collect());
+            self.add_edges(&own_peer(account, own.clone()), requests.iter().map(edge).collect());
         } else {
             for request in &mut requests {
                 request.providers = vec![log.to_owned()];
@@ -86,12 +86,13 @@ impl Shared {
 
 /// One request as traffic.
 fn edge(request: &LoggedRequest) -> ReportedEdge {
-    let party = |party: &Option<Party>| party.clone().unwrap_or_default();
-    let (source, destination) = (party(&request.source), party(&request.destination));
+    let traffic_peer = |traffic_peer: &Option<TrafficPeer>| traffic_peer.clone().unwrap_or_default();
+    let source = traffic_peer(&request.source);
+    let destination = traffic_peer(&request.destination);
     let service = destination.service.clone();
     ReportedEdge {
         inbound: request.inbound,
-        peer: Some(if request.inbound { source } else { Party { service: String::new(), ..destination } }),
+        peer: Some(if request.inbound { source } else { TrafficPeer { service: String::new(), ..destination } }),
         service,
         mutual_tls: request.mutual_tls,
         traffic: Some(traffic(request)),
@@ -100,7 +101,8 @@ fn edge(request: &LoggedRequest) -> ReportedEdge {
 }
 
 fn traffic(request: &LoggedRequest) -> Traffic {
-    let (request_bytes, response_bytes) = (request.request_bytes, request.response_bytes);
+    let request_bytes = request.request_bytes;
+    let response_bytes = request.response_bytes;
     let mut traffic = Traffic { request_bytes, response_bytes, ..Traffic::default() };
     if request.protocol == "TCP" {
         (traffic.connections, traffic.closed_connections) = (1, 1);
@@ -210,9 +212,11 @@ mod tests {
 
     #[test]
     fn an_account_reports_while_it_has_a_stream() {
-        let (accounts, id) = (EnvoyAccounts::default(), "spiffe://cluster.local/ns/default/sa/orders");
+        let accounts = EnvoyAccounts::default();
+        let id = "spiffe://cluster.local/ns/default/sa/orders";
         let id = SpiffeId::parse(id).expect("valid");
-        let (first, second) = (accounts.add(&id), accounts.add(&id));
+        let first = accounts.add(&id);
+        let second = accounts.add(&id);
         drop(first);
         assert_eq!(accounts.names(), ["default/orders"]);
         drop(second);

@@ -8,20 +8,20 @@ const FLAGS: [(&str, &str); 20] = [
     ("UF", "cannot connect to the endpoint"),
     ("UO", "a circuit breaker is open"),
     ("NR", "no route matches"),
-    ("NC", "the route leads to no known service"),
+    ("NC", "the route's destination is not a known service"),
     ("NFCF", "the service is not known yet"),
     ("FI", "a VirtualService injects this fault"),
     ("DI", "a VirtualService injects a delay"),
-    ("UT", "no answer in time"),
+    ("UT", "the request timed out"),
     ("UC", "the endpoint closed the connection"),
     ("UR", "the endpoint refused the stream"),
     ("URX", "all retries failed"),
-    ("DC", "the caller did not wait for the answer"),
-    ("DPE", "the caller broke the protocol"),
-    ("UPE", "the endpoint broke the protocol"),
+    ("DC", "the client disconnected before the response"),
+    ("DPE", "downstream protocol error"),
+    ("UPE", "upstream protocol error"),
     ("DF", "the name of the endpoint does not resolve"),
-    ("UAEX", "the external authorization refused it"),
-    ("RL", "a rate limit refused it"),
+    ("UAEX", "denied by external authorization"),
+    ("RL", "rate limited"),
     ("SI", "the stream was idle for too long"),
     ("DT", "the connection was open for too long"),
 ];
@@ -42,7 +42,8 @@ mod tests {
     #[test]
     fn flags_are_explained_if_there_is_no_reason() {
         let reason = |flags: &str, details: &str| {
-            let (response_flags, details) = (flags.to_owned(), details.to_owned());
+            let response_flags = flags.to_owned();
+            let details = details.to_owned();
             explained(LoggedRequest { response_flags, details, ..LoggedRequest::default() }).details
         };
         assert_eq!(reason("UH,URX", ""), "no healthy endpoint, all retries failed");

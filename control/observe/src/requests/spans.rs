@@ -1,6 +1,6 @@
 //! OTLP's trace service, for the spans of proxies and Envoys.
 //!
-//! - The metadata `x-meshstore-backend` names the back ends. Without it, all that take traces get the spans.
+//! - The metadata `x-meshstore-backend` names the backends. Without it, all that take traces get the spans.
 //! - The caller's SPIFFE ID is added to the spans' resource, as it is in the certificate.
 
 use std::sync::Arc;
@@ -14,16 +14,16 @@ use proto::opentelemetry::{
 };
 use tonic::{Request, Response, Status, metadata::MetadataMap};
 
-use crate::Shared;
+use crate::ObserveState;
 
-/// Names of back ends, separated by commas.
+/// Names of backends, separated by commas.
 const BACKEND: &str = "x-meshstore-backend";
 /// The attribute of a resource with the SPIFFE ID of the proxy that sent the spans.
 const SENDER: &str = "meshstore.spiffe_id";
 
 /// Receives spans.
 #[derive(Clone)]
-pub struct Spans(pub(crate) Arc<Shared>);
+pub struct Spans(pub(crate) Arc<ObserveState>);
 
 impl Spans {
     /// The gRPC service.
@@ -42,7 +42,9 @@ impl TraceService for Spans {
         let names = backends(request.metadata());
         let mut spans = request.into_inner();
         if !self.0.requests.allows(&account, prost::Message::encoded_len(&spans)) {
-            return Err(Status::resource_exhausted(format!("the proxies of {account} send too much: try again later")));
+            return Err(Status::resource_exhausted(format!(
+                "the proxies of {account} send too many spans: try again later"
+            )));
         }
         for resource in &mut spans.resource_spans {
             let attributes = &mut resource.resource.get_or_insert_default().attributes;

@@ -6,7 +6,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use proto::mesh::{LoggedRequest, LoggedRequests, TapFilter, TapOrder};
+use proto::mesh::{LoggedRequest, LoggedRequests, TapConfig, TapFilter};
 use tokio::sync::{mpsc, watch};
 use tonic::Status;
 use types::RateLimiter;
@@ -19,7 +19,7 @@ pub(crate) struct Taps {
     readers_max: usize,
     rate_max: u32,
     readers: Mutex<Readers>,
-    order: watch::Sender<TapOrder>,
+    order: watch::Sender<TapConfig>,
 }
 
 #[derive(Default)]
@@ -43,13 +43,13 @@ impl Taps {
         Self { readers_max, rate_max, readers: Mutex::default(), order: watch::Sender::default() }
     }
 
-    /// The requests in a second that a reader gets who asks for `asked`; 0 means the default.
+    /// The requests in a second that a reader gets for the requested rate `asked`; 0 means the default.
     pub(super) fn rate(&self, asked: u32) -> u32 {
         if asked == 0 { RATE_DEFAULT.min(self.rate_max) } else { asked.min(self.rate_max) }
     }
 
     /// What proxies send now, and its changes.
-    pub(super) fn orders(&self) -> watch::Receiver<TapOrder> {
+    pub(super) fn orders(&self) -> watch::Receiver<TapConfig> {
         self.order.subscribe()
     }
 
@@ -63,7 +63,7 @@ impl Taps {
         let mut readers = self.readers.lock();
         if readers.open.len() >= self.readers_max {
             let text =
-                format!("{} others tap at this member already: --limit taps-max allows no more", self.readers_max);
+                format!("{} taps are already open on this member: --limit taps-max allows no more", self.readers_max);
             return Err(Status::resource_exhausted(text));
         }
         readers.last_number += 1;
@@ -74,7 +74,7 @@ impl Taps {
         Ok(OpenTap { taps: Arc::clone(self), number })
     }
 
-    /// Gives requests to those who read them.
+    /// Passes requests to the matching taps.
     pub(super) fn publish(&self, requests: &[LoggedRequest]) {
         if self.order.borrow().filters.is_empty() {
             return;
@@ -106,7 +106,7 @@ impl Reader {
 }
 
 /// All filters, each once. One without conditions replaces the others.
-fn order(readers: &[Reader]) -> TapOrder {
+fn order(readers: &[Reader]) -> TapConfig {
     let mut filters = Vec::new();
     for reader in readers {
         if !filters.contains(&reader.filter) {
@@ -116,10 +116,10 @@ fn order(readers: &[Reader]) -> TapOrder {
     if filters.contains(&TapFilter::default()) {
         filters = vec![TapFilter::default()];
     }
-    TapOrder { filters, rate_max: readers.iter().map(|reader| reader.rate).max().unwrap_or_default() }
+    TapConfig { filters, rate_max: readers.iter().map(|reader| reader.rate).max().unwrap_or_default() }
 }
 
-/// A reader's place. Dropping it ends the tap.
+/// An open tap. Dropping it closes the tap.
 pub(super) struct OpenTap {
     taps: Arc<Taps>,
     number: u64,

@@ -1,4 +1,4 @@
-//! YAML in a text of another document, such as `data.mesh` of a `ConfigMap`.
+//! YAML that is embedded in a string of another document, such as `data.mesh` of a `ConfigMap`.
 
 use serde::de::DeserializeOwned;
 
@@ -9,8 +9,8 @@ use super::{
     unsupported::Unsupported,
 };
 
-/// Reads the document in `text`. Returns its value, unless a part of it has the wrong type, and all mistakes. An empty text
-/// has the default value.
+/// Reads the document in `text`. Returns its value, unless a part of it has the wrong type, and all errors. An empty
+/// text has the default value.
 pub(crate) fn decode_text<T: DeserializeOwned + Default>(
     text: &str,
     unsupported: &'static [Unsupported],
@@ -19,18 +19,18 @@ pub(crate) fn decode_text<T: DeserializeOwned + Default>(
     let refused = |message| (None, vec![Finding { message, ..Finding::default() }]);
     let documents = match Node::documents(text) {
         Ok(documents) => documents,
-        Err(error) => return refused(format!("line {} of the text {}", error.line, error.message)),
+        Err(error) => return refused(format!("line {} of the embedded YAML {}", error.line, error.message)),
     };
     let schema = Schema { allows_snake_case: true, unsupported: [unsupported, &[]], ignored: [&[], &[]] };
     match &documents[..] {
         [] => (Some(T::default()), findings),
         [document] if document.value == Value::Null => (Some(T::default()), findings),
         [document] => (decode(document, schema, &mut findings), findings),
-        _ => refused("the text has several YAML documents, but only one has a meaning".to_owned()),
+        _ => refused("the value has several YAML documents, but must have one".to_owned()),
     }
 }
 
-/// The line of the field at `path`, which may lead into a text with YAML. `source` is the text of the whole file.
+/// The line of the field at `path`, which may lead into a string with YAML. `source` is the text of the whole file.
 pub(crate) fn line_of(document: &Node, path: &str, source: &str) -> u32 {
     let (node, line, rest) = document.closest(path);
     let inside = node.text().filter(|_| !rest.is_empty() && starts_block(source, line));
@@ -40,7 +40,7 @@ pub(crate) fn line_of(document: &Node, path: &str, source: &str) -> u32 {
     }
 }
 
-/// Whether a text starts after this line and has the lines of the file, as after `mesh: |-`.
+/// Whether a string starts after this line and has the lines of the file, as after `mesh: |-`.
 fn starts_block(source: &str, line: u32) -> bool {
     let line = usize::try_from(line).ok().and_then(|line| source.lines().nth(line.checked_sub(1)?));
     let line = line.and_then(|line| line.split(" #").next()).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! A YAML document as a tree with line numbers. JSON is valid YAML, and read in the same way.
 //!
 //! - Size, depth, anchors and aliases of a source are limited.
-//! - The parser refuses a key that appears twice in a map.
+//! - The parser rejects a key that appears twice in a map.
 
 use std::fmt;
 
@@ -20,7 +20,7 @@ const NODES_MAX: usize = 4_000_000;
 const ALIASES_MAX: usize = 1_000;
 /// The deepest nesting of lists and maps. Published fields need about 12 levels.
 const DEPTH_MAX: usize = 40;
-/// Characters of a text in an error message.
+/// Characters of a string in an error message.
 const SHOWN_MAX: usize = 60;
 
 /// A value, and the line where it starts, from 1; 0 if unknown.
@@ -59,7 +59,7 @@ pub(crate) struct SyntaxError {
 
 impl SyntaxError {
     fn too_large(limit: usize, unit: &str) -> Self {
-        Self { line: 0, message: format!("has more than {limit} {unit}: divide it into several") }
+        Self { line: 0, message: format!("has more than {limit} {unit}: split it into several") }
     }
 
     fn of(error: &Error) -> Self {
@@ -80,7 +80,7 @@ impl SyntaxError {
 }
 
 impl Node {
-    /// Reads the documents of a source. Empty documents are left out.
+    /// Reads the documents of a source. Empty documents are omitted.
     pub(crate) fn documents(text: &str) -> Result<Vec<Self>, SyntaxError> {
         if text.len() > SOURCE_BYTES_MAX {
             return Err(SyntaxError::too_large(SOURCE_BYTES_MAX >> 20, "MiB"));
@@ -123,14 +123,14 @@ impl Node {
         }
     }
 
-    /// Describes the value in an error message. Of a text, only the beginning: it may be a private key.
+    /// Describes the value in an error message. Of a string, only the beginning: it may be a private key.
     pub(crate) fn describe(&self) -> String {
         match &self.value {
             Value::Null => "nothing".to_owned(),
             Value::Bool(value) => format!("the boolean {value}"),
             Value::Integer(value) => format!("the number {value}"),
             Value::Float(value) => format!("the number {value}"),
-            Value::Text(text) => format!("the text {:?}", shortened(text)),
+            Value::Text(text) => format!("the string {:?}", shortened(text)),
             Value::List(_) => "a list".to_owned(),
             Value::Map(_) => "a map".to_owned(),
         }
@@ -143,7 +143,8 @@ impl Node {
 
     /// The field at `path`, or its closest parent, with its line and the rest of the path.
     pub(super) fn closest<'a, 'p>(&'a self, path: &'p str) -> (&'a Self, u32, &'p str) {
-        let (mut node, mut line) = (self, self.line);
+        let mut node = self;
+        let mut line = self.line;
         let mut rest = path;
         while !rest.is_empty() {
             rest = rest.strip_prefix('.').unwrap_or(rest);
@@ -180,7 +181,7 @@ fn line(line: u64) -> u32 {
     u32::try_from(line).unwrap_or(u32::MAX)
 }
 
-/// The beginning of a text's first line.
+/// The beginning of a string's first line.
 fn shortened(text: &str) -> String {
     let line = text.lines().next().unwrap_or_default();
     let line = line.split_once("PRIVATE KEY").map_or(line, |(before, _)| before);
@@ -277,7 +278,7 @@ impl<'de> Deserialize<'de> for Key {
             Value::Integer(value) => Ok(Self(value.to_string())),
             Value::Float(value) => Ok(Self(value.to_string())),
             Value::Bool(value) => Ok(Self(value.to_string())),
-            Value::Null | Value::List(_) | Value::Map(_) => Err(de::Error::custom("a key must be text")),
+            Value::Null | Value::List(_) | Value::Map(_) => Err(de::Error::custom("a key must be a string")),
         }
     }
 }

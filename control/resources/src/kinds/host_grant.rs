@@ -1,4 +1,4 @@
-//! `HostGrant`: which programs a host may run. `meshstore invite` writes it.
+//! `HostGrant`: which programs a host may run. `meshstore host invite` writes it.
 //!
 //! - A grant has the name of its host, and covers service accounts of its own namespace only.
 
@@ -8,9 +8,11 @@ use super::{ConfigKind, Names, check::Check};
 use crate::document::field::message;
 
 message! {
-    /// The identities that a host may give to its programs.
+    /// Says which service accounts a joined host may run workloads as.
+    ///
+    /// `meshstore host invite` creates it. It has the name of the host, and covers only its own namespace.
     HostGrant {
-        /// Service accounts of this namespace; `*` means all.
+        /// Required. Service accounts of this namespace, or `*` for all.
         service_accounts: Vec<String>,
     }
 }
@@ -25,8 +27,8 @@ impl ConfigKind for HostGrant {
 
     fn validate(&self, check: &mut Check) {
         if [SYSTEM_NAMESPACE, HOSTS_NAMESPACE].contains(&check.id().namespace.as_str()) {
-            let message = "programs get no identity of the cluster's own namespaces";
-            check.issue("metadata.namespace", message, "use the namespace of the programs");
+            let message = "workloads cannot have an identity in the cluster's system namespaces";
+            check.issue("metadata.namespace", message, "use the namespace of the workloads");
         }
         if self.service_accounts.is_empty() {
             check.issue("spec.serviceAccounts", "the host may run nothing", "name service accounts, or \"*\" for all");

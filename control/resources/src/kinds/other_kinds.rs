@@ -1,8 +1,8 @@
-//! Kinds that people have in their files, and that the mesh does not store.
+//! Kinds that commonly appear in users' manifests, but that the mesh does not store.
 //!
-//! - A kind of another system is passed over with a warning.
-//! - A kind of a mesh API is refused if traffic would be less protected, or go elsewhere, without it.
-//! - An unknown name in a group of the mesh is refused: it is probably misspelled.
+//! - A kind of another system is skipped with a warning.
+//! - A kind of a mesh API is rejected if traffic would be less protected, or go elsewhere, without it.
+//! - An unknown name in a group of the mesh is rejected: it is probably misspelled.
 
 use super::Kind;
 use crate::document::Unsupported;
@@ -14,7 +14,7 @@ pub(super) const OTHER_KINDS: &[Unsupported] = &[
     Unsupported::ignored("apps", &["DaemonSet", "Deployment", "ReplicaSet", "StatefulSet"], NO_PROGRAMS),
     Unsupported::ignored("batch", &["CronJob", "Job"], NO_PROGRAMS),
     Unsupported::ignored("", &["Pod", "PodTemplate", "ReplicationController"], NO_PROGRAMS),
-    Unsupported::ignored("", &["ServiceAccount"], "an account needs no resource, only a join token"),
+    Unsupported::ignored("", &["ServiceAccount"], "a service account needs no resource, only a join token"),
     Unsupported::ignored(
         "",
         &["Event", "LimitRange", "Node", "PersistentVolume", "PersistentVolumeClaim", "ResourceQuota"],
@@ -24,7 +24,7 @@ pub(super) const OTHER_KINDS: &[Unsupported] = &[
     Unsupported::ignored(
         "networking.k8s.io",
         &["NetworkPolicy"],
-        "the mesh filters no packets: use an AuthorizationPolicy",
+        "the mesh does not filter packets: use an AuthorizationPolicy",
     ),
     Unsupported::ignored(
         "install.istio.io",
@@ -36,22 +36,22 @@ pub(super) const OTHER_KINDS: &[Unsupported] = &[
         &["ProxyConfig"],
         "it sets the image, environment and threads that a proxy starts with, and the mesh does not start proxies",
     ),
-    Unsupported::refused(
+    Unsupported::rejected(
         "networking.istio.io",
         &["EnvoyFilter"],
         "it patches Envoy's internals, which the built-in proxy lacks",
     ),
-    Unsupported::refused(
+    Unsupported::rejected(
         "extensions.istio.io",
         &["TrafficExtension", "WasmPlugin"],
         "the built-in proxy runs neither WebAssembly nor Lua",
     ),
-    Unsupported::refused("gateway.networking.k8s.io", &["UDPRoute"], "proxies forward TCP only"),
+    Unsupported::rejected("gateway.networking.k8s.io", &["UDPRoute"], "proxies forward TCP only"),
 ];
 
-const NO_PROGRAMS: &str = "the mesh does not deploy programs: start them with `meshstore run`";
+const NO_PROGRAMS: &str = "the mesh does not deploy workloads: start them with `meshstore run`";
 
-/// The ends of the API groups that configure a mesh.
+/// The suffixes of the API groups that configure a mesh.
 const MESH_GROUPS: [&str; 4] = ["istio.io", "gateway.networking.k8s.io", "gateway.networking.x-k8s.io", "meshstore.io"];
 
 /// What happens to a document of a kind that is not stored. `None` for stored kinds and for misspelled ones.
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_kinds_of_other_systems_are_passed_over() {
+    fn only_kinds_of_other_systems_are_skipped() {
         for (api_version, kind, is_ignored) in [
             ("apps/v1", "Deployment", Some(true)),
             ("v1", "ServiceAccount", Some(true)),

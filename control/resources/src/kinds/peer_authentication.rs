@@ -1,4 +1,4 @@
-//! Istio's `PeerAuthentication`.
+//! Istio's `PeerAuthentication`. Source: `security/v1beta1/peer_authentication.proto` in istio/api.
 
 use std::collections::BTreeMap;
 
@@ -9,32 +9,49 @@ use crate::{
 };
 
 message! {
-    /// Whether workloads accept connections without TLS.
+    /// Sets whether workloads require mutual TLS (mTLS) on inbound connections.
+    ///
+    /// The narrowest policy that sets a mode wins: port, workload, namespace, then the mesh-wide one in `istio-system`.
+    /// Among policies of the same scope, the oldest wins. Without any, the mode is `PERMISSIVE`.
     PeerAuthentication {
-        /// Unset means all workloads of the namespace, or of the mesh in the root namespace.
+        /// The workloads that the policy applies to. Not allowed in `istio-system`. Default: all workloads of the
+        /// namespace; in `istio-system`, of the whole mesh.
         selector: Option<MatchLabels>,
+        /// The mode for all ports. Default: inherited.
         mtls: Option<MutualTls>,
-        /// By the port of the workload.
+        /// The mode for single ports, by the workload's port number rather than the Service's. Needs `selector`.
         port_level_mtls: BTreeMap<u32, MutualTls>,
     }
 }
 
 message! {
-    /// Selects workloads by their labels. Policies of other kinds have it, too.
+    /// Selects workloads by their labels.
     MatchLabels {
+        /// A workload must have all of these labels.
         match_labels: BTreeMap<String, String>,
     }
 }
 
 message! {
+    /// An mTLS setting.
     MutualTls {
+        /// Which connections the workload accepts.
         mode: MutualTlsMode,
     }
 }
 
 choice! {
-    /// `Unset` inherits the mode of the namespace or mesh.
-    MutualTlsMode { Unset = "UNSET", Disable = "DISABLE", Permissive = "PERMISSIVE", Strict = "STRICT", }
+    /// Which connections a workload accepts.
+    MutualTlsMode {
+        /// Inherits the mode of the next wider scope.
+        Unset = "UNSET",
+        /// Plaintext: clients do not use mTLS.
+        Disable = "DISABLE",
+        /// Both mTLS and plaintext.
+        Permissive = "PERMISSIVE",
+        /// Only mTLS.
+        Strict = "STRICT",
+    }
 }
 
 impl ConfigKind for PeerAuthentication {
@@ -47,7 +64,7 @@ impl ConfigKind for PeerAuthentication {
             check.labels("spec.selector.matchLabels", labels);
             if check.id().namespace == ROOT_NAMESPACE {
                 let message =
-                    format!("a policy in {ROOT_NAMESPACE} holds for the whole mesh and cannot have a selector");
+                    format!("a policy in {ROOT_NAMESPACE} applies to the whole mesh and cannot have a selector");
                 check.issue("spec.selector", message, "move it to the workload's namespace");
             }
         } else if !self.port_level_mtls.is_empty() {
@@ -60,7 +77,7 @@ impl ConfigKind for PeerAuthentication {
 }
 
 impl PeerAuthentication {
-    /// The labels that it selects workloads by. `None` if it holds for a whole namespace or mesh.
+    /// The labels that it selects workloads by. `None` if it applies to a whole namespace or mesh.
     pub fn labels(&self) -> Option<&BTreeMap<String, String>> {
         self.selector.as_ref().map(|selector| &selector.match_labels).filter(|labels| !labels.is_empty())
     }

@@ -1,4 +1,4 @@
-//! The workloads that a policy holds for: those of its `selector`, or those of its `targetRefs`.
+//! The workloads that a policy applies to: those of its `selector`, or those of its `targetRefs`.
 //!
 //! - A Gateway stands for its proxies, a `GatewayClass` for the proxies of all its Gateways.
 //! - A Service stands for the workloads that it selects. Istio enforces such a policy at a waypoint, and here their sidecars do.
@@ -10,11 +10,16 @@ use crate::{document::field::message, host::ROOT_NAMESPACE};
 const TARGETS_MAX: usize = 16;
 
 message! {
-    /// A resource of the policy's namespace.
+    /// A resource whose workloads a policy applies to. For a Service, its sidecars enforce the policy: there are no
+    /// waypoints.
     TargetRef {
+        /// `gateway.networking.k8s.io` for a Gateway or `GatewayClass`. Default: the core group.
         group: String,
+        /// Required. `Service`, `Gateway`, or `GatewayClass` for a policy in `istio-system`.
         kind: String,
+        /// Required. The name of the target.
         name: String,
+        /// If set, it must be the policy's namespace.
         namespace: String,
     }
 }
@@ -89,7 +94,7 @@ impl TargetRef {
             }
             Some(Kind::GatewayClass | Kind::KubernetesGateway | Kind::Service) => {}
             Some(Kind::ServiceEntry) => {
-                let message = "no proxy stands in front of a ServiceEntry to enforce the policy";
+                let message = "a ServiceEntry has no proxy that could enforce the policy";
                 check.issue(field, message, "target an egress gateway");
             }
             _ => {

@@ -1,7 +1,7 @@
-//! Istio's `RequestAuthentication`: which tokens of users workloads accept.
+//! Istio's `RequestAuthentication`. Source: `security/v1beta1/request_authentication.proto` in istio/api.
 //!
-//! - The rules of all policies that hold for a workload are united. A request without a token passes.
-//! - `compile/tokens.rs` turns them into Envoy's filter.
+//! - The rules of all policies that apply to a workload are combined. A request without a JWT passes.
+//! - `compile/jwt.rs` turns them into Envoy's filter.
 
 use jsonwebtoken::{DecodingKey, jwk::JwkSet};
 
@@ -18,55 +18,68 @@ const RULES_MAX: usize = 4096;
 const URL_BYTES_MAX: usize = 2048;
 
 message! {
-    /// Which tokens (JWT) of users workloads accept.
+    /// Verifies the JSON Web Tokens (JWTs) of end users at workloads and gateways.
+    ///
+    /// A request with an invalid JWT is rejected. A request without one passes: require a JWT with `requestPrincipals`
+    /// in an `AuthorizationPolicy`. The rules of all policies that apply to a workload are combined.
     RequestAuthentication {
-        /// Unset means all workloads of the namespace, or of the mesh in the root namespace.
+        /// The workloads that the policy applies to. Default: all workloads of the namespace; in `istio-system`, of the
+        /// whole mesh.
         selector: Option<MatchLabels>,
-        /// The older form of `target_refs`.
+        /// Deprecated form of `targetRefs`, for a single target.
         target_ref: Option<Box<TargetRef>>,
-        /// Instead of `selector`: Gateways, their classes, or Services.
+        /// Applies the policy to at most 16 Gateways, gateway classes or Services. Excludes `selector`.
         target_refs: Vec<TargetRef>,
+        /// The accepted issuers.
         jwt_rules: Vec<JwtRule>,
     }
 }
 
 message! {
-    /// The tokens of one issuer.
+    /// How to find and verify the JWTs of one issuer.
     JwtRule {
-        /// As in the token's claim `iss`.
+        /// Required. The value of the `iss` claim.
         issuer: String,
-        /// The token has to be for one of them. Without any, it may be for everybody.
+        /// The `aud` claim must contain one of these. Default: any audience.
         audiences: Vec<String>,
-        /// The issuer's public keys, as a JSON Web Key Set.
+        /// The issuer's public keys, as an inline JSON Web Key Set (JWKS). Excludes `jwksUri`.
         jwks: String,
-        /// Where the issuer publishes them. Without both, the issuer is a URL that leads to them.
+        /// The URL from which the control plane fetches the JWKS. Default: found by OIDC discovery at `issuer`.
         jwks_uri: String,
-        /// Where the token is. Without any place, `Authorization: Bearer TOKEN` and the parameter `access_token`.
+        /// Headers that carry the JWT. Default: `Authorization: Bearer` and the query parameter `access_token`, unless
+        /// any location is set.
         from_headers: Vec<JwtHeader>,
+        /// Query parameters that carry the JWT.
         from_params: Vec<String>,
+        /// Cookies that carry the JWT.
         from_cookies: Vec<String>,
-        /// The header in which the workload gets the token's payload, in Base64.
+        /// A header in which the application receives the verified payload, in Base64.
         output_payload_to_header: String,
+        /// Copies single claims into request headers.
         output_claim_to_headers: Vec<ClaimToHeader>,
-        /// Whether the workload gets the token.
+        /// Keeps the JWT in the request. Otherwise the proxy removes it, except from cookies.
         forward_original_token: bool,
-        /// Claims with several texts between spaces, besides `scope` and `permission`.
+        /// Claims to split at spaces into lists, in addition to `scope` and `permission`.
         space_delimited_claims: Vec<String>,
     }
 }
 
 message! {
+    /// A header that carries a JWT.
     JwtHeader {
+        /// Required. The name of the header.
         name: String,
-        /// What precedes the token, such as `Bearer `.
+        /// The text before the JWT, such as `"Bearer "` with its space. Default: none.
         prefix: String,
     }
 }
 
 message! {
+    /// Copies a claim into a request header.
     ClaimToHeader {
+        /// Required. The header to set. A value that the client sent is removed.
         header: String,
-        /// `a.b` is the claim `b` inside `a`.
+        /// Required. The claim; `a.b` is the claim `b` nested in `a`.
         claim: String,
     }
 }
@@ -88,7 +101,7 @@ impl ConfigKind for RequestAuthentication {
     const UNSUPPORTED: &'static [Unsupported] = &[Unsupported::ignored(
         "JwtRule",
         &["timeout"],
-        "the servers fetch the keys, with one time limit for all issuers",
+        "the control plane fetches every JWKS with the same timeout, the limit jwks-fetch-timeout",
     )];
 
     const HAS_REFERENCES: bool = false;
@@ -105,8 +118,8 @@ impl ConfigKind for RequestAuthentication {
 }
 
 impl JwtRule {
-    /// The URL at which the keys are, or a description of the issuer that says where they are. `None` if the rule has them.
-    pub fn key_url(&self) -> Option<String> {
+    /// The URL of the JWKS, or of the issuer's OIDC discovery document. `None` if the rule has an inline JWKS.
+    pub fn jwks_url(&self) -> Option<String> {
         if !self.jwks.is_empty() {
             return None;
         }
@@ -116,30 +129,26 @@ impl JwtRule {
 
     fn validate(&self, field: &str, check: &mut Check) {
         if self.issuer.is_empty() {
-            check.issue(
-                format_args!("{field}.issuer"),
-                "a rule needs an issuer",
-                "write the claim \"iss\" of its tokens",
-            );
+            check.issue(format_args!("{field}.issuer"), "a rule needs an issuer", "use the \"iss\" claim of its JWTs");
         }
-        match self.key_url() {
+        match self.jwks_url() {
             None if !self.jwks_uri.is_empty() => {
                 check.issue(format_args!("{field}.jwksUri"), "a rule has either jwks or jwksUri", "remove one of them");
             }
             None => {
-                if let Err(reason) = public_keys(&self.jwks) {
-                    check.issue(format_args!("{field}.jwks"), reason, "");
+                if let Err(error) = public_keys(&self.jwks) {
+                    check.issue(format_args!("{field}.jwks"), error.to_string(), "");
                 }
             }
             Some(url) if is_web_url(&url) => {}
             Some(_) if self.jwks_uri.is_empty() => check.issue(
                 format_args!("{field}.jwksUri"),
-                "the issuer's keys are missing, and the issuer is not a URL that would tell them",
+                "the JWKS is missing, and the issuer is not a URL for OIDC discovery",
                 "add jwks or jwksUri",
             ),
             Some(url) => check.issue(
                 format_args!("{field}.jwksUri"),
-                format!("{url:?} is not the URL of a web server, of at most {URL_BYTES_MAX} bytes"),
+                format!("{url:?} is not an http or https URL of at most {URL_BYTES_MAX} bytes"),
                 "",
             ),
         }
@@ -164,7 +173,7 @@ impl JwtRule {
         ];
         for (name, values) in lists {
             for (index, _) in values.iter().enumerate().filter(|(_, value)| value.is_empty()) {
-                check.issue(format_args!("{field}.{name}[{index}]"), "an empty text matches nothing", "");
+                check.issue(format_args!("{field}.{name}[{index}]"), "an empty string matches nothing", "");
             }
         }
     }
@@ -175,11 +184,22 @@ fn is_web_url(url: &str) -> bool {
     uri.is_some_and(|uri| uri.host().is_some() && matches!(uri.scheme_str(), Some("http" | "https")))
 }
 
+/// Why a JWKS is unusable.
+#[derive(Debug, thiserror::Error)]
+pub enum JwksError {
+    /// It is not the JSON of a key set.
+    #[error("this is not a JSON Web Key Set: {0}")]
+    Malformed(#[from] serde_json::Error),
+    /// None of its keys can verify a signature.
+    #[error("the JWKS has no key that can verify a JWT")]
+    NoUsableKey,
+}
+
 /// The public parts of the keys in a JSON Web Key Set.
-pub fn public_keys(jwks: &str) -> Result<JwkSet, String> {
-    let keys: JwkSet = serde_json::from_str(jwks).map_err(|error| format!("this is no JSON Web Key Set: {error}"))?;
+pub fn public_keys(jwks: &str) -> Result<JwkSet, JwksError> {
+    let keys: JwkSet = serde_json::from_str(jwks)?;
     let usable = keys.keys.iter().any(|key| DecodingKey::from_jwk(key).is_ok());
-    if usable { Ok(keys) } else { Err("the set has no key that verifies tokens".to_owned()) }
+    if usable { Ok(keys) } else { Err(JwksError::NoUsableKey) }
 }
 
 #[cfg(test)]
@@ -188,14 +208,14 @@ mod tests {
     use crate::testing::problems;
 
     #[test]
-    fn mistakes_are_refused_with_their_field() {
+    fn errors_are_rejected_with_their_field() {
         let keys = r#"{"keys":[{"kty":"oct","k":"c2VjcmV0"}]}"#;
         let cases = [
             (format!("{{jwks: '{keys}'}}"), "issuer", "needs an issuer"),
-            ("{issuer: a}".to_owned(), "jwksUri", "keys are missing"),
-            ("{issuer: a, jwksUri: 'ftp://a/b'}".to_owned(), "jwksUri", "not the URL"),
+            ("{issuer: a}".to_owned(), "jwksUri", "JWKS is missing"),
+            ("{issuer: a, jwksUri: 'ftp://a/b'}".to_owned(), "jwksUri", "not an http or https URL"),
             (format!("{{issuer: a, jwks: '{keys}', jwksUri: 'https://a'}}"), "jwksUri", "either"),
-            ("{issuer: a, jwks: '{'}".to_owned(), "jwks", "no JSON Web Key Set"),
+            ("{issuer: a, jwks: '{'}".to_owned(), "jwks", "not a JSON Web Key Set"),
             ("{issuer: a, jwks: '{\"keys\":[]}'}".to_owned(), "jwks", "has no key"),
             (format!("{{issuer: a, jwks: '{keys}', audiences: ['']}}"), "audiences[0]", "empty"),
             (format!("{{issuer: a, jwks: '{keys}', fromHeaders: [{{name: a b}}]}}"), "fromHeaders[0].name", "header"),

@@ -19,19 +19,28 @@ use crate::document::{
 };
 
 message! {
-    /// A certificate with its private key, or the authorities of clients.
+    /// Holds a TLS certificate with its private key, or CA certificates.
+    ///
+    /// The store keeps it encrypted, and `meshstore mesh get` does not show private keys.
     Secret {
+        /// The type. Both may hold a certificate.
         r#type: SecretType,
-        /// In base64.
+        /// Base64 values by key. Proxies read `tls.crt` with `tls.key` (or `cert` with `key`), `ca.crt` (or `cacert`),
+        /// and `ca.crl` (or `crl`), all in PEM.
         data: BTreeMap<String, Confidential>,
-        /// As `data`, but without base64. It has precedence.
+        /// The same as plain strings. A key here takes precedence over `data`.
         string_data: BTreeMap<String, Confidential>,
     }
 }
 
 choice! {
-    /// What a secret holds. Both types may hold a certificate.
-    SecretType { Opaque = "Opaque", Tls = "kubernetes.io/tls", }
+    /// The type of a secret.
+    SecretType {
+        /// Arbitrary data.
+        Opaque = "Opaque",
+        /// A certificate and its private key.
+        Tls = "kubernetes.io/tls",
+    }
 }
 
 /// Text that is never printed.
@@ -63,9 +72,9 @@ impl Confidential {
 
 /// The names of a certificate chain and of its key, in the order in which Istio looks for them.
 const CERTIFICATES: [(&str, &str); 2] = [("cert", "key"), ("tls.crt", "tls.key")];
-/// The names of the authorities that issue the certificates of clients.
-const AUTHORITIES: [&str; 2] = ["cacert", "ca.crt"];
-/// The names of the lists of certificates that those authorities have revoked.
+/// The keys of the CA certificates.
+const CA_CERTIFICATES: [&str; 2] = ["cacert", "ca.crt"];
+/// The keys of the CRLs of those CAs.
 const REVOCATIONS: [&str; 2] = ["crl", "ca.crl"];
 /// The names of an OCSP response.
 const STAPLES: [&str; 2] = ["ocsp", "tls.ocsp-staple"];
@@ -83,7 +92,8 @@ impl ConfigKind for Secret {
     const IS_CONFIDENTIAL: bool = true;
 
     fn hide_secrets(&mut self) {
-        let is_public = |name: &str| AUTHORITIES.contains(&name) || CERTIFICATES.iter().any(|(cert, _)| *cert == name);
+        let is_public =
+            |name: &str| CA_CERTIFICATES.contains(&name) || CERTIFICATES.iter().any(|(cert, _)| *cert == name);
         for (name, value) in self.data.iter_mut().chain(&mut self.string_data) {
             if !is_public(name) {
                 value.hide();
@@ -104,16 +114,18 @@ impl ConfigKind for Secret {
             check.warn(self.field(name), message, "");
         }
         for name in REVOCATIONS.iter().filter(|name| self.get(name).is_some_and(|lists| !self.can_revoke_by(&lists))) {
-            let message = "this must be a revocation list of version 2 in PEM, beside the authorities in ca.crt";
+            let message = "this must be a version 2 CRL in PEM, with its CA certificates in ca.crt";
             check.issue(self.field(name), message, "OpenSSL writes version 2 if its configuration has a crlnumber");
         }
-        let (certificate, authorities) = (self.certificate(), self.authorities());
-        if certificate.is_none() && authorities.is_none() {
+        let certificate = self.certificate();
+        let ca_certificates = self.ca_certificates();
+        if certificate.is_none() && ca_certificates.is_none() {
             let suggestion = "proxies read tls.crt with tls.key, and ca.crt";
             check.warn("data", "the mesh does not use this Secret", suggestion);
         }
         for (cert, key) in CERTIFICATES {
-            let (cert, key) = (self.get(cert).map(|_| cert), self.get(key).map(|_| key));
+            let cert = self.get(cert).map(|_| cert);
+            let key = self.get(key).map(|_| key);
             if let (Some(name), None) | (None, Some(name)) = (cert, key) {
                 check.issue(self.field(name), "a certificate and its private key belong together", "add the other one");
             }
@@ -123,7 +135,7 @@ impl ConfigKind for Secret {
         {
             check.issue(self.field(name), error.to_string(), "");
         }
-        if let Some(Err(error)) = authorities.map(|text| tls::web::authorities(&text)) {
+        if let Some(Err(error)) = ca_certificates.map(|text| tls::web::authorities(&text)) {
             check.issue("data", error.to_string(), "use certificates in PEM");
         }
     }
@@ -140,33 +152,32 @@ pub struct Certificate {
 }
 
 impl Secret {
-    /// The value under this name. An empty one counts as missing, since some tools write it for a certificate without
-    /// authority.
+    /// The value of this key. An empty one counts as missing, since some tools write an empty `ca.crt`.
     fn get(&self, name: &str) -> Option<Vec<u8>> {
         let plain = self.string_data.get(name).map(|Confidential(text)| text.clone().into_bytes());
         let value = plain.or_else(|| STANDARD.decode(&self.data.get(name)?.0).ok())?;
         Some(value).filter(|value| !value.is_empty())
     }
 
-    /// The certificate that a gateway shows.
+    /// The certificate that a gateway presents.
     pub fn certificate(&self) -> Option<Certificate> {
         let found = |(name, key)| Some(Certificate { chain: self.get(name)?, key: self.get(key)?, name });
         CERTIFICATES.into_iter().find_map(found)
     }
 
-    /// The authorities that issue the certificates of clients, PEM.
-    pub fn authorities(&self) -> Option<Vec<u8>> {
-        AUTHORITIES.iter().find_map(|name| self.get(name))
+    /// The CA certificates, PEM.
+    pub fn ca_certificates(&self) -> Option<Vec<u8>> {
+        CA_CERTIFICATES.iter().find_map(|name| self.get(name))
     }
 
-    /// The revocation lists of those authorities, PEM.
+    /// The CRLs of those CAs, PEM.
     pub fn revocations(&self) -> Option<Vec<u8>> {
         REVOCATIONS.iter().find_map(|name| self.get(name))
     }
 
     /// Whether a proxy can check certificates by these revocation lists.
     fn can_revoke_by(&self, lists: &[u8]) -> bool {
-        let roots = self.authorities().and_then(|text| tls::web::authorities(&text).ok());
+        let roots = self.ca_certificates().and_then(|text| tls::web::authorities(&text).ok());
         let lists = CertificateRevocationListDer::pem_slice_iter(lists).collect::<Result<Vec<_>, _>>();
         let (Some(roots), Ok(lists)) = (roots, lists) else { return false };
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), tls::provider());
@@ -218,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn an_expired_certificate_is_refused_with_its_date() {
+    fn an_expired_certificate_is_rejected_with_its_date() {
         let key = rcgen::KeyPair::generate().expect("a key");
         let mut wanted = rcgen::CertificateParams::new(["shop.example".to_owned()]).expect("valid");
         (wanted.not_before, wanted.not_after) = (rcgen::date_time_ymd(2020, 1, 1), rcgen::date_time_ymd(2021, 2, 3));

@@ -1,4 +1,4 @@
-//! Istio's `WorkloadEntry`.
+//! Istio's `WorkloadEntry`. Source: `networking/v1alpha3/workload_entry.proto` in istio/api.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -12,19 +12,25 @@ use super::{
 use crate::document::field::message;
 
 message! {
-    /// One instance of a workload.
+    /// One instance of a workload, with its address, ports, labels and service account.
+    ///
+    /// Sidecars and gateways register their own, named `NAME.ACCOUNT`. Write one by hand for a workload without a
+    /// proxy.
     WorkloadEntry {
-        /// An IP address. For a `ServiceEntry` with DNS resolution it may be a DNS name.
+        /// An IP address; a DNS name works only for a `ServiceEntry` with DNS resolution. Required, except in the
+        /// template of a `WorkloadGroup`.
         address: String,
-        /// The number of each port, by its name.
+        /// The workload's port for each service port, by name. Default: the service's target port.
         ports: BTreeMap<String, u32>,
+        /// The labels that Services, subsets and policies select by.
         labels: BTreeMap<String, String>,
-        /// `REGION/ZONE/SUBZONE`.
+        /// Where it runs, as `REGION/ZONE/SUBZONE`. Default: from its labels, such as `topology.kubernetes.io/region`.
         locality: String,
-        /// The workload's share of the traffic, relative to others; 0 means 1.
+        /// Its load balancing weight, relative to other endpoints. Default: 1.
         weight: u32,
+        /// The service account whose identity clients expect in mTLS.
         service_account: String,
-        /// For `failoverPriority`. Callers of all networks connect to `address` directly.
+        /// Its network, for `failoverPriority` only. Clients in all networks connect to `address` directly.
         network: String,
     }
 }
@@ -82,7 +88,7 @@ pub fn app_ports(labels: &BTreeMap<String, String>) -> impl Iterator<Item = (&st
 pub(super) fn check_workload(check: &mut Check, field: &str, entry: &WorkloadEntry, allows_dns: bool) {
     let address = format!("{field}.address");
     if entry.address.starts_with("unix://") {
-        let message = "a Unix socket cannot be an endpoint: callers on other hosts would not reach it";
+        let message = "a Unix socket cannot be an endpoint: clients on other hosts would not reach it";
         check.issue(address, message, "let the workload listen on a TCP port");
     } else if entry.address.is_empty() && !entry.network.is_empty() {
         check.issue(address, "the address is missing, and the mesh has no gateways between networks", "");

@@ -72,7 +72,7 @@ fn a_resource_is_read_and_written_as_canonical_json() {
 }
 
 #[test]
-fn a_value_under_another_resources_key_is_refused() {
+fn a_value_under_another_resources_key_is_rejected() {
     let resource = one(REVIEWS);
     let other = Id { name: "other".to_owned(), ..resource.id.clone() };
     assert!(matches!(
@@ -107,13 +107,13 @@ fn problems_have_line_field_and_suggestion() {
         ),
         ("  http:\n  - timeout: soon\n", 6, "spec.http[0].timeout", "not a duration", ""),
         ("  http:\n  - timeout: 7\n", 6, "spec.http[0].timeout", "expected a duration", "\"7s\""),
-        ("  http:\n  - name: 7\n", 6, "spec.http[0].name", "expected text", "quote it: \"7\""),
+        ("  http:\n  - name: 7\n", 6, "spec.http[0].name", "expected a string", "quote it: \"7\""),
         ("  http:\n  - route: {}\n", 6, "spec.http[0].route", "expected a list", ""),
         (
             "  http:\n  - route:\n    - weight: -1\n",
             7,
             "spec.http[0].route[0].weight",
-            "expected a whole number from 0",
+            "expected an integer from 0",
             "",
         ),
         (
@@ -135,7 +135,7 @@ fn problems_have_line_field_and_suggestion() {
 }
 
 #[test]
-fn documents_that_are_not_resources_are_refused() {
+fn documents_that_are_not_resources_are_rejected() {
     let cases: &[Case] = &[
         ("kind: Service\n", 1, "apiVersion", "needs the field", ""),
         ("apiVersion: v1\nkind: Servise\n", 2, "kind", "unknown kind", "\"Service\""),
@@ -186,14 +186,14 @@ fn lists_and_streams_hold_many_resources() {
 }
 
 #[test]
-fn a_file_that_is_too_large_is_refused_with_its_limit() {
+fn a_file_that_is_too_large_is_rejected_with_its_limit() {
     for (text, limit) in [
         ("#".repeat(33 << 20), "32 MiB"),
         ("---\n".repeat(100_001), "100000 documents"),
         ("- &a x\n".repeat(1001), "1000 anchors or aliases"),
     ] {
         let (_, problems) = parse(&[source(&text)], "default");
-        assert_eq!(problems[0].message, format!("the file has more than {limit}: divide it into several"));
+        assert_eq!(problems[0].message, format!("the file has more than {limit}: split it into several"));
     }
 }
 
@@ -209,12 +209,12 @@ fn aliases_and_depth_are_bounded() {
 
 proptest! {
     #[test]
-    fn any_text_is_read_or_refused(text in "\\PC{0,200}") {
+    fn any_text_is_read_or_rejected(text in "\\PC{0,200}") {
         let _ = parse(&[source(&text)], "default");
     }
 
     #[test]
-    fn any_yaml_like_text_is_read_or_refused(text in "[a-z:{}\\[\\]&*!|>'\", \\-\n]{0,200}") {
+    fn any_yaml_like_text_is_read_or_rejected(text in "[a-z:{}\\[\\]&*!|>'\", \\-\n]{0,200}") {
         let _ = parse(&[source(&format!("{VS}{text}"))], "default");
     }
 
@@ -245,6 +245,6 @@ fn an_error_shows_no_private_key() {
     let key = "-----BEGIN PRIVATE KEY-----\nMIGHAgEAMBMG\n-----END PRIVATE KEY-----\n";
     for text in [key.to_owned(), key.replace('\n', " ")] {
         let shown = Node { line: 1, value: Value::Text(text) }.describe();
-        assert_eq!(shown, "the text \"-----BEGIN …\"");
+        assert_eq!(shown, "the string \"-----BEGIN …\"");
     }
 }

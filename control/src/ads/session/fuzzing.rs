@@ -75,7 +75,7 @@ pub fn discovery(bytes: &[u8]) {
 
 /// A client's subscription to one type, and the resources it has.
 #[derive(Default)]
-struct Have {
+struct ClientSubscription {
     is_open: bool,
     wildcard: bool,
     /// The client subscribed to all resources with an empty list of names.
@@ -88,14 +88,14 @@ struct Client {
     protocol: Protocol,
     session: Session,
     config: usize,
-    have: BTreeMap<ResourceType, Have>,
+    have: BTreeMap<ResourceType, ClientSubscription>,
     /// Responses that the client has not read yet.
     inbox: VecDeque<Response>,
 }
 
 impl Client {
     fn new(protocol: Protocol) -> Self {
-        let have = ResourceType::all().map(|resource_type| (resource_type, Have::default())).collect();
+        let have = ResourceType::all().map(|resource_type| (resource_type, ClientSubscription::default())).collect();
         Self { protocol, session: Session::new(protocol, CONFIGS[0].clone()), config: 0, have, inbox: VecDeque::new() }
     }
 
@@ -106,7 +106,7 @@ impl Client {
             2 => self.inbox.extend(self.session.next()),
             3 => self.read(None),
             4 => self.read(Some("no")),
-            5 => self.answer(resource_type, "0", Some("late")),
+            5 => self.acknowledge(resource_type, "0", Some("late")),
             6 if self.config + 1 < CONFIGS.len() => {
                 self.config = (self.config + 1 + usize::from(which % 3)).min(CONFIGS.len() - 1);
                 self.session.set_config(CONFIGS[self.config].clone());
@@ -142,13 +142,14 @@ impl Client {
                 Names::Change { subscribe: names, unsubscribe: Vec::new(), held: Vec::new() }
             }
         };
-        let (wildcard, wanted) = (have.wildcard, &have.names);
+        let wildcard = have.wildcard;
+        let wanted = &have.names;
         have.held.retain(|name, _| wildcard || wanted.contains(name));
         self.session.request(resource_type, Request { names, ..Request::default() });
     }
 
     /// Accepts or rejects a response, without changing the subscription.
-    fn answer(&mut self, resource_type: ResourceType, nonce: &str, error: Option<&str>) {
+    fn acknowledge(&mut self, resource_type: ResourceType, nonce: &str, error: Option<&str>) {
         let have = &self.have[&resource_type];
         if !have.is_open {
             return;
@@ -174,7 +175,7 @@ impl Client {
             }
         }
         response.removed.iter().for_each(|name| drop(have.held.remove(name)));
-        self.answer(response.resource_type, &response.nonce, error);
+        self.acknowledge(response.resource_type, &response.nonce, error);
     }
 
     /// Opens another stream with the same subscriptions. In delta, the client also sends the versions that it has.
@@ -184,7 +185,7 @@ impl Client {
         for (resource_type, have) in &mut self.have {
             if !have.wildcard && have.names.is_empty() {
                 // An empty list of names could mean all resources.
-                *have = Have::default();
+                *have = ClientSubscription::default();
                 continue;
             }
             let names = match self.protocol {
@@ -235,7 +236,7 @@ impl Client {
     }
 }
 
-impl Have {
+impl ClientSubscription {
     /// The names of the subscription in a request.
     fn all(&self) -> Vec<String> {
         let wildcard = (self.wildcard && !self.implicit_wildcard).then(|| WILDCARD.to_owned());

@@ -1,4 +1,4 @@
-//! Checks that workloads refuse callers whom no policy allows.
+//! Checks that workloads deny callers that no policy allows.
 
 use http::StatusCode;
 
@@ -10,19 +10,20 @@ use crate::{
     topology::NAMESPACE,
 };
 
-/// Ratings accepts reviews, and refuses productpage.
-pub(super) async fn stranger_refused(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
+/// Ratings accepts reviews, and denies productpage.
+pub(super) async fn unauthorized_denied(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
     let ask = async |app| {
         let pod = bookinfo.topology.pod(app, Version::V1);
         let probe = Probe { pod, host: "ratings:9080", path: "/ratings/0", user: None, client: Client::new() };
         probe.send().await
     };
-    let (allowed, refused) = (ask(App::Reviews).await?, ask(App::Productpage).await?);
+    let allowed = ask(App::Reviews).await?;
+    let refused = ask(App::Productpage).await?;
     let from = format!("{NAMESPACE}/bookinfo-{}", App::Productpage.name());
     let reason = bookinfo.reason(&["--from", &from, "--to", "ratings", "GET /ratings/0"]).await?;
     Ok(Row {
         step: "ratings called by productpage",
-        expected: "refused by policy; reviews may call it".to_owned(),
+        expected: "denied by policy; reviews may call it".to_owned(),
         measured: format!(
             "productpage: {} {} ({reason}); reviews: {}",
             refused.status.as_u16(),

@@ -1,4 +1,4 @@
-//! Checks what the gateway asks of clients outside of the mesh, and what it shows them: users' tokens, and HTTPS.
+//! Checks ingress at the gateway: JWT authentication, and TLS termination.
 
 use std::{
     sync::Arc,
@@ -35,7 +35,7 @@ const HOST: &str = "bookinfo.example.com";
 const ISSUER: &str = "https://login.example.com";
 const API: &str = "/api/v1/products";
 
-/// The product API needs a user's token. The page stays open to all.
+/// The product API needs a JWT. The page stays open to all.
 pub(super) async fn token_required(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
     let key = EncodingKey::from_ec_der(&KeyPair::generate()?.serialize_der());
     let keys = json!({ "keys": [Jwk::from_encoding_key(&key, Algorithm::ES256)?] });
@@ -53,14 +53,15 @@ pub(super) async fn token_required(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
     // The gateway closes the connections that it has accepted before the policy, perhaps just when one is used.
     let is_required = async || Ok(ask(API, None).await.is_ok_and(|status| status == StatusCode::FORBIDDEN));
     eventually("the policy for the product API", is_required).await?;
-    let (without, with, forged) =
-        (ask(API, None).await?, ask(API, Some(&token)).await?, ask(API, Some("e30.e30.")).await?);
+    let without = ask(API, None).await?;
+    let with = ask(API, Some(&token)).await?;
+    let forged = ask(API, Some("e30.e30.")).await?;
     let page = ask("/productpage", None).await?;
     Ok(Row {
-        step: "a user's token for the product API",
-        expected: "403 without a token, 401 with a forged one, 200 with a user's; the page needs none".to_owned(),
+        step: "JWT authentication for the product API",
+        expected: "403 without a JWT, 401 with a forged one, 200 with a valid one; the page needs none".to_owned(),
         measured: format!(
-            "without: {}, forged: {}, a user's: {}, page: {}",
+            "without: {}, forged: {}, valid: {}, page: {}",
             without.as_u16(),
             forged.as_u16(),
             with.as_u16(),
@@ -105,10 +106,10 @@ pub(super) async fn https(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
     let text = serve_https(&made.cert.pem(), &made.signing_key.serialize_pem(), port);
     bookinfo.apply_text("https.yaml", text).await?;
     let visit = async || visit(bookinfo, made.cert.der()).await;
-    eventually("the page by HTTPS", async || Ok(visit().await.is_ok_and(|status| status == StatusCode::OK))).await?;
+    eventually("the page over HTTPS", async || Ok(visit().await.is_ok_and(|status| status == StatusCode::OK))).await?;
     let status = visit().await?;
     Ok(Row {
-        step: "the page by HTTPS",
+        step: "the page over HTTPS",
         expected: format!("the certificate of {HOST}, and the page"),
         measured: format!("the client accepts the certificate; {status}"),
         effect: None,
@@ -149,7 +150,7 @@ spec:
     )
 }
 
-/// The status of the page, if the gateway shows a certificate that `root` vouches for.
+/// The status of the page, if the gateway presents a certificate that `root` verifies.
 async fn visit(bookinfo: &Bookinfo, root: &CertificateDer<'_>) -> anyhow::Result<StatusCode> {
     let mut roots = RootCertStore::empty();
     roots.add(root.clone().into_owned())?;
@@ -168,8 +169,8 @@ async fn visit(bookinfo: &Bookinfo, root: &CertificateDer<'_>) -> anyhow::Result
         };
         tokio::select! {
             status = exchange => status,
-            ended = connection => { ended?; anyhow::bail!("the gateway closed the connection") }
+            exited = connection => { exited?; anyhow::bail!("the gateway closed the connection") }
         }
     };
-    timeout(DEADLINE, answer).await.context("the gateway did not answer in time")?
+    timeout(DEADLINE, answer).await.context("the gateway did not respond in time")?
 }

@@ -1,4 +1,4 @@
-//! Replaces the certificate authority under traffic.
+//! Rotates the CA under traffic.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,8 @@ use super::{
 };
 use crate::bookinfo::Bookinfo;
 
-/// All workloads get certificates of another authority, and then the earlier root is trusted no more. No visit may fail meanwhile.
+/// All workloads get certificates of another CA, and then the earlier root is trusted no more. No visit may fail
+/// meanwhile.
 pub(super) async fn under_traffic(bookinfo: &mut Bookinfo, visitors: &Visitors) -> anyhow::Result<Row> {
     let (visits, (printed, took)) = during(visitors, async |mut visited| {
         visited.more().await?;
@@ -27,10 +28,10 @@ fn row(visits: &Visits, printed: &str, took: Duration) -> Row {
     let is_removed = printed.contains("is removed");
     let earlier = if is_removed { "removed" } else { "still in use" };
     Row {
-        step: "certificate authority replaced under traffic",
-        expected: "no failed visit; the earlier root is removed".to_owned(),
+        step: "CA rotated under traffic",
+        expected: "no failed visit; the old root is removed".to_owned(),
         measured: format!(
-            "{} visits, {} failed; the earlier root is {earlier} after {}",
+            "{} visits, {} failed; the old root is {earlier} after {}",
             visits.total(),
             visits.failed(),
             types::rounded_duration(took)

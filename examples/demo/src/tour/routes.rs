@@ -27,7 +27,7 @@ const SPLIT_VISITS: usize = 2_000;
 const DELAYED_VISITS: usize = 24;
 /// The delay in `ratings-delay.yaml`.
 const DELAY: Duration = Duration::from_secs(2);
-/// Responses of one version in a row that rule out chance, if three versions answered before: (1/3)^20.
+/// Responses of one version in a row that rule out chance, if three versions responded before: (1/3)^20.
 const STREAK_OF_ALL: usize = 20;
 
 /// Routes all requests to version 1.
@@ -48,7 +48,8 @@ pub(super) async fn split(bookinfo: &mut Bookinfo, visitors: &Visitors) -> anyho
     let effect = reviews_change(bookinfo, examples::REVIEWS_90_10, None, 1, V3).await?;
     let visits = visitors.visit(SPLIT_VISITS, None).await;
     let (low, high) = four_sigma(SPLIT_VISITS, 10);
-    let (stable, canary) = (visits.by(V1), visits.by(V3));
+    let stable = visits.by(V1);
+    let canary = visits.by(V3);
     Ok(Row {
         step: "90/10 between v1 and v3",
         expected: format!("{low} to {high} of {SPLIT_VISITS} by {V3} (4 sigma), the others by {V1}"),
@@ -115,7 +116,7 @@ pub(super) async fn delay(bookinfo: &mut Bookinfo, visitors: &Visitors, jason: &
     })
 }
 
-/// Applies a route for reviews. Returns the time until `pod` answers requests of the productpage.
+/// Applies a route for reviews. Returns the time until `pod` serves requests of the productpage.
 pub(super) async fn reviews_change(
     bookinfo: &Bookinfo,
     example: Example,

@@ -1,16 +1,17 @@
-//! `meshstore run`: a program that nobody has changed, and its proxy.
+//! `meshstore run`: an unmodified program with its sidecar.
 //!
-//! Owns: the program, its network, and the process that keeps that network.
+//! Owns: the program, its network namespace, and the process that holds that namespace.
 //! In:   the proxy's configuration, the program's command line, signals.
 //! Out:  the program's exit status.
 //!
-//! - The program has a network of its own, without a link to the outside. All its connections lead to the proxy, which runs
-//!   in this process, in the host's network. The system removes the network with its last process.
-//! - Three processes: this one, the program, and the [`keeper`] of its network. When one ends, however it ends, so do the
-//!   others.
-//! - Where the system has no such networks, the program learns of its proxy by environment variables.
+//! - The program runs in its own network namespace, without an external interface. All its connections are redirected
+//!   to the proxy, which runs in this process, in the host's namespace. The kernel removes the namespace with its last
+//!   process.
+//! - There are three processes: this one, the program, and the [`namespace_holder`]. When one exits, for any reason, so
+//!   do the others.
+//! - Where network namespaces are unavailable, the program learns of its proxy from environment variables.
 
-mod keeper;
+mod namespace_holder;
 mod network;
 mod processes;
 mod program;
@@ -24,15 +25,15 @@ use rustix::process::Signal;
 use tokio::{process::Child, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::keeper::{PROGRAMS, feed};
+pub(crate) use self::namespace_holder::{PROGRAMS, feed};
 pub use self::network::Network;
 use self::signals::Signals;
 
 /// The processes that `meshstore run` starts besides the program.
 #[derive(Debug, clap::Subcommand)]
 pub enum Part {
-    /// Keeps the network of a program
-    Keeper(keeper::Args),
+    /// Holds the network namespace of a program
+    NamespaceHolder(namespace_holder::Args),
     /// Becomes the program
     Program(program::Args),
 }
@@ -41,17 +42,17 @@ impl Part {
     /// Does the work of this process.
     pub fn run(self) -> anyhow::Result<()> {
         match self {
-            Self::Keeper(args) => keeper::run(&args),
+            Self::NamespaceHolder(args) => namespace_holder::run(&args),
             Self::Program(args) => Err(program::run(&args)),
         }
     }
 }
 
-/// Runs the program with its proxy, until the program ends. With a `network`, the program is in it. Without, `variables` are
-/// added to its environment. Returns `None` if a signal came before the program was started.
+/// Runs the program with its proxy, until the program exits. With a `network`, the program runs in that namespace.
+/// Without, `variables` are added to its environment. Returns `None` if a signal came before the program was started.
 ///
 /// # Errors
-/// The proxy or the program cannot run, or the proxy has ended before the program.
+/// The proxy or the program cannot run, or the proxy has exited before the program.
 pub async fn run(
     mut config: Config,
     command: &[OsString],
@@ -60,7 +61,8 @@ pub async fn run(
 ) -> anyhow::Result<Option<ExitStatus>> {
     let program = Program::default();
     config.program = Some(program.clone());
-    let (ready, stop) = (config.ready.clone(), CancellationToken::new());
+    let ready = config.ready.clone();
+    let stop = CancellationToken::new();
     let mut signals = Signals::open()?;
     let mut proxy = tokio::spawn(proxy::run(config, stop.clone()));
     let status = tokio::select! {
@@ -77,7 +79,7 @@ pub async fn run(
     program.ended.cancel();
     stop.cancel();
     if !proxy.is_finished() {
-        // After the program, its proxy has nobody to tell of a failure.
+        // The program has exited, so a later failure of its proxy no longer matters.
         let _ended = proxy.await;
     }
     if let Some(network) = network {
@@ -86,7 +88,7 @@ pub async fn run(
     status
 }
 
-/// Waits for the end of the program. The first SIGTERM makes it leave the mesh before it ends.
+/// Waits for the program to exit. After the first SIGTERM, the workload is deregistered before the program is stopped.
 async fn follow(
     mut child: Child,
     signals: &mut Signals,
@@ -94,7 +96,8 @@ async fn follow(
     mut network: Option<&mut Network>,
     (program, stop): (&Program, &CancellationToken),
 ) -> anyhow::Result<ExitStatus> {
-    let (mut is_told, mut failure) = (false, None);
+    let mut is_told = false;
+    let mut failure = None;
     loop {
         tokio::select! {
             status = child.wait() => {
@@ -118,11 +121,11 @@ async fn follow(
     }
 }
 
-/// Why the proxy has ended before the program.
+/// Why the proxy has exited before the program.
 fn early(ended: Result<Result<(), ProxyError>, tokio::task::JoinError>) -> anyhow::Error {
     match ended {
         Ok(Err(error)) => error.into(),
-        Ok(Ok(())) => anyhow!("the proxy has ended early"),
+        Ok(Ok(())) => anyhow!("the proxy exited early"),
         Err(error) => anyhow::Error::from(error).context("the proxy has failed"),
     }
 }

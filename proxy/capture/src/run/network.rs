@@ -1,4 +1,4 @@
-//! A network for one program, as this process sees it.
+//! The network namespace of one program, as the proxy's process sees it.
 
 use std::{
     io,
@@ -23,35 +23,36 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use types::{ClusterDomain, Namespace};
 
-use super::{keeper, processes};
+use super::{holder, processes};
 use crate::fd_passing::{FILES_MAX, receive, send};
 
-/// The longest that the system may take to make a network.
+/// Timeout for creating a network namespace.
 const READY_DEADLINE: Duration = Duration::from_secs(10);
-/// The longest that the keeper may take to end all other processes, and itself.
+/// Timeout for the namespace holder to terminate all other processes and exit.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(15);
 /// Requests for sockets that wait.
 const REQUESTS_MAX: usize = 64;
-/// An address of IPv6 that is reserved for documentation.
+/// An IPv6 address that is reserved for documentation.
 const OUTSIDE_V6: &str = "[2001:db8::1]:9";
 
-/// A network without a link to the outside. Its keeper removes it when this process ends.
+/// A network namespace without an external interface. Its holder removes it when this process exits.
 #[derive(Debug)]
 pub struct Network {
-    keeper: Child,
-    /// The other end of the keeper's standard input.
+    holder: Child,
+    /// The other end of the namespace holder's standard input.
     socket: Arc<OwnedFd>,
     /// Is cancelled when the thread that passes sockets on has exited, also by a panic.
     passing_ended: CancellationToken,
     identity: PathBuf,
-    /// Whether it also has users of its own, as somebody who is not root needs it.
+    /// Whether it also has a user namespace, which an unprivileged user needs.
     has_users: bool,
     capture: Arc<Capture>,
-    folder: OwnedFd,
+    directory: OwnedFd,
 }
 
 impl Network {
-    /// Makes a network for a program of this namespace. `workers`: how many threads accept its connections.
+    /// Creates a network namespace for a program in the mesh namespace `namespace`. `workers`: how many threads accept
+    /// its connections.
     ///
     /// # Errors
     /// Why this system cannot do it, and what would help.
@@ -76,8 +77,8 @@ impl Network {
             command.args(["--map-current-user", "--keep-caps"]);
         }
         let binary = std::env::current_exe().context("cannot find the path of this binary")?;
-        command.args(["--net", "--mount", "--"]).arg(binary).args(["internal", "keeper"]);
-        // The last files of the message are those for DNS and the folder.
+        command.args(["--net", "--mount", "--"]).arg(binary).args(["internal", "namespace-holder"]);
+        // The last files of the message are those for DNS and the directory.
         command.args(["--cluster-domain", domain.as_str()]);
         command.args(["--namespace", namespace.as_str(), "--listeners", &workers.clamp(1, FILES_MAX - 4).to_string()]);
         if reaches_ipv6() {
@@ -85,10 +86,11 @@ impl Network {
         }
         // In a process group of its own, Ctrl-C does not reach it.
         command.stdin(theirs).stdout(Stdio::null()).stderr(Stdio::piped()).process_group(0);
-        let mut keeper = command.spawn().context("unshare, a program of util-linux, cannot be run")?;
+        let mut holder = command.spawn().context("unshare, a program of util-linux, cannot be run")?;
         drop(command);
-        let (socket, (requests, queue), (ready, first)) =
-            (Arc::new(socket), mpsc::channel(REQUESTS_MAX), oneshot::channel());
+        let socket = Arc::new(socket);
+        let (requests, queue) = mpsc::channel(REQUESTS_MAX);
+        let (ready, first) = oneshot::channel();
         let other = socket.clone();
         let passing_ended = CancellationToken::new();
         let guard = passing_ended.clone().drop_guard();
@@ -96,20 +98,20 @@ impl Network {
             let _guard = guard;
             pass_on(&other, ready, queue);
         })?;
-        let first = timeout(READY_DEADLINE, first).await.context("the network is not ready in time")?;
-        let (text, files) = first.context("the keeper of the network does not answer")??;
+        let first = timeout(READY_DEADLINE, first).await.context("timed out waiting for the network namespace")?;
+        let (text, files) = first.context("the namespace holder does not respond")??;
         if text != "ready" {
-            return Err(if text.is_empty() { refusal(&mut keeper).await } else { anyhow!(text) });
+            return Err(if text.is_empty() { refusal(&mut holder).await } else { anyhow!(text) });
         }
-        if let Some(errors) = keeper.stderr.take() {
-            // From now on, only a failure or a panic of the keeper writes there.
+        if let Some(errors) = holder.stderr.take() {
+            // From now on, only a failure or a panic of the namespace holder writes there.
             let mut errors = io::PipeReader::from(errors.into_owned_fd()?);
             thread::spawn(move || io::copy(&mut errors, &mut io::stderr()));
         }
-        let id = keeper.id().context("the keeper of the network has ended")?;
-        let (capture, folder) = sort(files, requests).context("the keeper of the network has sent too little")?;
+        let id = holder.id().context("the namespace holder has exited")?;
+        let (capture, directory) = sort(files, requests).context("the namespace holder sent too few sockets")?;
         let identity = processes::network_of(&id.to_string())?;
-        Ok(Self { keeper, socket, passing_ended, identity, has_users, capture: Arc::new(capture), folder })
+        Ok(Self { holder, socket, passing_ended, identity, has_users, capture: Arc::new(capture), directory })
     }
 
     /// The sockets for the proxy.
@@ -117,63 +119,64 @@ impl Network {
         self.capture.clone()
     }
 
-    /// The port in the network where the proxy gets the program's connections.
-    pub const PORT: u16 = keeper::PORT;
+    /// The port in the namespace where the proxy gets the program's connections.
+    pub const PORT: u16 = namespace_holder::PORT;
 
-    /// A folder in memory, which only this process has. It ends with the process.
-    pub fn folder(&self) -> PathBuf {
-        PathBuf::from(format!("/proc/self/fd/{}/proxy", self.folder.as_raw_fd()))
+    /// A tmpfs directory that only this process can reach. It is removed when the process exits.
+    pub fn directory(&self) -> PathBuf {
+        PathBuf::from(format!("/proc/self/fd/{}/proxy", self.directory.as_raw_fd()))
     }
 
-    /// The start of a command that runs in the network, without its program.
+    /// The start of a command that runs in the namespace, without its program.
     pub(super) fn enter(&self) -> Command {
         let mut command = Command::new("nsenter");
         if self.has_users {
             command.args(["--user", "--preserve-credentials"]);
         }
-        let keeper = self.keeper.id().unwrap_or_default().to_string();
-        command.args(["--net", "--mount", "--target", &keeper, "--"]);
+        let holder = self.holder.id().unwrap_or_default().to_string();
+        command.args(["--net", "--mount", "--target", &holder, "--"]);
         command
     }
 
-    /// Ends all processes of the network.
+    /// Terminates all processes in the namespace.
     pub(super) async fn close(mut self) {
-        // The keeper reads the end of its standard input.
+        // The namespace holder reads the end of its standard input.
         let _gone = shutdown(&*self.socket, Shutdown::Both);
-        if !matches!(timeout(CLOSE_DEADLINE, self.keeper.wait()).await, Ok(Ok(status)) if status.success()) {
-            // Somebody has killed it.
+        if !matches!(timeout(CLOSE_DEADLINE, self.holder.wait()).await, Ok(Ok(status)) if status.success()) {
+            // It was killed from outside.
             let identity = self.identity.clone();
             let _ended = tokio::task::spawn_blocking(move || processes::end_all(&identity)).await;
         }
     }
 }
 
-/// Waits until the proxy gets no more sockets in a network, and returns why. Then ends all processes there, which are unreachable.
+/// Waits until the proxy gets no more sockets from the namespace, and returns why. Then terminates all processes there,
+/// which are unreachable.
 pub(super) async fn lost(network: Option<&mut Network>) -> anyhow::Error {
     let Some(network) = network else { return std::future::pending().await };
     let reason = tokio::select! {
         biased;
-        _status = network.keeper.wait() => "somebody has killed the keeper of the program's network",
-        () = network.passing_ended.cancelled() => "task program-sockets exited early, or the keeper was killed",
+        _status = network.holder.wait() => "the process that holds the program's network namespace was killed",
+        () = network.passing_ended.cancelled() => "task program-sockets exited early, or the namespace holder was killed",
     };
     let identity = network.identity.clone();
     drop(tokio::task::spawn_blocking(move || processes::end_all(&identity)));
     anyhow!(reason)
 }
 
-type First = oneshot::Sender<io::Result<(String, Vec<OwnedFd>)>>;
+type FirstSocketsSender = oneshot::Sender<io::Result<(String, Vec<OwnedFd>)>>;
 
-/// Passes sockets of the keeper on to the proxy, until one of them has gone.
-fn pass_on(keeper: &OwnedFd, ready: First, mut requests: mpsc::Receiver<SocketRequest>) {
-    if ready.send(receive(keeper)).is_err() {
+/// Passes sockets of the namespace holder on to the proxy, until one of them has exited.
+fn pass_on(holder: &OwnedFd, ready: FirstSocketsSender, mut requests: mpsc::Receiver<SocketRequest>) {
+    if ready.send(receive(holder)).is_err() {
         return;
     }
     let mut sockets = Vec::new();
     while let Some(request) = requests.blocking_recv() {
         if sockets.is_empty() {
-            match send(keeper, "sockets", &[]).and_then(|()| receive(keeper)) {
+            match send(holder, "sockets", &[]).and_then(|()| receive(holder)) {
                 Ok((_, more)) => sockets = more,
-                Err(error) => return tracing::debug!(%error, "the program's network has gone"),
+                Err(error) => return tracing::debug!(%error, "the program's network namespace is gone"),
             }
         }
         let Some(socket) = sockets.pop() else { return };
@@ -182,21 +185,23 @@ fn pass_on(keeper: &OwnedFd, ready: First, mut requests: mpsc::Receiver<SocketRe
     }
 }
 
-/// Sorts the files of the keeper's first message.
+/// Sorts the files of the namespace holder's first message.
 fn sort(mut files: Vec<OwnedFd>, sockets: mpsc::Sender<SocketRequest>) -> Option<(Capture, OwnedFd)> {
-    let (folder, tcp, udp) = (files.pop()?, files.pop()?, files.pop()?);
+    let directory = files.pop()?;
+    let tcp = files.pop()?;
+    let udp = files.pop()?;
     let connections: Vec<TcpListener> = files.into_iter().map(Into::into).collect();
     let capture = Capture { connections, dns: (UdpSocket::from(udp), TcpListener::from(tcp)), sockets: Some(sockets) };
-    Some((capture, folder))
+    Some((capture, directory))
 }
 
 /// Why `unshare` has failed.
-async fn refusal(keeper: &mut Child) -> anyhow::Error {
+async fn refusal(holder: &mut Child) -> anyhow::Error {
     let mut text = String::new();
-    if let Some(errors) = &mut keeper.stderr {
+    if let Some(errors) = &mut holder.stderr {
         let _read = errors.read_to_string(&mut text).await;
     }
-    let _ended = keeper.wait().await;
+    let _ended = holder.wait().await;
     let text = text.lines().next().unwrap_or("unshare has failed").to_owned();
     anyhow!(
         "{text}: allow user namespaces (sysctl kernel.apparmor_restrict_unprivileged_userns=0 on Ubuntu), or run this \
@@ -204,7 +209,7 @@ async fn refusal(keeper: &mut Child) -> anyhow::Error {
     )
 }
 
-/// Whether this host has a route to other hosts by IPv6.
+/// Whether this host has a route to other hosts over IPv6.
 fn reaches_ipv6() -> bool {
     let outside = OUTSIDE_V6.parse::<SocketAddr>();
     outside.is_ok_and(|outside| net::own_address(outside).is_ok_and(|own| !own.is_loopback()))

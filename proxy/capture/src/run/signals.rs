@@ -28,7 +28,7 @@ impl Signals {
         })
     }
 
-    /// The next signal for the program. What a person types, such as Ctrl-C, has reached it already.
+    /// The next signal for the program. What a user types, such as Ctrl-C, has reached it already.
     pub(super) async fn next(&mut self) -> Signal {
         loop {
             let [first, second] = &mut self.user;
@@ -47,7 +47,7 @@ impl Signals {
         }
     }
 
-    /// Waits for a signal that means the end, while there is no program.
+    /// Waits for a termination signal, while there is no program.
     pub(super) async fn terminated(&mut self) {
         tokio::select! {
             _ = self.terminate.recv() => {}

@@ -1,4 +1,4 @@
-//! The headers by which services pass a trace on: W3C's `traceparent`, and Zipkin's `b3` and `x-b3-…`.
+//! Trace context propagation: W3C's `traceparent`, and Zipkin's `b3` and `x-b3-…`.
 //!
 //! - The proxy writes both forms, because an application forwards those that it knows.
 
@@ -27,7 +27,7 @@ pub(super) struct SpanContext {
 pub(super) struct Incoming {
     /// The span that sent the request.
     pub(super) context: Option<SpanContext>,
-    /// Whether the trace is recorded. `None`: nobody has decided.
+    /// Whether the trace is recorded. `None`: no sampling decision was made.
     pub(super) sampled: Option<bool>,
 }
 
@@ -50,7 +50,8 @@ impl SpanContext {
         if !matches!(trace.len(), 16 | 32) || span.len() != 16 || !is_hex(trace) || !is_hex(span) {
             return None;
         }
-        let (trace, span) = (u128::from_str_radix(trace, 16).ok()?, u64::from_str_radix(span, 16).ok()?);
+        let trace = u128::from_str_radix(trace, 16).ok()?;
+        let span = u64::from_str_radix(span, 16).ok()?;
         (trace != 0 && span != 0).then_some(Self { trace, span })
     }
 
@@ -109,7 +110,10 @@ fn set(headers: &mut HeaderMap, name: &HeaderName, text: std::fmt::Arguments<'_>
 /// Reads `VERSION-TRACE-PARENT-FLAGS`. Later versions may have more fields.
 fn w3c(text: &str) -> Option<Incoming> {
     let mut fields = text.trim().split('-');
-    let (version, trace, span, flags) = (fields.next()?, fields.next()?, fields.next()?, fields.next()?);
+    let version = fields.next()?;
+    let trace = fields.next()?;
+    let span = fields.next()?;
+    let flags = fields.next()?;
     let is_valid = version.len() == 2 && version != "ff" && trace.len() == 32 && flags.len() == 2;
     if !is_valid || (version == "00" && fields.next().is_some()) {
         return None;

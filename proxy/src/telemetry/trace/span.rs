@@ -34,12 +34,13 @@ impl Traced<'_> {
     }
 
     fn received(&self, id: u64) -> Span {
-        let (record, http) = (self.record, self.http);
+        let record = self.record;
+        let http = self.http;
         let mut attributes = self.attributes();
         attributes.add("client.address", http.client.unwrap_or(record.connection.peer_address.ip()).to_string());
         attributes.add("network.peer.address", record.connection.peer_address.ip().to_string());
         attributes.add("network.peer.port", i64::from(record.connection.peer_address.port()));
-        attributes.answer(http.status);
+        attributes.response_status(http.status);
         Span {
             name: self.name(false),
             kind: SpanKind::Server.into(),
@@ -62,7 +63,7 @@ impl Traced<'_> {
         let end = attempt.ended.filter(|_| !is_last).unwrap_or(end);
         let status = match &attempt.outcome {
             Ok(status) => {
-                attributes.answer(*status);
+                attributes.response_status(*status);
                 self.status(*status, 400)
             }
             Err(reason) => {
@@ -80,11 +81,12 @@ impl Traced<'_> {
         }
     }
 
-    /// A request that the proxy has answered itself.
+    /// A request that got a local reply.
     fn unsent(&self) -> Span {
-        let (record, http) = (self.record, self.http);
+        let record = self.record;
+        let http = self.http;
         let mut attributes = self.attributes();
-        attributes.answer(http.status);
+        attributes.response_status(http.status);
         Span {
             name: self.name(true),
             kind: SpanKind::Client.into(),
@@ -112,7 +114,8 @@ impl Traced<'_> {
     fn name(&self, sent: bool) -> String {
         let configured = self.tracing.operation(self.record, sent && self.trace.received.is_some());
         configured.filter(|name| !name.is_empty()).unwrap_or_else(|| {
-            let (method, service) = (&self.http.method, &self.record.destination.service.host);
+            let method = &self.http.method;
+            let service = &self.record.destination.service.host;
             if service.is_empty() { method.clone() } else { format!("{method} {service}") }
         })
     }
@@ -204,7 +207,7 @@ impl Attributes {
         }
     }
 
-    fn answer(&mut self, status: u16) {
+    fn response_status(&mut self, status: u16) {
         if status != 0 {
             self.add("http.response.status_code", i64::from(status));
         }

@@ -1,6 +1,7 @@
 //! Consistent hashing: a ring (Karger et al., 1997) or a Maglev table (Eisenbud et al., 2016).
 //!
 //! - For the same endpoints, a hash leads to the same one as in Envoy. That fixes the hashed texts and the rounding.
+//!   Source: Envoy's `ring_hash` and `maglev` load balancers.
 
 use xds::{HashTable, xxhash};
 
@@ -21,7 +22,7 @@ impl Table {
         }
     }
 
-    /// The member for a hash. Later attempts lead to other places of the table.
+    /// The member for a hash. Later attempts lead to other slots of the table.
     pub(super) fn member(&self, hash: u64, attempt: usize) -> usize {
         let member = match self {
             Self::Ring(points) => {
@@ -42,7 +43,8 @@ fn ring(members: &[(String, f64)], size_min: u32, size_max: u32) -> Vec<(u64, u3
     // The size gives the smallest share a whole number of points.
     let least = members.iter().map(|(_, share)| *share).fold(1.0, f64::min);
     let size = ((least * f64::from(size_min)).ceil() / least).min(size_max.into());
-    let (mut points, mut due) = (Vec::new(), 0.0);
+    let mut points = Vec::new();
+    let mut due = 0.0;
     for (member, (address, share)) in (0..).zip(members) {
         due += size * share;
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "from 0 to about `size_max`")]
@@ -53,13 +55,13 @@ fn ring(members: &[(String, f64)], size_min: u32, size_max: u32) -> Vec<(u64, u3
     points
 }
 
-/// A member's way through all places of a Maglev table. It reaches each one, because the size is a prime number.
+/// A member's permutation of all slots of a Maglev table. It reaches each one, because the size is a prime number.
 struct Walk {
     member: u32,
     place: usize,
     step: usize,
     share: f64,
-    /// It earns its share in each round, and pays the largest share for a place.
+    /// It earns its share in each round, and pays the largest share for a slot.
     paid: f64,
 }
 
@@ -72,7 +74,9 @@ fn maglev(members: &[(String, f64)], size: usize) -> Vec<u32> {
     });
     let mut walks: Vec<_> = walks.collect();
     walks.sort_by_key(|walk| &members[walk.member as usize].0);
-    let (mut table, mut free, mut round) = (vec![FREE; size], size, 0.0);
+    let mut table = vec![FREE; size];
+    let mut free = size;
+    let mut round = 0.0;
     while free > 0 {
         round += 1.0;
         for walk in walks.iter_mut().filter(|walk| round * walk.share >= walk.paid).take(free) {
@@ -112,7 +116,8 @@ mod tests {
     #[test]
     fn most_keys_stay_when_a_member_joins() {
         for kind in KINDS {
-            let (before, after) = (assigned(kind, &[1.0 / 9.0; 9]), assigned(kind, &[0.1; 10]));
+            let before = assigned(kind, &[1.0 / 9.0; 9]);
+            let after = assigned(kind, &[0.1; 10]);
             let moved = before.iter().zip(&after).filter(|(before, after)| before != after).count();
             assert!((60..230).contains(&moved), "{kind:?}: {moved}");
         }

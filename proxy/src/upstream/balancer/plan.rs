@@ -14,7 +14,7 @@ use super::{
 };
 use crate::upstream::Endpoint;
 
-/// During a slow start, weights grow in so many steps, but not more often than this.
+/// During a slow start, weights grow in this many steps, but not more often than this.
 const WARMING_STEPS: u32 = 50;
 const WARMING_STEP_MIN: Duration = Duration::from_millis(100);
 
@@ -45,7 +45,7 @@ struct Candidate<'a> {
 }
 
 impl Plan {
-    /// Round robin goes on where it was in the plan `before`.
+    /// Round robin continues where it was in the plan `before`.
     pub(super) fn new(settings: &Balancing, slots: &[Slot], changes: u64, now: Instant, before: Option<&Self>) -> Self {
         let age = |slot: &Slot| slot.healthy_since(now).map(|since| now.saturating_duration_since(since));
         let candidates: Vec<_> =
@@ -108,7 +108,8 @@ fn next_change(settings: &Balancing, candidates: &[Candidate<'_>], now: Instant)
 impl Priority {
     /// `None` without a usable endpoint.
     fn new(settings: &Balancing, candidates: &[Candidate<'_>], load: Load) -> Option<Self> {
-        let (mut localities, mut shares) = (Vec::new(), Vec::new());
+        let mut localities = Vec::new();
+        let mut shares = Vec::new();
         for locality in
             candidates.chunk_by(|left, right| !settings.by_locality || left.slot.locality == right.slot.locality)
         {

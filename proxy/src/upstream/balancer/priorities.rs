@@ -1,9 +1,9 @@
-//! How requests are divided among priorities, by Envoy's rules.
+//! How requests are divided among priorities. Source: Envoy's documentation, "Priority levels" and "Panic threshold".
 //!
 //! - A priority takes all that is left while 72 % of its endpoints are healthy. With fewer, the next one gets a growing part.
 //! - If all together lack capacity, a priority with too few healthy endpoints panics: it uses its unhealthy ones, too.
 
-/// Healthy endpoints are assumed to bear this percentage of their usual load.
+/// Envoy's default overprovisioning factor: healthy endpoints are assumed to bear this percentage of their usual load.
 const OVERPROVISIONING: usize = 140;
 
 /// The endpoints of a priority or locality. There is at least one.
@@ -33,7 +33,8 @@ pub(super) fn loads(priorities: &[Count], panic_percent: usize) -> Vec<Load> {
     let panics = |count: &Count| capacity < 100 && count.healthy * 100 < panic_percent * count.all;
     let all_panic = priorities.iter().all(panics);
     let total = if all_panic { priorities.iter().map(|count| count.all).sum() } else { capacity };
-    let (mut loads, mut left) = (Vec::new(), 100);
+    let mut loads = Vec::new();
+    let mut left = 100;
     for count in priorities {
         let size = if all_panic { count.all } else { count.capacity() };
         let percent = (size * 100 / total.max(1)).min(left);

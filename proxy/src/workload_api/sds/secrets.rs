@@ -6,8 +6,8 @@
 //! | `spiffe://TRUST_DOMAIN/PATH` | its certificate for this identity |
 //! | `ROOTCA`, `ALL`, `spiffe://TRUST_DOMAIN` | the roots of the trust domain |
 //!
-//! - The roots come with Envoy's SPIFFE validator, which refuses certificates that are no SVIDs. Its default one accepts
-//!   some of them.
+//! - The roots come with Envoy's SPIFFE validator, which rejects certificates that are not SVIDs. Its default one
+//!   accepts some of them.
 
 use prost::{Message, Name};
 use proto::{
@@ -24,13 +24,13 @@ use tls::{Svid, TrustBundle};
 use tonic::Status;
 use types::names::ROOTS_SECRET;
 
-use super::Current;
+use super::CurrentIdentities;
 
 /// The caller's secret of this name.
 ///
 /// # Errors
 /// The caller has no such secret.
-pub(super) fn secret(current: &Current, name: &str) -> Result<Secret, Status> {
+pub(super) fn secret(current: &CurrentIdentities, name: &str) -> Result<Secret, Status> {
     let trust_domain = format!("spiffe://{}", current.roots.trust_domain());
     let content = match name {
         "default" => current.svids.first().map(certificate),

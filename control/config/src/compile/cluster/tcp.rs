@@ -25,7 +25,7 @@ use crate::{
     compile::wire::{any, edit},
     mesh::{
         Mesh,
-        destination_rules::{Merged, Policy},
+        destination_rules::{MergedRules, Policy},
     },
     proxy::Proxy,
 };
@@ -38,7 +38,7 @@ pub(super) fn metadata(policy: &Policy) -> HashMap<String, Any> {
     entry.into_iter().collect()
 }
 
-/// Gives each TCP proxy of an Envoy the settings of its destination. Of weighted ones the first counts, as in Istio.
+/// Gives each TCP proxy of an Envoy the settings of its destination. Of weighted ones the first wins, as in Istio.
 pub(in crate::compile) fn add_to_listeners(listeners: &mut [Listener], mesh: &Mesh, proxy: &Proxy) {
     if !proxy.is_envoy {
         return;
@@ -63,7 +63,7 @@ fn policy_of(tcp: &TcpProxy, mesh: &Mesh, proxy: &Proxy) -> Option<Policy> {
     let host = mesh.catalog.find(host, &proxy.namespace)?;
     let port = host.ports.iter().find(|port| number.parse() == Ok(port.number))?;
     let rules = mesh.destination_rules.followed(&host.name, host.namespace(), &mesh.caller(proxy));
-    let merged = Merged(&rules);
+    let merged = MergedRules(&rules);
     Some(merged.policy(port, merged.subsets().into_iter().find(|known| known.name == subset)))
 }
 
@@ -76,7 +76,8 @@ fn apply(policy: &Policy, tcp: &mut TcpProxy) {
         tcp.hash_policy = vec![HashPolicy { policy_specifier: Some(PolicySpecifier::SourceIp(SourceIp {})) }];
     }
     tcp.tunneling_config = policy.tunnel.as_ref().map(|tunnel| {
-        let (host, port) = (&tunnel.target_host, tunnel.target_port);
+        let host = &tunnel.target_host;
+        let port = tunnel.target_port;
         let hostname = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
         TunnelingConfig { hostname, ..Default::default() }
     });

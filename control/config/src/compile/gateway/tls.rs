@@ -1,9 +1,9 @@
-//! TLS at a gateway: the server name that a client asks for selects the certificate and the routes.
+//! TLS at a gateway: the SNI selects the certificate and the routes.
 //!
 //! - Servers of a port with the same settings share a filter chain and a route table. So a browser may use one connection
 //!   for all hosts of a certificate.
-//! - A server whose certificate is missing in the proxy's namespace is left out. The others of the port serve.
-//! - A host whose server asks for client certificates cannot be reached over a connection to another server.
+//! - A server whose certificate is missing in the proxy's namespace is omitted. The others of the port serve.
+//! - A host whose server requires client certificates cannot be reached over a connection to another server.
 
 use std::collections::BTreeSet;
 
@@ -30,15 +30,15 @@ use super::{
 use crate::{
     compile::{
         Authorization, listener,
-        routes::{WeightedClusters, answer, tls_clusters},
+        routes::{WeightedClusters, direct_response, tls_clusters},
     },
     mesh::virtual_services::bound_to,
 };
 
 /// The status for a request over a connection that was made for another server.
 const MISDIRECTED_REQUEST: u32 = 421;
-/// A secret with this suffix may hold the authorities of clients.
-const AUTHORITIES_SUFFIX: &str = "-cacert";
+/// A secret with this suffix may hold the CA certificates that verify clients.
+const CA_SUFFIX: &str = "-cacert";
 
 /// The servers of a port with the same settings.
 struct Group<'a> {
@@ -69,7 +69,7 @@ fn groups<'a>(servers: &PortServers<'a>) -> Vec<Group<'a>> {
 }
 
 impl Group<'_> {
-    fn ends_tls(&self) -> bool {
+    fn terminates_tls(&self) -> bool {
         !matches!(self.settings.mode, TlsMode::Passthrough | TlsMode::AutoPassthrough)
     }
 
@@ -86,9 +86,9 @@ pub(super) fn chains(
     declared: &PortListeners<'_>,
     authorization: &Authorization,
 ) -> Vec<FilterChain> {
-    let (ending, passing): (Vec<_>, Vec<_>) = groups(servers).into_iter().partition(Group::ends_tls);
+    let (terminating, passing): (Vec<_>, Vec<_>) = groups(servers).into_iter().partition(Group::terminates_tls);
     let mut chains = Chains::default();
-    for group in ending {
+    for group in terminating {
         let filters = if group.protocol == GatewayProtocol::Https {
             Some(port.http(group.table(port), &group.servers, authorization))
         } else {
@@ -106,7 +106,7 @@ pub(super) fn chains(
     chains.all
 }
 
-/// Filter chains with different server names, since Envoy refuses two chains for the same.
+/// Filter chains with different server names, since Envoy rejects two chains for the same.
 #[derive(Default)]
 pub(super) struct Chains {
     all: Vec<FilterChain>,
@@ -126,7 +126,7 @@ impl Chains {
     }
 }
 
-/// How the servers end TLS. `None` if their certificate is missing.
+/// How the servers terminate TLS. `None` if their certificate is missing.
 fn transport_socket(gateways: Gateways<'_>, group: &Group<'_>) -> Option<TransportSocket> {
     let protocol = if group.protocol == GatewayProtocol::Https { Protocol::Http } else { Protocol::Tcp };
     let mesh = &gateways.snapshot.settings;
@@ -159,7 +159,7 @@ fn passthrough(port: GatewayPort<'_>, group: &Group<'_>) -> Vec<(Vec<String>, We
     found
 }
 
-/// The route tables of the servers that end TLS for HTTP.
+/// The route tables of the servers that terminate TLS for HTTP.
 pub(super) fn route_tables(port: GatewayPort<'_>, servers: &PortServers<'_>) -> Vec<RouteConfiguration> {
     let groups = groups(servers).into_iter();
     let table = |group: Group<'_>| {
@@ -167,10 +167,10 @@ pub(super) fn route_tables(port: GatewayPort<'_>, servers: &PortServers<'_>) -> 
         refuse_guarded(&mut hosts, &group, servers);
         port.table(group.table(port), hosts, |_| false)
     };
-    groups.filter(|group| group.ends_tls() && group.protocol == GatewayProtocol::Https).map(table).collect()
+    groups.filter(|group| group.terminates_tls() && group.protocol == GatewayProtocol::Https).map(table).collect()
 }
 
-/// Refuses requests to hosts for which another server asks for client certificates: this connection proved none.
+/// Rejects requests to hosts for which another server requires a client certificate, since this connection has none.
 fn refuse_guarded(hosts: &mut Hosts, group: &Group<'_>, servers: &PortServers<'_>) {
     let is_guarded = |server: &Server| server.needs_client_certificate() && server.tls() != Some(group.settings);
     for host in servers.iter().filter(|(_, server)| is_guarded(server)).flat_map(|(_, server)| server.host_names()) {
@@ -184,7 +184,7 @@ fn refuse_guarded(hosts: &mut Hosts, group: &Group<'_>, servers: &PortServers<'_
 }
 
 pub(super) fn misdirected() -> Route {
-    answer("", MISDIRECTED_REQUEST)
+    direct_response("", MISDIRECTED_REQUEST)
 }
 
 /// The secrets that a server names. `None` if one of them is missing in the proxy's namespace.
@@ -197,12 +197,12 @@ pub(super) fn secrets_of(gateways: Gateways<'_>, settings: &ServerTls) -> Option
         let Certificate { chain, key, .. } = find(name)?.certificate()?;
         Some(crate::compile::tls::certificate_secret(name, chain, key))
     };
-    let authorities = |name: &str| {
-        let mut found = [&format!("{name}{AUTHORITIES_SUFFIX}"), name].map(find).into_iter().flatten();
+    let ca_certificates = |name: &str| {
+        let mut found = [&format!("{name}{CA_SUFFIX}"), name].map(find).into_iter().flatten();
         found.find_map(|secret| {
-            Some(crate::compile::tls::authorities_secret(name, secret.authorities()?, secret.revocations()))
+            Some(crate::compile::tls::ca_secret(name, secret.ca_certificates()?, secret.revocations()))
         })
     };
     let certificates = settings.certificate_secrets().into_iter().map(certificate);
-    certificates.chain(settings.authorities_secret().map(authorities)).collect()
+    certificates.chain(settings.ca_secret().map(ca_certificates)).collect()
 }

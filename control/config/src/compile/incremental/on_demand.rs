@@ -1,4 +1,4 @@
-//! Checks that a proxy which loads hosts on demand treats each request as one with the whole mesh does.
+//! Checks that a proxy which uses on-demand xDS treats each request as one with the whole mesh does.
 
 use prost::Message;
 use proto::{
@@ -9,7 +9,7 @@ use types::names::HTTP_PROXY_ROUTES;
 
 use super::*;
 use crate::{
-    compile::{Stage, on_demand::Used, wire},
+    compile::{Stage, on_demand::OnDemandResources, wire},
     mesh::{Read, recording},
     proxy::{Demand, Role},
 };
@@ -65,7 +65,7 @@ fn table(config: &ProxyConfig, name: &str) -> Option<RouteConfiguration> {
     Some(RouteConfiguration::decode(&*encoded.body.value).expect("a route table"))
 }
 
-/// Whether a sidecar asks the server about a name.
+/// Whether a sidecar subscribes to the routes of a name.
 fn asks_for(base: &RouteConfiguration, name: &str) -> bool {
     let Some((_, parent)) = name.split_once('.') else { return true };
     let range = name.rsplitn(3, '.').last().unwrap_or_default();
@@ -112,7 +112,7 @@ fn a_proxy_is_not_compiled_from_the_whole_mesh() {
             let proxy = calling(proxy, u32::MAX);
             let (_, reads) = recording(|| {
                 let (_, own) = compiled.compile(|| compiled.own(&proxy, None));
-                compiled.used(&proxy, proxy.demand.as_ref().expect("set"), &own, &Used::default())
+                compiled.used(&proxy, proxy.demand.as_ref().expect("set"), &own, &OnDemandResources::default())
             });
             let is_wide = |read: &&Read| match read {
                 Read::Kind(kind) | Read::KindIn(kind, _) => NUMEROUS.contains(&kind.name()),

@@ -44,14 +44,14 @@ const FIELDS: [(&str, &str); 23] = [
     ("route_name", "%ROUTE_NAME%"),
 ];
 
-/// The same as text. What may have spaces is in quotes.
+/// The default text format. Values that may contain spaces are quoted.
 const TEXT: &str = "[%START_TIME%] \"%REQ(:METHOD)% %REQ(X-ENVOY-ORIGINAL-PATH?:PATH)% %PROTOCOL%\" %RESPONSE_CODE% \
     %RESPONSE_FLAGS% %RESPONSE_CODE_DETAILS% %CONNECTION_TERMINATION_DETAILS% \"%UPSTREAM_TRANSPORT_FAILURE_REASON%\" \
     %BYTES_RECEIVED% %BYTES_SENT% %DURATION% %RESP(X-ENVOY-UPSTREAM-SERVICE-TIME)% \"%REQ(X-FORWARDED-FOR)%\" \
     \"%REQ(USER-AGENT)%\" \"%REQ(X-REQUEST-ID)%\" \"%REQ(:AUTHORITY)%\" \"%UPSTREAM_HOST%\" %UPSTREAM_CLUSTER% \
     %UPSTREAM_LOCAL_ADDRESS% %DOWNSTREAM_LOCAL_ADDRESS% %DOWNSTREAM_REMOTE_ADDRESS% %REQUESTED_SERVER_NAME% %ROUTE_NAME%\n";
 
-/// The log of a provider. Without a provider or its format, the settings of the mesh count.
+/// The log of a provider. Without a provider or its format, the mesh-wide settings count.
 pub(super) fn file(provider: Option<&FileLog>, settings: &MeshConfig) -> FileAccessLog {
     let own = provider.and_then(|file| file.log_format.as_ref());
     let format = match own {

@@ -101,7 +101,7 @@ fn our_proxy_reports_by_itself_until_a_resource_asks_for_more() {
 }
 
 #[test]
-fn spans_go_to_the_members_with_the_name_of_their_back_end() {
+fn spans_go_to_the_members_with_the_name_of_their_backend() {
     let text = format!("{BOOKINFO}{TELEMETRY}");
     let listeners = listeners(&text, &gateway());
     let (tracing, _) = reported(&listeners[0]);
@@ -115,7 +115,7 @@ fn spans_go_to_the_members_with_the_name_of_their_back_end() {
     let tracer: OpenTelemetryConfig = open(&config).expect("OpenTelemetry");
     let service = tracer.grpc_service.expect("members");
     assert_eq!((&*service.initial_metadata[0].key, &*service.initial_metadata[0].value), (BACKENDS, "otel"));
-    // Without a back end, spans would have no place to go.
+    // Without a backend, spans would have no place to go.
     let without = TELEMETRY
         .replace("{otlp: {endpoint: 'http://otel:4317'}}", "{otlp: {endpoint: 'http://otel:4317'}, signals: [logs]}");
     assert_eq!(reported(&self::listeners(&format!("{BOOKINFO}{without}"), &gateway())[0]).0, None);

@@ -35,14 +35,15 @@ pub(crate) struct Policy {
 
 /// All destination rules and health checks that one client follows for one host, as one rule.
 #[derive(Clone, Copy)]
-pub(crate) struct Merged<'a>(pub(crate) &'a [Arc<Stored>]);
+pub(crate) struct MergedRules<'a>(pub(crate) &'a [Arc<Stored>]);
 
-impl<'a> Merged<'a> {
+impl<'a> MergedRules<'a> {
     fn rules(self) -> impl Iterator<Item = &'a DestinationRule> {
         self.0.iter().filter_map(|stored| stored.spec::<DestinationRule>())
     }
 
-    /// Of a caller, what the clusters of these rules depend on. For most hosts that is nothing, so all proxies share them.
+    /// The properties of a client that these rules depend on. For most hosts there are none, so all proxies share their
+    /// clusters.
     pub(crate) fn relevant(self, caller: &Caller, mesh: &MeshConfig) -> Caller {
         let of_mesh = mesh.locality_lb_setting.iter();
         let has_policy = self
@@ -66,7 +67,7 @@ impl<'a> Merged<'a> {
         relevant
     }
 
-    /// All subsets. Of several with the same name, the oldest counts.
+    /// All subsets. Of several with the same name, the oldest wins.
     pub(crate) fn subsets(self) -> Vec<&'a Subset> {
         let mut subsets = Vec::<&Subset>::new();
         for subset in self.rules().flat_map(|rule| &rule.subsets) {

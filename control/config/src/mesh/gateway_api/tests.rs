@@ -46,7 +46,8 @@ fn resource(kind: &str, name: &str, spec: &str) -> String {
 
 /// The status of the last resource of `text`, once it is applied.
 fn status(before: &Snapshot, text: &str) -> Value {
-    let (snapshot, id) = (with(before, text), read(text).pop().expect("a resource").resource.id);
+    let snapshot = with(before, text);
+    let id = read(text).pop().expect("a resource").resource.id;
     let resolver = Resolver { snapshot: &snapshot, catalog: &Catalog::new(&snapshot) };
     resolver.status(snapshot.get(&id).expect("applied"), 1).expect("a status")
 }
@@ -192,7 +193,7 @@ fn one_policy_counts_for_a_port() {
 }
 
 #[test]
-fn rules_are_refused_where_kubernetes_refuses_them() {
+fn rules_are_rejected_where_kubernetes_rejects_them() {
     let rewrite = "{type: URLRewrite, urlRewrite: {path: {type: ReplacePrefixMatch, replacePrefixMatch: /b}}}";
     let redirect = "{type: RequestRedirect, requestRedirect: {}}";
     let mirror =

@@ -14,7 +14,7 @@ fn telemetry(name: &str, namespace: &str, spec: &str) -> String {
 }
 
 #[test]
-fn mistakes_are_found_when_applied() {
+fn errors_are_found_when_applied() {
     for (spec, fields) in [
         (
             "tracing: [{providers: [{name: otel}], randomSamplingPercentage: 10, useRequestIdForTraceSampling: true}]",
@@ -52,7 +52,7 @@ fn mistakes_are_found_when_applied() {
     let second = telemetry("a", "default", "tracing: [{}]") + &telemetry("b", "default", "tracing: [{}]");
     assert_eq!(warnings(&mesh(BACKENDS), &second)[0].field, "spec.selector");
     let warned = warnings(&mesh(""), &telemetry("a", "default", "tracing: [{}]"));
-    assert!(warned[0].message.contains("no back end takes traces"), "{warned:?}");
+    assert!(warned[0].message.contains("no backend accepts traces"), "{warned:?}");
     let backends = ["one", "two"].map(|name| {
         let spec = format!("spec: {{file: {{path: {name}.json}}}}");
         format!("---\napiVersion: meshstore.io/v1\nkind: TelemetryBackend\nmetadata: {{name: {name}}}\n{spec}\n")
@@ -122,7 +122,8 @@ fn metrics_are_changed_one_by_one() {
         tagOverrides: {path: {value: request.url_path}, version: {operation: REMOVE}}}, {match: {mode: SERVER}, disabled: false}]}]";
     let snapshot = mesh(&telemetry("mesh", "istio-system", spec));
     let applying = telemetry_of(&snapshot, "a", &labels(&[]));
-    let (client, server) = (applying.overrides(Side::Client), applying.overrides(Side::Server));
+    let client = applying.overrides(Side::Client);
+    let server = applying.overrides(Side::Server);
     assert_eq!((client.len(), server.len()), (10, 1));
     let count = &client[&Metric::RequestCount];
     assert!(!count.disabled && client[&Metric::TcpSentBytes].disabled);

@@ -17,7 +17,8 @@ pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
     let Some((stored, _)) = settings else { return };
     check_authorizers(stored.id(), mesh, references);
     check_telemetry_providers(stored.id(), mesh, references);
-    let (given, own) = (&mesh.snapshot.settings.trust_domain, mesh.trust_domain);
+    let given = &mesh.snapshot.settings.trust_domain;
+    let own = mesh.trust_domain;
     if !matches!(given.as_str(), "" | DEFAULT_TRUST_DOMAIN) && *given != own.to_string() {
         let message = format!("the trust domain of this mesh is {own}, and cannot change");
         let suggestion = "trustDomainAliases may have others";
@@ -29,16 +30,18 @@ pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
 pub(super) fn check_authorizers(id: &Id, mesh: &MeshIndex<'_>, references: &mut References) {
     for (index, provider) in mesh.snapshot.settings.extension_providers.iter().enumerate() {
         let Some(authorizer) = provider.authorizer() else { continue };
-        let (service, field) = (authorizer.service(), format!("data.{MESH}.extensionProviders[{index}]"));
+        let service = authorizer.service();
+        let field = format!("data.{MESH}.extensionProviders[{index}]");
         let field = format!("{field}.{}", kind(authorizer));
         let Some(host) = provider_host(service.name, mesh.catalog) else {
-            let message = format!("there is no Service or ServiceEntry {:?} yet: it cannot be asked", service.name);
+            let message =
+                format!("there is no Service or ServiceEntry {:?} yet, so the provider is unavailable", service.name);
             let suggestion = did_you_mean(parts(service.name).1, mesh.catalog.names());
             references.unresolved(None, id, format_args!("{field}.service"), message, suggestion);
             continue;
         };
         if host.ports.iter().all(|port| u32::from(port.number) != service.port) {
-            let message = format!("{} has no port {}: it cannot be asked", host.name, service.port);
+            let message = format!("{} has no port {}, so the provider is unavailable", host.name, service.port);
             references.unresolved(None, id, format_args!("{field}.port"), message, "");
         }
     }
@@ -51,8 +54,10 @@ pub(super) fn check_telemetry_providers(id: &Id, mesh: &MeshIndex<'_>, reference
         let Some((collector, _)) = provider.collector() else { continue };
         if provider_host(&collector.service, mesh.catalog).is_none() {
             let field = format!("data.{MESH}.extensionProviders[{index}]");
-            let message =
-                format!("there is no Service or ServiceEntry {:?}: members look it up by DNS", collector.service);
+            let message = format!(
+                "there is no Service or ServiceEntry {:?}: the control plane resolves it by DNS",
+                collector.service
+            );
             let meant = did_you_mean(parts(&collector.service).1, mesh.catalog.names());
             references.warn(id, field, message, meant);
         }

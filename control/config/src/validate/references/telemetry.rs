@@ -41,13 +41,13 @@ pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
         for (index, entry) in telemetry.metrics.iter().enumerate() {
             let is_named = |other: &String| entry.providers.iter().any(|provider| provider.name == *other);
             if !entry.providers.is_empty() && !entry.overrides.is_empty() && !others.iter().all(is_named) {
-                let message = "these overrides also hold for the metrics of all other back ends";
+                let message = "these overrides also apply to the metrics of all other backends";
                 references.warn(id, format_args!("spec.metrics[{index}].providers"), message, "");
             }
         }
         let traces = telemetry.tracing.iter().any(|entry| entry.disable_span_reporting != Some(true));
         if traces && taking(mesh.snapshot, Signal::Traces).is_empty() {
-            let message = "no back end takes traces yet, so there are none";
+            let message = "no backend accepts traces yet, so none are recorded";
             references.warn(id, "spec.tracing", message, "add a TelemetryBackend");
         }
         check_targets(telemetry.scope(), id, mesh.snapshot, references);
@@ -56,13 +56,13 @@ pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
         };
         let mut older = all[..at].iter().filter(|(other, _)| other.id().namespace == id.namespace);
         if let Some((other, _)) = older.find(|(_, other)| has_scope(other)) {
-            let message = format!("{} already holds for the same workloads, so this has no effect", other.id());
-            references.warn(id, "spec.selector", message, "join the two");
+            let message = format!("{} already applies to the same workloads, so this has no effect", other.id());
+            references.warn(id, "spec.selector", message, "merge the two");
         }
     }
 }
 
-/// Notes a mistake if there is no provider `name` for the signal.
+/// Notes an error if there is no provider `name` for the signal.
 pub(super) fn check_provider(
     snapshot: &Snapshot,
     (id, field): (&Id, &dyn Display),
@@ -83,9 +83,9 @@ pub(super) fn check_provider(
         return references.missing(id, field, message, suggestion);
     };
     if !signals.contains(&signal) {
-        let message = format!("{name:?} takes no {}", signal.name());
+        let message = format!("{name:?} does not accept {}", signal.name());
         let takes: Vec<_> = signals.iter().map(|signal| signal.name()).collect();
-        let suggestion = if takes.is_empty() { String::new() } else { format!("it takes {}", takes.join(", ")) };
+        let suggestion = if takes.is_empty() { String::new() } else { format!("it accepts {}", takes.join(", ")) };
         references.unresolved(Some(Code::Invalid), id, field, message, suggestion);
     } else if matches!(provider, Provider::Unusable) {
         let message = format!("the mesh cannot use the provider {name:?}, so this has no effect");
@@ -93,7 +93,7 @@ pub(super) fn check_provider(
     }
 }
 
-/// Checks that back ends have different names, in all namespaces.
+/// Checks that backends have different names, in all namespaces.
 pub(super) fn check_backends(mesh: &MeshIndex<'_>, references: &mut References) {
     let all = mesh.snapshot.oldest_first::<TelemetryBackend>();
     for (at, (stored, _)) in all.iter().enumerate() {
@@ -139,7 +139,7 @@ mod objective_tests {
     }
 
     #[test]
-    fn an_objective_can_be_missed_and_measured() {
+    fn an_slo_can_be_missed_and_measured() {
         for (spec, fields) in [
             ("service: reviews, availability: {target: 99.9}, window: 30d", vec![]),
             ("service: reviews, latency: {threshold: 250ms, target: 99}, rollback: {virtualService: reviews}", vec![]),
@@ -199,7 +199,7 @@ mod backend_tests {
     }
 
     #[test]
-    fn a_back_end_has_one_target_in_a_safe_place() {
+    fn a_backend_has_one_target_in_a_safe_place() {
         for (spec, fields) in [
             ("otlp: {endpoint: 'http://otel:4317', headers: {authorization: Bearer x}}", vec![]),
             ("file: {path: day/traces.json}, signals: [traces], queue: {maxBytes: 1000000}", vec![]),
@@ -226,7 +226,7 @@ mod backend_tests {
     }
 
     #[test]
-    fn its_headers_are_for_the_back_end_alone() {
+    fn its_headers_are_for_the_backend_alone() {
         let mesh = mesh(&backend("otlp: {endpoint: 'http://otel:4317', headers: {authorization: Bearer x}}"));
         let stored = resource(&mesh);
         let settings = stored.spec::<TelemetryBackend>().and_then(TelemetryBackend::settings).expect("settings");

@@ -25,19 +25,21 @@ fn host(namespace: &str, name: &str) -> String {
 }
 
 /// The workload `NAME-VERSION`.
-fn party(namespace: &str, name: &str, version: &str) -> Party {
-    Party {
+fn traffic_peer(namespace: &str, name: &str, version: &str) -> TrafficPeer {
+    TrafficPeer {
         namespace: namespace.to_owned(),
         app: name.to_owned(),
         version: version.to_owned(),
         workload: format!("{name}-{version}"),
-        ..Party::default()
+        ..TrafficPeer::default()
     }
 }
 
-fn call(source: Party, destination: Party, service: &str, traffic: Traffic) -> Edge {
-    let destination = Party { service: service.to_owned(), ..destination };
-    let (source, destination, traffic) = (Some(source), Some(destination), Some(traffic));
+fn call(source: TrafficPeer, destination: TrafficPeer, service: &str, traffic: Traffic) -> Edge {
+    let destination = TrafficPeer { service: service.to_owned(), ..destination };
+    let source = Some(source);
+    let destination = Some(destination);
+    let traffic = Some(traffic);
     Edge { source, destination, traffic, mutual_tls: true, ..Edge::default() }
 }
 
@@ -54,13 +56,13 @@ fn ids(nodes: &[GraphNode]) -> Vec<&str> {
 }
 
 fn bookinfo() -> (Vec<ServiceDescription>, Vec<Edge>) {
-    let page = party("default", "productpage", "v1");
+    let page = traffic_peer("default", "productpage", "v1");
     let reviews = host("default", "reviews");
     let edges = vec![
-        call(Party::default(), page.clone(), &host("default", "productpage"), succeeded(40)),
-        call(page.clone(), party("default", "reviews", "v1"), &reviews, succeeded(30)),
-        call(page.clone(), party("default", "reviews", "v2"), &reviews, succeeded(10)),
-        call(page, Party::default(), "api.example.com", succeeded(1)),
+        call(TrafficPeer::default(), page.clone(), &host("default", "productpage"), succeeded(40)),
+        call(page.clone(), traffic_peer("default", "reviews", "v1"), &reviews, succeeded(30)),
+        call(page.clone(), traffic_peer("default", "reviews", "v2"), &reviews, succeeded(10)),
+        call(page, TrafficPeer::default(), "api.example.com", succeeded(1)),
     ];
     let services = vec![service("default", "productpage", &["v1"]), service("default", "reviews", &["v1", "v2"])];
     (services, edges)
@@ -81,7 +83,8 @@ fn a_small_mesh_is_shown_with_its_versions() {
     assert_eq!(ids(&nodes), expected);
     assert_eq!(nodes[3].parent.as_deref(), Some("service/default/reviews"));
     assert!((nodes[2].numbers.requests_per_second - 4.0).abs() < 0.01, "a service has the requests of its versions");
-    let (from, to) = (&links[1].from, &links[1].to);
+    let from = &links[1].from;
+    let to = &links[1].to;
     assert_eq!((from.as_str(), to.as_str()), ("service/default/productpage", "version/default/reviews/v1"));
     assert_eq!(links[1].mutual_tls, Some(true));
 }
@@ -96,12 +99,14 @@ fn one_service_is_shown_with_its_neighbours() {
 
 #[test]
 fn a_large_mesh_is_joined_until_it_can_be_read() {
-    let (mut services, mut edges) = (Vec::new(), Vec::new());
+    let mut services = Vec::new();
+    let mut edges = Vec::new();
     for index in 0..2000 {
-        let (namespace, name) = (format!("team-{}", index % 20), format!("app-{index}"));
+        let namespace = format!("team-{}", index % 20);
+        let name = format!("app-{index}");
         services.push(service(&namespace, &name, &["v1", "v2"]));
-        let caller = party("team-0", "app-0", "v1");
-        edges.push(call(caller, party(&namespace, &name, "v2"), &host(&namespace, &name), succeeded(1)));
+        let caller = traffic_peer("team-0", "app-0", "v1");
+        edges.push(call(caller, traffic_peer(&namespace, &name, "v2"), &host(&namespace, &name), succeeded(1)));
     }
     let (nodes, links) = drawn(services.clone(), &edges, &Selection::default());
     assert_eq!((nodes.len(), links.len()), (20, 19));
@@ -123,16 +128,17 @@ fn what_is_down_has_a_reason() {
     let (mut services, mut edges) = bookinfo();
     services.push(service("default", "ratings", &[]));
     let failed = Traffic { server_errors: 5, ..Traffic::default() };
-    let unconnected = call(party("default", "reviews", "v2"), Party::default(), &host("default", "ratings"), failed);
+    let unconnected =
+        call(traffic_peer("default", "reviews", "v2"), TrafficPeer::default(), &host("default", "ratings"), failed);
     edges.push(Edge { mutual_tls: false, ..unconnected });
     let state = ProxyState { id: "sidecar~127.0.0.1~reviews-v2.default~x".to_owned(), ..ProxyState::default() };
-    let gone = ObservedProxy { state: Some(state), gone_seconds: 7, ..ObservedProxy::default() };
+    let gone = ObservedProxy { state: Some(state), disconnected_seconds: 7, ..ObservedProxy::default() };
     let (nodes, links) = draw(&Catalog::new(Arc::new(services), &edges, &[gone]), &edges, &Selection::default(), 10.0);
     let verdict = |id: &str| {
         let node = nodes.iter().find(|node| node.id == id).expect("it is shown");
         (node.health, node.reason.clone().unwrap_or_default())
     };
-    let gone = "the proxy of reviews-v2 has been gone for 7 s".to_owned();
+    let gone = "the proxy of reviews-v2 has been disconnected for 7 s".to_owned();
     assert_eq!(verdict("version/default/reviews/v2"), (Health::Down, gone.clone()));
     assert_eq!(verdict("service/default/reviews"), (Health::Degraded, gone));
     assert_eq!(verdict("version/default/reviews/v1").0, Health::Healthy);

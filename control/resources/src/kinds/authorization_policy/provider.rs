@@ -3,23 +3,23 @@
 use super::{AuthorizationPolicy, From, Source, When};
 use crate::kinds::check::Check;
 
-/// The keys of `when` that ask who the caller is.
+/// The keys of `when` that match on the client's identity.
 const IDENTITY_KEYS: [&str; 4] =
     ["source.namespace", "source.principal", "source.serviceAccount", "source.trustDomain"];
 
-/// Checks a policy with the action `CUSTOM`. As in Istio, its rules do not ask who the caller is.
+/// Checks a policy with the action `CUSTOM`. As in Istio, its rules cannot match on the client's identity.
 pub(super) fn validate(policy: &AuthorizationPolicy, check: &mut Check) {
     if policy.provider.as_ref().is_none_or(|provider| provider.name.is_empty()) {
         let suggestion = "name one of the extensionProviders in the ConfigMap istio of the namespace istio-system";
         check.issue("spec.provider.name", "a CUSTOM policy needs a provider", suggestion);
     }
     if policy.rules.is_empty() {
-        let suggestion = "add \"rules: [{}]\" to ask about every request";
-        check.issue("spec.rules", "a CUSTOM policy without rules never asks its provider", suggestion);
+        let suggestion = "add \"rules: [{}]\" to check every request";
+        check.issue("spec.rules", "a CUSTOM policy without rules never calls its provider", suggestion);
     }
     for (rule, field) in policy.rules.iter().enumerate().map(|(index, rule)| (rule, format!("spec.rules[{index}]"))) {
         let mut refuse = |field: String| {
-            let suggestion = "the provider learns who the caller is: let it decide";
+            let suggestion = "the provider receives the client's identity: check it there";
             check.issue(field, "not supported with the action CUSTOM", suggestion);
         };
         for (index, From { source }) in rule.from.iter().flatten().enumerate() {
@@ -35,7 +35,7 @@ pub(super) fn validate(policy: &AuthorizationPolicy, check: &mut Check) {
     }
 }
 
-/// The given fields of a source that ask who the caller is.
+/// The fields of a source that are set and match on the client's identity.
 fn identity_fields(source: &Source) -> impl Iterator<Item = &'static str> {
     let fields = [
         ("principals", &source.principals),

@@ -1,5 +1,5 @@
-//! Services outside the proxies that decide on requests: `extensionProviders` with `envoyExtAuthzHttp` or
-//! `envoyExtAuthzGrpc`. A policy with the action `CUSTOM` names one of them. The providers for telemetry are in `telemetry`.
+//! External authorization services: `extensionProviders` with `envoyExtAuthzHttp` or `envoyExtAuthzGrpc`. A policy with
+//! the action `CUSTOM` names one of them. The providers for telemetry are in `telemetry`.
 
 use std::{collections::BTreeMap, fmt::Display, time::Duration};
 
@@ -15,83 +15,96 @@ use crate::{
     kinds::check::Check,
 };
 
-/// The time that a service has for its answer, if the settings name none. Istio's default.
+/// The default timeout of a check request. Source: Istio.
 const TIMEOUT: Duration = Duration::from_mins(10);
-/// The status that clients get if the service does not answer, if the settings name none.
+/// The default status for the client if a check fails. Source: Istio.
 const STATUS_ON_ERROR: u16 = 403;
 /// The most bytes of a request's body that can be sent to a service.
 const BODY_BYTES_MAX: u32 = 16 << 20;
 
 message! {
-    /// What policies and `Telemetry` resources refer to by its name. It has at most one of the other fields.
+    /// An external authorization service or a telemetry provider. Set `name` and one other field.
     ExtensionProvider {
+        /// Required. The unique name by which an `AuthorizationPolicy` or `Telemetry` resource refers to it.
         name: String,
+        /// An external authorization service that speaks HTTP. It checks HTTP requests only.
         envoy_ext_authz_http: Option<HttpAuthorizer>,
+        /// An external authorization service that speaks gRPC. It checks HTTP requests and TCP connections.
         envoy_ext_authz_grpc: Option<GrpcAuthorizer>,
+        /// An OpenTelemetry collector for traces.
         opentelemetry: Option<Collector>,
+        /// An OpenTelemetry collector for access logs.
         envoy_otel_als: Option<Collector>,
+        /// An access log file that each proxy writes on its own host.
         envoy_file_access_log: Option<FileLog>,
+        /// Names the metrics that Prometheus scrapes, so that `Telemetry` resources can refer to them.
         prometheus: Option<Prometheus>,
     }
 }
 
 message! {
-    /// Asked by HTTP. It allows a request by the status 200. In lists of headers, `x-*` and `*-id` stand for several.
+    /// An external authorization service for Envoy's `ext_authz` over HTTP. Status 200 allows the request. Header lists
+    /// may use `PREFIX*` and `*SUFFIX`.
     HttpAuthorizer {
-        /// `HOST`, or `NAMESPACE/HOST` of a Service or `ServiceEntry`.
+        /// Required. The host of a Service or `ServiceEntry`, as `HOST` or `NAMESPACE/HOST`.
         service: String,
+        /// Required. The port of that service.
         port: u32,
-        /// By default 10 minutes.
+        /// The timeout of a check request. Default: `600s`.
         timeout: Option<GoDuration>,
-        /// Precedes the path of the request.
+        /// Prepended to the original path in the check request.
         path_prefix: String,
-        /// Allow requests while the service does not answer.
+        /// Allows requests when the service is unreachable or returns a server error.
         fail_open: bool,
-        /// Choose the route again, by the headers that the service has changed.
+        /// Matches the route again after the service has changed headers.
         clear_route_cache: bool,
-        /// The status for the client if the service does not answer. By default 403.
+        /// The HTTP status for the client when the check fails and `failOpen` is off. Default: `"403"`.
         status_on_error: String,
-        /// The older name of `includeRequestHeadersInCheck`, which has precedence.
+        /// Deprecated. Used only if `includeRequestHeadersInCheck` is empty.
         include_headers_in_check: Vec<String>,
-        /// Headers of the request that the service gets, besides `host`.
+        /// Request headers to copy into the check request, which always has the original method, path and host.
         include_request_headers_in_check: Vec<String>,
-        /// Headers that the service gets with each request.
+        /// Fixed headers to add to every check request.
         include_additional_headers_in_check: BTreeMap<String, String>,
+        /// Buffers the request body and sends it with the check request. Default: no body.
         include_request_body_in_check: Option<RequestBody>,
-        /// Headers of the service's answer that the application gets.
+        /// Headers of the check response to set on an allowed request.
         headers_to_upstream_on_allow: Vec<String>,
-        /// Headers of the service's answer that the client gets with a refusal. Without any, all.
+        /// Headers of the check response to send to the client with a denial. Default: all.
         headers_to_downstream_on_deny: Vec<String>,
-        /// Headers of the service's answer that the client gets with the application's response.
+        /// Headers of the check response to add to the application's response.
         headers_to_downstream_on_allow: Vec<String>,
     }
 }
 
 message! {
-    /// Asked by gRPC, as `envoy.service.auth.v3.Authorization`.
+    /// An external authorization service that implements `envoy.service.auth.v3.Authorization`.
     GrpcAuthorizer {
-        /// `HOST`, or `NAMESPACE/HOST` of a Service or `ServiceEntry`.
+        /// Required. The host of a Service or `ServiceEntry`, as `HOST` or `NAMESPACE/HOST`.
         service: String,
+        /// Required. The port of that service.
         port: u32,
-        /// By default 10 minutes.
+        /// The timeout of a check request. Default: `600s`.
         timeout: Option<GoDuration>,
-        /// Allow requests while the service does not answer.
+        /// Allows requests and connections when the service is unreachable or returns an error.
         fail_open: bool,
-        /// Choose the route again, by the headers that the service has changed.
+        /// Matches the route again after the service has changed headers.
         clear_route_cache: bool,
-        /// The status for the client if the service does not answer. By default 403.
+        /// The HTTP status for the client when the check fails and `failOpen` is off. Default: `"403"`.
         status_on_error: String,
+        /// Buffers the request body and sends it with the check request. Default: no body.
         include_request_body_in_check: Option<RequestBody>,
     }
 }
 
 message! {
-    /// How the service gets the body of a request.
+    /// How much of a request body the authorization service receives.
     RequestBody {
+        /// Required. The most bytes to buffer, up to 16 MiB.
         max_request_bytes: u32,
-        /// Send the first bytes of a larger body. Otherwise such a request is refused with the status 413.
+        /// Sends the first `maxRequestBytes` of a larger body. Otherwise such a request gets status 413.
         allow_partial_message: bool,
-        /// Send bytes, not text. Only by gRPC.
+        /// Sends the body in `raw_body` rather than as a UTF-8 string. Only for gRPC.
         pack_as_bytes: bool,
     }
 }
@@ -167,12 +180,12 @@ impl HttpAuthorizer {
 }
 
 impl Service<'_> {
-    /// The time for an answer.
+    /// The timeout of a check request.
     pub fn timeout(&self) -> Duration {
         self.timeout.map_or(TIMEOUT, |GoDuration(timeout)| timeout)
     }
 
-    /// The status for the client if the service does not answer.
+    /// The status for the client if a check fails.
     pub fn status_on_error(&self) -> u16 {
         self.status_on_error.parse().unwrap_or(STATUS_ON_ERROR)
     }
@@ -220,14 +233,14 @@ pub(super) fn validate(providers: &[ExtensionProvider], unused: &[String], check
             check.issue(format_args!("{field}.name"), message, "keep one");
         }
         if provider.envoy_ext_authz_http.is_some() && provider.envoy_ext_authz_grpc.is_some() {
-            let message = "a provider is asked by HTTP or by gRPC";
+            let message = "a provider uses either HTTP or gRPC";
             check.issue(format_args!("{field}.envoyExtAuthzGrpc"), message, "write two providers");
         }
         telemetry::validate(provider, &field, check);
         let Some(authorizer) = provider.authorizer() else {
             let other = format!("extensionProviders[{index}].");
             if !provider.is_for_telemetry() && !unused.iter().any(|field| field.starts_with(&other)) {
-                check.issue(field, "a provider needs the way to ask it", "add envoyExtAuthzHttp or envoyExtAuthzGrpc");
+                check.issue(field, "a provider needs a type", "add envoyExtAuthzHttp or envoyExtAuthzGrpc");
             }
             continue;
         };
@@ -242,7 +255,7 @@ pub(super) fn validate(providers: &[ExtensionProvider], unused: &[String], check
 fn validate_http(http: &HttpAuthorizer, field: &str, check: &mut Check) {
     let prefix = &http.path_prefix;
     if !prefix.is_empty() && (!prefix.starts_with('/') || prefix.parse::<http::uri::PathAndQuery>().is_err()) {
-        let message = format!("{prefix:?} is not the beginning of a path: it starts with \"/\"");
+        let message = format!("{prefix:?} is not a path prefix: it must start with \"/\"");
         check.issue(format_args!("{field}.pathPrefix"), message, "");
     }
     let lists = [
@@ -268,7 +281,7 @@ fn validate_http(http: &HttpAuthorizer, field: &str, check: &mut Check) {
 fn header_pattern(field: impl Display, pattern: &str, check: &mut Check) {
     let name = pattern.strip_prefix('*').or_else(|| pattern.strip_suffix('*')).unwrap_or(pattern);
     if name.contains('*') || pattern == "*" {
-        let message = format!("{pattern:?} is not the name of a header, nor the beginning or end of names");
+        let message = format!("{pattern:?} is not a header name, prefix or suffix");
         check.issue(field, message, "write \"x-user\", \"x-*\" or \"*-id\"");
     } else {
         check.header_name(field, name);

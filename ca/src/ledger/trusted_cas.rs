@@ -1,0 +1,301 @@
+//! The CAs that the mesh trusts, and the phases of a CA rotation.
+//!
+//! - One of them is active: it issues the certificates. [`Genesis`] always describes this one.
+//! - A new CA is published first, so that every peer trusts its root before it issues anything. Then it becomes active,
+//!   and the previous one drains: it is still trusted, but no longer issues. Finally it is removed.
+//! - Each step is an entry. The proposing member decides whether a step is due, because that depends on clocks and on
+//!   connected proxies, which apply must not read: see `issuer::rotation`.
+//! - The row has the issuing keys, encrypted with a secret that all members share. So each member can sign, whenever it joined.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use engine::Batch;
+
+use super::{
+    CheckError, Ledger, LedgerError, LedgerView, Position, Refusal, SPACE,
+    command::{AdvanceRotation, Genesis, PublishCa, RotationStep},
+    is_server,
+    listing::{Issued, IssuedQuery},
+    record::{EntryNumber, IssuedRecord, key},
+};
+use crate::{
+    codec::{DecodeError, Reader, Writer},
+    ledger::{CA_BYTES_MAX, Caller, Issue},
+    profile::KeyId,
+    time::Time,
+};
+
+/// The most CAs at once: one that issues, the next one, and earlier ones whose certificates are in use.
+const CAS_MAX: usize = 8;
+/// Longest encrypted key, bytes.
+const SEALED_BYTES_MAX: usize = 1024;
+/// Longest reason, bytes.
+const REASON_BYTES_MAX: usize = 1024;
+
+/// The phase of a CA in a rotation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CaPhase {
+    /// Its root is trusted. It issues nothing yet.
+    Published,
+    /// It issues the certificates.
+    Active,
+    /// Another one issues. Its certificates are valid.
+    Draining,
+}
+
+/// A CA that the mesh trusts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TrustedCa {
+    /// The self-signed root, DER.
+    pub root: Bytes,
+    /// The issuing certificate, DER, signed by the root.
+    pub issuing: Bytes,
+    /// The identifier of the issuing key.
+    pub issuer_key: [u8; 20],
+    /// When the issuing certificate expires.
+    pub issuer_not_after: Time,
+    /// What it does now.
+    pub phase: CaPhase,
+    /// When that began.
+    pub since: Time,
+    /// The ledger entry that published it.
+    pub entry_number: EntryNumber,
+    /// Whether an administrator asked for it. Otherwise it was due.
+    pub asked: bool,
+    /// The issuing key, encrypted. Empty for the first CA, until there is a second one: members have it on disk.
+    pub(crate) sealed_key: Bytes,
+}
+
+impl TrustedCa {
+    /// Whether no member has its key: the ledger was restored from a backup that is older than the next CA.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.phase == CaPhase::Draining && self.sealed_key.is_empty()
+    }
+}
+
+/// The signer of a certificate, as its bytes name it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Signer {
+    pub(super) key: KeyId,
+    pub(super) not_after: Time,
+}
+
+impl LedgerView {
+    /// All CAs that the mesh trusts, oldest first. Empty before genesis.
+    ///
+    /// # Errors
+    /// [`LedgerError`] if the ledger cannot be read.
+    pub fn trusted_cas(&self) -> Result<Vec<TrustedCa>, LedgerError> {
+        let engine = self.engine();
+        match engine.get(SPACE, key::TRUSTED_CAS)? {
+            Some(row) => Ok(decode(&row)?),
+            None => Ok(super::view::genesis(&engine)?.iter().map(first).collect()),
+        }
+    }
+
+    /// The valid certificates that a CA has signed and that were not renewed, newest first, except for those of the
+    /// servers: servers renew theirs automatically. Reads all certificates.
+    ///
+    /// # Errors
+    /// [`LedgerError`] if the ledger cannot be read.
+    pub fn in_use(&self, issuer_key: [u8; 20]) -> Result<Vec<IssuedRecord>, LedgerError> {
+        let mut found = Vec::new();
+        let mut renewed = BTreeSet::new();
+        let mut query = IssuedQuery::newest(usize::MAX);
+        loop {
+            let page = self.list_issued(&query)?;
+            for Issued { record, caller, revocation } in page.certificates {
+                // A renewal comes before what it replaces.
+                if let Some(Caller::Certificate(_, replaced)) = caller {
+                    renewed.insert(replaced);
+                }
+                let is_valid = revocation.is_none() && !renewed.contains(&record.serial);
+                if record.issuer_key == issuer_key && is_valid && !is_server(&record.spiffe_id) {
+                    found.push(record);
+                }
+            }
+            query.before = page.next;
+            if query.before.is_none() {
+                return Ok(found);
+            }
+        }
+    }
+}
+
+impl Ledger {
+    fn trusted_cas(&self) -> Result<Vec<TrustedCa>, LedgerError> {
+        match self.rows.get(key::TRUSTED_CAS)? {
+            Some(row) => Ok(decode(&row)?),
+            None => Ok(self.genesis.iter().map(first).collect()),
+        }
+    }
+
+    /// The signer that the request names, if it may sign it. That is the active CA. The servers' own certificates may
+    /// come from any that is not new: clients that know only an earlier root have to accept them.
+    pub(super) fn signer(&self, issue: &Issue) -> Result<Result<Signer, Refusal>, LedgerError> {
+        let Some(genesis) = &self.genesis else { return Ok(Err(Refusal::NoCa)) };
+        if issue.issuer_key == genesis.issuer_key {
+            return Ok(Ok(Signer { key: genesis.issuer_key, not_after: genesis.issuer_not_after }));
+        }
+        if issue.caller != Caller::Admin || !is_server(&issue.spiffe_id) {
+            return Ok(Err(Refusal::WrongIssuer));
+        }
+        let trusted_cas = self.trusted_cas()?;
+        let named = trusted_cas.iter().find(|one| one.issuer_key == issue.issuer_key);
+        let signer = named.filter(|one| one.phase == CaPhase::Draining);
+        Ok(signer
+            .map(|one| Signer { key: one.issuer_key, not_after: one.issuer_not_after })
+            .ok_or(Refusal::WrongIssuer))
+    }
+
+    pub(super) fn check_publication(&self, new: &PublishCa) -> Result<Time, CheckError> {
+        let time = self.time_after(new.time)?;
+        let sized = |bytes: &Bytes, most| (1..=most).contains(&bytes.len());
+        let is_formed = sized(&new.root, CA_BYTES_MAX)
+            && sized(&new.issuing, CA_BYTES_MAX)
+            && sized(&new.sealed_key, SEALED_BYTES_MAX)
+            && new.sealed_active_key.len() <= SEALED_BYTES_MAX
+            && new.reason.len() <= REASON_BYTES_MAX;
+        if !is_formed || new.issuer_not_after <= time {
+            return Err(Refusal::Malformed("authority").into());
+        }
+        let trusted_cas = self.trusted_cas()?;
+        if trusted_cas.iter().any(|one| one.phase == CaPhase::Published || one.issuer_key == new.issuer_key) {
+            return Err(Refusal::RotationUnderWay.into());
+        }
+        if trusted_cas.len() >= CAS_MAX {
+            return Err(Refusal::TooManyCas.into());
+        }
+        Ok(time)
+    }
+
+    pub(super) fn publish_ca(
+        &mut self,
+        batch: &mut Batch,
+        position: Position,
+        new: PublishCa,
+    ) -> Result<(), LedgerError> {
+        let mut trusted_cas = self.trusted_cas()?;
+        if let Some(active) = trusted_cas.iter_mut().find(|one| one.phase == CaPhase::Active) {
+            active.sealed_key = new.sealed_active_key;
+        }
+        trusted_cas.push(TrustedCa {
+            root: new.root,
+            issuing: new.issuing,
+            issuer_key: new.issuer_key,
+            issuer_not_after: new.issuer_not_after,
+            phase: CaPhase::Published,
+            since: position.time,
+            entry_number: position.entry_number,
+            asked: new.asked,
+            sealed_key: new.sealed_key,
+        });
+        self.rows.put(batch, key::TRUSTED_CAS.to_vec(), encode(&trusted_cas));
+        Ok(())
+    }
+
+    pub(super) fn check_step(&self, step: &AdvanceRotation) -> Result<Time, CheckError> {
+        let time = self.time_after(step.time)?;
+        if step.reason.len() > REASON_BYTES_MAX {
+            return Err(Refusal::Malformed("reason").into());
+        }
+        let trusted_cas = self.trusted_cas()?;
+        let phase = trusted_cas.iter().find(|one| one.issuer_key == step.issuer_key).map(|one| one.phase);
+        match (step.step, phase) {
+            (RotationStep::Activate, Some(CaPhase::Published))
+            | (RotationStep::Remove, Some(CaPhase::Published | CaPhase::Draining)) => Ok(time),
+            (RotationStep::Remove, Some(CaPhase::Active)) => Err(Refusal::CaActive.into()),
+            (RotationStep::Activate, Some(_)) | (_, None) => Err(Refusal::StepTaken.into()),
+        }
+    }
+
+    pub(super) fn advance_rotation(
+        &mut self,
+        batch: &mut Batch,
+        time: Time,
+        step: &AdvanceRotation,
+    ) -> Result<(), LedgerError> {
+        let mut trusted_cas = self.trusted_cas()?;
+        if step.step == RotationStep::Remove {
+            trusted_cas.retain(|one| one.issuer_key != step.issuer_key);
+        } else {
+            for one in &mut trusted_cas {
+                let phase = match one.phase {
+                    CaPhase::Active => CaPhase::Draining,
+                    CaPhase::Published if one.issuer_key == step.issuer_key => CaPhase::Active,
+                    _ => continue,
+                };
+                (one.phase, one.since) = (phase, time);
+            }
+            let active = trusted_cas.iter().find(|one| one.phase == CaPhase::Active);
+            if let (Some(genesis), Some(active)) = (&mut self.genesis, active) {
+                *genesis = Genesis {
+                    time: genesis.time,
+                    trust_domain: genesis.trust_domain.clone(),
+                    root: active.root.clone(),
+                    issuing: active.issuing.clone(),
+                    issuer_key: active.issuer_key,
+                    issuer_not_after: active.issuer_not_after,
+                };
+                self.rows.put(batch, key::GENESIS.to_vec(), genesis.encode());
+            }
+        }
+        self.rows.put(batch, key::TRUSTED_CAS.to_vec(), encode(&trusted_cas));
+        Ok(())
+    }
+}
+
+/// The first CA, before there was a second one.
+fn first(genesis: &Genesis) -> TrustedCa {
+    TrustedCa {
+        root: genesis.root.clone(),
+        issuing: genesis.issuing.clone(),
+        issuer_key: genesis.issuer_key,
+        issuer_not_after: genesis.issuer_not_after,
+        phase: CaPhase::Active,
+        since: genesis.time,
+        entry_number: EntryNumber::new(0),
+        asked: true,
+        sealed_key: Bytes::new(),
+    }
+}
+
+fn encode(trusted_cas: &[TrustedCa]) -> Bytes {
+    let mut out = Writer::default();
+    out.list(trusted_cas, |out, one| {
+        let TrustedCa { root, issuing, issuer_key, issuer_not_after, phase, since, entry_number, asked, sealed_key } =
+            one;
+        let phase = match phase {
+            CaPhase::Published => 0,
+            CaPhase::Active => 1,
+            CaPhase::Draining => 2,
+        };
+        out.bytes(root).bytes(issuing).array(issuer_key).time(*issuer_not_after);
+        out.byte(phase).time(*since).u64(entry_number.get()).byte((*asked).into()).bytes(sealed_key);
+    });
+    out.finish()
+}
+
+fn decode(bytes: &[u8]) -> Result<Vec<TrustedCa>, DecodeError> {
+    let mut input = Reader::new(bytes, "authorities row");
+    let trusted_cas = input.list(|input| {
+        Ok(TrustedCa {
+            root: input.bytes()?,
+            issuing: input.bytes()?,
+            issuer_key: input.array()?,
+            issuer_not_after: input.time()?,
+            phase: match input.byte()? {
+                0 => CaPhase::Published,
+                1 => CaPhase::Active,
+                2 => CaPhase::Draining,
+                _ => return Err(input.error()),
+            },
+            since: input.time()?,
+            entry_number: EntryNumber::new(input.u64()?),
+            asked: input.flag()?,
+            sealed_key: input.bytes()?,
+        })
+    })?;
+    input.finish().map(|()| trusted_cas)
+}

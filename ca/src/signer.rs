@@ -1,0 +1,254 @@
+//! The issuing key, and the signing of certificates that the ledger has recorded.
+//!
+//! Owns: the issuing keys in memory, and a cache of recent certificates.
+//! In:   the number of a ledger entry, never bytes.
+//! Out:  a certificate; the list of revoked ones.
+//!
+//! - Only entries that this member has applied are signed: their bytes are read from its own ledger.
+//! - Every signature is verified before it is returned: a faulty signature could reveal the key.
+//! - The cluster's members identify each other by certificates of a separate [`MemberCa`]. They need these before
+//!   there is a ledger, so that no ledger records them.
+//! - Keys have neither `Debug` nor a serial form. On disk they are encrypted (see [`KeyStore`]).
+
+mod confidential;
+mod jwt;
+mod key_store;
+mod members;
+mod successor;
+mod tree_head;
+
+use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc, time::Duration};
+
+use aws_lc_rs::{
+    encoding::AsDer,
+    rand::SystemRandom,
+    signature::{ECDSA_P256_SHA256_ASN1, ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair, UnparsedPublicKey},
+};
+use bytes::Bytes;
+use jsonwebtoken::jwk::Jwk;
+use parking_lot::Mutex;
+
+pub(crate) use jwt::TokenKey;
+pub use key_store::{CaKeys, KeyStore};
+pub use members::{MemberCa, recovery_credential};
+
+use self::confidential::SharedSecret;
+use crate::{
+    ledger::{EntryNumber, LedgerError, LedgerView, RevokedCertificate, TrustedCa},
+    profile::{self, KeyId},
+    revocation_list::RevocationList,
+};
+
+/// Revocation lists are valid from this long before the mesh began.
+const BACKDATE: Duration = Duration::from_mins(1);
+/// Number of recent certificates that are cached for repeated requests.
+const SIGNED_MAX: usize = 1024;
+
+/// Why the CA's keys cannot be used. The text never contains key material.
+#[derive(Debug, thiserror::Error)]
+pub enum CaError {
+    /// A file cannot be read or written.
+    #[error("{path}: {source}")]
+    Io {
+        /// The file.
+        path: PathBuf,
+        /// The system's error.
+        source: std::io::Error,
+    },
+    /// Other users have access to it, or it is not a regular file or directory.
+    #[error("{path} must be {expected}, its mode is {mode:03o}")]
+    Mode {
+        /// The file or directory.
+        path: PathBuf,
+        /// What it must be, with its mode.
+        expected: &'static str,
+        /// Its permission bits.
+        mode: u32,
+    },
+    /// The encrypted file is damaged, or was encrypted with another key-encryption key.
+    #[error("{0} cannot be decrypted: it is damaged, or authority.kek is not the file that belongs to it")]
+    Sealed(PathBuf),
+    /// The file's content is not of the expected kind.
+    #[error("{path} is not {expected}")]
+    Content {
+        /// The file.
+        path: PathBuf,
+        /// What it must be.
+        expected: &'static str,
+    },
+    /// The keys belong to another trust domain.
+    #[error("{path} holds the keys of trust domain {found}, not of {asked}")]
+    TrustDomain {
+        /// The directory of the keys.
+        path: PathBuf,
+        /// The trust domain of the keys.
+        found: types::TrustDomain,
+        /// The requested trust domain.
+        asked: types::TrustDomain,
+    },
+    /// The cryptographic library failed.
+    #[error("cannot {0}")]
+    Crypto(&'static str),
+}
+
+/// Why an entry was not signed.
+#[derive(Debug, thiserror::Error)]
+pub enum SignError {
+    /// The entry records no certificate, or one that has expired.
+    #[error("the ledger has no certificate with entry number {0}")]
+    NotIssued(EntryNumber),
+    /// The ledger names an issuing key that this member does not hold.
+    #[error("this member does not hold the issuing key")]
+    NotOurKey,
+    /// The new signature did not verify, and was discarded. Try again; if it happens again, the hardware is faulty.
+    #[error("a new signature did not verify: if this happens again, check this machine's hardware")]
+    Fault,
+    /// The ledger cannot be read.
+    #[error(transparent)]
+    Ledger(#[from] LedgerError),
+}
+
+/// Signs the certificates that the ledger has recorded.
+pub struct CaSigner {
+    shared: SharedSecret,
+    /// The issuing keys that were used, by identifier. The others are in the ledger, encrypted.
+    keys: Mutex<BTreeMap<KeyId, Arc<EcdsaKeyPair>>>,
+    ledger: LedgerView,
+    signed: Mutex<BTreeMap<EntryNumber, Bytes>>,
+}
+
+impl CaSigner {
+    /// Decrypts this member's keys.
+    pub fn open(keys: &KeyStore, ledger: LedgerView) -> Result<Self, CaError> {
+        let key = keys.issuing_key()?;
+        let shared = keys.shared_secret()?;
+        let (_, key_id) = public_half(&key)?;
+        let keys = Mutex::new(BTreeMap::from([(key_id, Arc::new(key))]));
+        Ok(Self { shared, keys, ledger, signed: Mutex::default() })
+    }
+
+    /// The issuing key with this identifier.
+    ///
+    /// # Errors
+    /// [`SignError::NotOurKey`] if this member does not have it, nor the ledger.
+    fn key(&self, id: &KeyId) -> Result<Arc<EcdsaKeyPair>, SignError> {
+        if let Some(key) = self.keys.lock().get(id) {
+            return Ok(Arc::clone(key));
+        }
+        let trusted = self.ledger.trusted_cas()?;
+        let named = trusted.iter().find(|one| one.issuer_key == *id).ok_or(SignError::NotOurKey)?;
+        let key = Arc::new(self.unseal(named).ok_or(SignError::NotOurKey)?);
+        let mut keys = self.keys.lock();
+        keys.retain(|known, _| trusted.iter().any(|one| one.issuer_key == *known));
+        keys.insert(*id, Arc::clone(&key));
+        Ok(key)
+    }
+
+    /// The key that signs JWT-SVIDs.
+    pub(crate) fn token_key(&self) -> Result<TokenKey, CaError> {
+        let active = self.active_key().map_err(|_| CaError::Crypto("read the issuing key"))?;
+        TokenKey::derive(&active)
+    }
+
+    /// The public keys of all valid JWT-SVIDs.
+    pub(crate) fn token_keys(&self) -> Result<Vec<Jwk>, CaError> {
+        let unreadable = |_| CaError::Crypto("read the issuing keys");
+        let trusted = self.ledger.trusted_cas().map_err(unreadable)?;
+        // A key that is missing here signs nothing here. Other members publish it.
+        let keys = trusted.iter().filter_map(|one| self.key(&one.issuer_key).ok());
+        keys.map(|key| TokenKey::derive(&key).map(|key| key.public)).collect()
+    }
+
+    /// The key of the CA that issues now.
+    fn active_key(&self) -> Result<Arc<EcdsaKeyPair>, SignError> {
+        self.key(&self.ledger.genesis()?.ok_or(SignError::NotOurKey)?.issuer_key)
+    }
+
+    /// The certificate, DER, that the entry records. Takes about 0.3 ms of processor time: do not call it on an async
+    /// worker. A repeated call may return another signature of the same bytes.
+    pub fn sign(&self, entry_number: EntryNumber) -> Result<Bytes, SignError> {
+        if let Some(certificate) = self.signed.lock().get(&entry_number) {
+            return Ok(certificate.clone());
+        }
+        let record = self.ledger.issued(entry_number)?.ok_or(SignError::NotIssued(entry_number))?;
+        let signature = sign_checked(&*self.key(&record.issuer_key)?, &record.tbs).ok_or(SignError::Fault)?;
+        let certificate = Bytes::from(profile::certificate(&record.tbs, &signature));
+        let mut signed = self.signed.lock();
+        signed.insert(entry_number, certificate.clone());
+        if signed.len() > SIGNED_MAX {
+            signed.pop_first();
+        }
+        Ok(certificate)
+    }
+}
+
+impl CaSigner {
+    /// The CA's revocation list, PEM. `number`: greater for later lists. Its content is that of this member's ledger.
+    pub(crate) fn revocation_list(
+        &self,
+        ca: &TrustedCa,
+        number: u64,
+        revoked: &[RevokedCertificate],
+    ) -> Result<String, SignError> {
+        // A list is valid from the beginning of the mesh on, so that a host whose clock is behind does not reject every
+        // peer.
+        let this_update = self.ledger.genesis()?.map_or(ca.since, |genesis| genesis.time).minus(BACKDATE);
+        let list = RevocationList {
+            issuer_key: &ca.issuer_key,
+            number,
+            this_update,
+            next_update: ca.issuer_not_after,
+            revoked,
+        };
+        let tbs = list.tbs();
+        let signature = sign_checked(&*self.key(&ca.issuer_key)?, &tbs).ok_or(SignError::Fault)?;
+        Ok(tls::revocation_list_pem(&profile::certificate(&tbs, &signature)))
+    }
+}
+
+impl fmt::Debug for CaSigner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Authority").finish_non_exhaustive()
+    }
+}
+
+/// Signs, and verifies the signature. `None` if either fails.
+fn sign_checked(key: &EcdsaKeyPair, message: &[u8]) -> Option<Vec<u8>> {
+    let signature = key.sign(&SystemRandom::new(), message).ok()?;
+    let public = UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, key.public_key().as_ref());
+    public.verify(message, signature.as_ref()).ok()?;
+    Some(signature.as_ref().to_vec())
+}
+
+/// The public key as `SubjectPublicKeyInfo`, DER, and its identifier.
+pub(crate) fn public_half(key: &EcdsaKeyPair) -> Result<(Vec<u8>, KeyId), CaError> {
+    let failed = CaError::Crypto("encode the public key");
+    let Ok(spki) = key.public_key().as_der() else { return Err(failed) };
+    let spki = spki.as_ref().to_vec();
+    let key_id = profile::key_id(&spki).ok_or(failed)?;
+    Ok((spki, key_id))
+}
+
+/// Generates a P-256 key: the pair, and its PKCS#8 form, which is zeroed when dropped.
+pub(crate) fn generate() -> Result<(EcdsaKeyPair, aws_lc_rs::pkcs8::Document), CaError> {
+    let algorithm = &ECDSA_P256_SHA256_ASN1_SIGNING;
+    let made = EcdsaKeyPair::generate(algorithm).and_then(|key| key.to_pkcs8v1().map(|pkcs8| (key, pkcs8)));
+    made.map_err(|_| CaError::Crypto("make a key"))
+}
+
+/// Random bytes from the operating system.
+pub(crate) fn random<const N: usize>() -> Result<[u8; N], CaError> {
+    let mut bytes = [0; N];
+    aws_lc_rs::rand::fill(&mut bytes).map_err(|_| CaError::Crypto("draw random bytes"))?;
+    Ok(bytes)
+}
+
+/// A serial number: random, positive, and of sixteen octets.
+pub(crate) fn random_serial() -> Result<profile::Serial, CaError> {
+    let mut serial: profile::Serial = random()?;
+    serial[0] = serial[0] & 0x7f | 0x40;
+    Ok(serial)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,420 @@
+//! The CA's keys on disk.
+//!
+//! Owns: a directory with the root key and the issuing key, both encrypted with AES-256-GCM, and their certificates;
+//! and the file of the key-encryption key, which should be on another disk or in the machine's secret store.
+//!
+//! - The directory is created atomically: written under another name, synced, and renamed.
+//! - Files are never overwritten. When another CA becomes active, its keys get a directory of their own, and those of
+//!   earlier ones are deleted. Files have mode 0600, directories 0700; other modes are refused.
+//! - The root key signs only the issuing certificate, which is valid as long as the root. The key can be moved offline, or deleted.
+
+use std::{
+    fmt,
+    fs::{self, DirBuilder, File, OpenOptions},
+    io::{self, Read, Write},
+    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use aws_lc_rs::{
+    aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey},
+    signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair},
+};
+use bytes::Bytes;
+use types::TrustDomain;
+use x509_parser::{certificate::X509Certificate, prelude::FromDer};
+use zeroize::Zeroizing;
+
+use super::{CaError, confidential::SharedSecret, generate, public_half, random, random_serial, sign_checked};
+use crate::{
+    ledger::{Genesis, TrustedCa},
+    profile::{self, CaCertificate, KeyId, Tier},
+    time::Time,
+};
+
+const DAY: Duration = Duration::from_hours(24);
+/// Lifetime of both certificates. CAs are replaced much earlier; a cluster that was switched off for years still
+/// starts.
+const LIFE: Duration = DAY.saturating_mul(3650);
+/// The certificates are valid from this long before their creation, for peers whose clocks are behind.
+const BACKDATE: Duration = Duration::from_mins(1);
+
+const ROOT_KEY: &str = "root.key.sealed";
+const ISSUING_KEY: &str = "issuing.key.sealed";
+/// The secret that all members share.
+const SHARED_SECRET: &str = "shared.key.sealed";
+/// Names the directory of the CA that is active, unless that is the first one.
+const ACTIVE: &str = "active";
+const ROOT_CERTIFICATE: &str = "root.der";
+const ISSUING_CERTIFICATE: &str = "issuing.der";
+
+/// The first bytes of every encrypted file; the digit is the version.
+const MAGIC: &[u8] = b"meshstore-sealed-1\n";
+const NONCE_BYTES: usize = 12;
+const KEK_BYTES: usize = 32;
+/// Longest file that is read, bytes.
+const FILE_BYTES_MAX: usize = 16 << 10;
+
+/// The issuing key, the CA's certificates and the members' secret, as a new member receives them. The root key is not
+/// included. Send it only over an authenticated and encrypted connection. The secrets are zeroed when this is dropped,
+/// and never printed.
+#[derive(Clone)]
+pub struct CaKeys {
+    /// The root's certificate, DER.
+    pub root: Bytes,
+    /// The issuing certificate, DER.
+    pub issuing: Bytes,
+    /// The issuing key, PKCS#8.
+    pub issuing_key: Zeroizing<Vec<u8>>,
+    /// The secret that all members share.
+    pub shared_secret: Zeroizing<Vec<u8>>,
+}
+
+impl fmt::Debug for CaKeys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("AuthorityKeys([redacted])")
+    }
+}
+
+/// A directory with the encrypted keys of a CA.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyStore {
+    dir: PathBuf,
+    kek: PathBuf,
+}
+
+type Kek = Zeroizing<[u8; KEK_BYTES]>;
+
+impl KeyStore {
+    /// `dir`: the directory of the encrypted keys. `kek`: the file of the key-encryption key, 32 random bytes.
+    pub fn new(dir: PathBuf, kek: PathBuf) -> Self {
+        Self { dir, kek }
+    }
+
+    /// Whether the directory exists.
+    pub fn exists(&self) -> bool {
+        self.dir.symlink_metadata().is_ok()
+    }
+
+    /// The trust domain that the keys were made for; `None` if there are no keys.
+    pub fn trust_domain(&self) -> Result<Option<TrustDomain>, CaError> {
+        if self.exists() { self.genesis().map(|genesis| Some(genesis.trust_domain)) } else { Ok(None) }
+    }
+
+    /// Generates the keys and certificates of a new trust domain, and returns its genesis for the ledger. If they exist
+    /// already, as after an interrupted bootstrap, returns their genesis again.
+    ///
+    /// # Errors
+    /// [`CaError::TrustDomain`] if the existing keys belong to another trust domain; otherwise the disk's error.
+    pub fn create(&self, trust_domain: &TrustDomain, now: Time) -> Result<Genesis, CaError> {
+        if !self.exists() {
+            self.make(trust_domain, now)?;
+        }
+        let genesis = self.genesis()?;
+        if genesis.trust_domain == *trust_domain {
+            return Ok(genesis);
+        }
+        let found = genesis.trust_domain;
+        let asked = trust_domain.clone();
+        Err(CaError::TrustDomain { path: self.dir.clone(), found, asked })
+    }
+
+    /// Stores the key of the CA that issues certificates now, and deletes those of all earlier ones. `pkcs8`: its
+    /// issuing key. Without effect if that has been done.
+    ///
+    /// # Errors
+    /// The disk's error. The keys of the earlier CA are still there then.
+    pub(crate) fn follow(&self, active: &TrustedCa, pkcs8: &[u8]) -> Result<(), CaError> {
+        let kek = self.read_kek()?;
+        let directory = self.dir.join(const_hex::encode(active.issuer_key));
+        if self.current()? != directory {
+            if directory.symlink_metadata().is_err() {
+                create_dir_atomically(&directory, |building| {
+                    write_new(&building.join(ROOT_CERTIFICATE), &active.root)?;
+                    write_new(&building.join(ISSUING_CERTIFICATE), &active.issuing)?;
+                    write_new(&building.join(ISSUING_KEY), &seal(&kek, ISSUING_KEY, pkcs8)?)
+                })?;
+            }
+            let path = self.dir.join(ACTIVE);
+            tls::write_private(&path, const_hex::encode(active.issuer_key).as_bytes()).map_err(io_error(&path))?;
+            sync_dir(&self.dir)?;
+        }
+        for entry in fs::read_dir(&self.dir).map_err(io_error(&self.dir))? {
+            let path = entry.map_err(io_error(&self.dir))?.path();
+            let removed = match path.file_name().and_then(|name| name.to_str()) {
+                Some(ACTIVE | SHARED_SECRET) => continue,
+                _ if path == directory => continue,
+                _ if path.is_dir() => fs::remove_dir_all(&path),
+                _ => fs::remove_file(&path),
+            };
+            removed.map_err(io_error(&path))?;
+        }
+        sync_dir(&self.dir)
+    }
+
+    /// The directory with the keys of the CA that issues certificates: a later one has its own.
+    fn current(&self) -> Result<PathBuf, CaError> {
+        check_dir(&self.dir)?;
+        let path = self.dir.join(ACTIVE);
+        if path.symlink_metadata().is_err() {
+            return Ok(self.dir.clone());
+        }
+        let name = read_private(&path)?;
+        let name = std::str::from_utf8(&name).ok().filter(|name| name.bytes().all(|byte| byte.is_ascii_hexdigit()));
+        let directory = name.filter(|name| !name.is_empty()).map(|name| self.dir.join(name));
+        directory.ok_or(CaError::Content { path, expected: "the name of an issuing key" })
+    }
+
+    /// The secret that all members share.
+    pub(super) fn shared_secret(&self) -> Result<SharedSecret, CaError> {
+        check_dir(&self.dir)?;
+        let path = self.dir.join(SHARED_SECRET);
+        let bytes = unseal(&self.read_kek()?, SHARED_SECRET, &path)?;
+        SharedSecret::of(&bytes).ok_or(CaError::Content { path, expected: "the members' secret" })
+    }
+
+    /// Decrypts the issuing key.
+    pub(super) fn issuing_key(&self) -> Result<EcdsaKeyPair, CaError> {
+        let pkcs8 = self.issuing_pkcs8()?;
+        let malformed = |_| CaError::Content { path: self.dir.join(ISSUING_KEY), expected: "a P-256 key" };
+        EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &pkcs8).map_err(malformed)
+    }
+
+    fn issuing_pkcs8(&self) -> Result<Zeroizing<Vec<u8>>, CaError> {
+        unseal(&self.read_kek()?, ISSUING_KEY, &self.current()?.join(ISSUING_KEY))
+    }
+
+    /// The keys and certificates that a new member needs.
+    pub fn export(&self) -> Result<CaKeys, CaError> {
+        let Genesis { root, issuing, .. } = self.genesis()?;
+        let shared_secret = Zeroizing::new(self.shared_secret()?.as_bytes().to_vec());
+        Ok(CaKeys { root, issuing, issuing_key: self.issuing_pkcs8()?, shared_secret })
+    }
+
+    /// Stores the keys that another member has exported. Leftovers of an interrupted attempt are replaced; existing keys
+    /// are not.
+    ///
+    /// # Errors
+    /// [`CaError::Content`] if key and certificates do not belong together; otherwise the disk's error.
+    pub fn import(&self, given: &CaKeys) -> Result<(), CaError> {
+        let malformed = || CaError::Content { path: self.dir.clone(), expected: "a CA's keys" };
+        let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &given.issuing_key);
+        let (_, key) = public_half(&key.map_err(|_| malformed())?)?;
+        if IssuerFacts::of(&given.issuing).is_none_or(|facts| facts.key != key) {
+            return Err(malformed());
+        }
+        let shared = SharedSecret::of(&given.shared_secret).ok_or_else(malformed)?;
+        let kek = self.make_kek()?;
+        create_dir_atomically(&self.dir, |building| {
+            write_new(&building.join(ROOT_CERTIFICATE), &given.root)?;
+            write_new(&building.join(ISSUING_CERTIFICATE), &given.issuing)?;
+            write_new(&building.join(SHARED_SECRET), &seal(&kek, SHARED_SECRET, shared.as_bytes())?)?;
+            write_new(&building.join(ISSUING_KEY), &seal(&kek, ISSUING_KEY, &given.issuing_key)?)
+        })
+    }
+
+    /// The content of the certificates, as the ledger records it.
+    pub(super) fn genesis(&self) -> Result<Genesis, CaError> {
+        let directory = self.current()?;
+        let read = |name| read_private(&directory.join(name)).map(|bytes| Bytes::copy_from_slice(&bytes));
+        let root = read(ROOT_CERTIFICATE)?;
+        let issuing = read(ISSUING_CERTIFICATE)?;
+        let malformed = |name| CaError::Content { path: self.dir.join(name), expected: "our certificate" };
+        let issuer = IssuerFacts::of(&issuing).ok_or_else(|| malformed(ISSUING_CERTIFICATE))?;
+        let bundle = tls::TrustBundle::from_pem(tls::certificate_pem(&root).as_bytes());
+        let trust_domain = bundle.map_err(|_| malformed(ROOT_CERTIFICATE))?.trust_domain().clone();
+        Ok(Genesis {
+            time: issuer.not_before.plus(BACKDATE),
+            trust_domain,
+            root,
+            issuing,
+            issuer_key: issuer.key,
+            issuer_not_after: issuer.not_after,
+        })
+    }
+
+    fn make(&self, trust_domain: &TrustDomain, now: Time) -> Result<(), CaError> {
+        let kek = self.make_kek()?;
+        let (root_key, root_pkcs8) = generate()?;
+        let (issuing_key, issuing_pkcs8) = generate()?;
+        let certificate = |tier| ca_certificate(tier, trust_domain, now, &root_key, &issuing_key);
+        create_dir_atomically(&self.dir, |building| {
+            write_new(&building.join(ROOT_CERTIFICATE), &certificate(Tier::Root)?)?;
+            write_new(&building.join(ISSUING_CERTIFICATE), &certificate(Tier::Issuing)?)?;
+            write_new(&building.join(ROOT_KEY), &seal(&kek, ROOT_KEY, root_pkcs8.as_ref())?)?;
+            write_new(&building.join(ISSUING_KEY), &seal(&kek, ISSUING_KEY, issuing_pkcs8.as_ref())?)?;
+            let shared: Zeroizing<[u8; SharedSecret::BYTES]> = Zeroizing::new(random()?);
+            write_new(&building.join(SHARED_SECRET), &seal(&kek, SHARED_SECRET, &shared[..])?)
+        })
+    }
+
+    /// Generates the key-encryption key, unless the administrator has provided one.
+    fn make_kek(&self) -> Result<Kek, CaError> {
+        if self.kek.symlink_metadata().is_err() {
+            let kek: Kek = Zeroizing::new(random()?);
+            write_new(&self.kek, &kek[..])?;
+            sync_parent(&self.kek)?;
+        }
+        self.read_kek()
+    }
+
+    fn read_kek(&self) -> Result<Kek, CaError> {
+        let bytes = read_private(&self.kek)?;
+        match <[u8; KEK_BYTES]>::try_from(&bytes[..]) {
+            Ok(kek) => Ok(Zeroizing::new(kek)),
+            Err(_) => Err(CaError::Content { path: self.kek.clone(), expected: "a key of 32 bytes" }),
+        }
+    }
+}
+
+/// The fields of the issuing certificate that the ledger needs.
+pub(super) struct IssuerFacts {
+    pub(super) key: KeyId,
+    pub(super) not_before: Time,
+    pub(super) not_after: Time,
+}
+
+impl IssuerFacts {
+    pub(super) fn of(der: &[u8]) -> Option<Self> {
+        let ([], certificate) = X509Certificate::from_der(der).ok()? else { return None };
+        let time = |timestamp| u64::try_from(timestamp).ok().and_then(Time::new);
+        Some(Self {
+            key: profile::key_id(certificate.public_key().raw)?,
+            not_before: time(certificate.validity.not_before.timestamp())?,
+            not_after: time(certificate.validity.not_after.timestamp())?,
+        })
+    }
+}
+
+/// Creates the directory atomically, with the files that `fill` writes.
+fn create_dir_atomically(directory: &Path, fill: impl FnOnce(&Path) -> Result<(), CaError>) -> Result<(), CaError> {
+    let building = directory.with_extension("new");
+    remove_leftover(&building)?;
+    make_dir(&building)?;
+    fill(&building)?;
+    sync_dir(&building)?;
+    fs::rename(&building, directory).map_err(io_error(directory))?;
+    sync_parent(directory)
+}
+
+pub(super) fn ca_certificate(
+    tier: Tier,
+    trust_domain: &TrustDomain,
+    now: Time,
+    root: &EcdsaKeyPair,
+    issuing: &EcdsaKeyPair,
+) -> Result<Vec<u8>, CaError> {
+    let subject = match tier {
+        Tier::Root => root,
+        Tier::Issuing => issuing,
+    };
+    let (spki, subject_key) = public_half(subject)?;
+    let (_, root_key) = public_half(root)?;
+    let tbs = profile::ca_tbs(&CaCertificate {
+        tier,
+        serial: &random_serial()?,
+        trust_domain,
+        not_before: now.minus(BACKDATE),
+        not_after: now.plus(LIFE),
+        spki: &spki,
+        subject_key: &subject_key,
+        root_key: &root_key,
+    });
+    let signature = sign_checked(root, &tbs).ok_or(CaError::Crypto("sign a CA certificate"))?;
+    Ok(profile::certificate(&tbs, &signature))
+}
+
+/// Encrypts a key. `name` is authenticated too, so that encrypted files cannot be swapped.
+fn seal(kek: &Kek, name: &str, plain: &[u8]) -> Result<Vec<u8>, CaError> {
+    let nonce: [u8; NONCE_BYTES] = random()?;
+    let mut sealed = Zeroizing::new(plain.to_vec());
+    cipher(kek)
+        .and_then(|cipher| {
+            let nonce = Nonce::assume_unique_for_key(nonce);
+            cipher.seal_in_place_append_tag(nonce, Aad::from(name), &mut *sealed).ok()
+        })
+        .ok_or(CaError::Crypto("seal a key"))?;
+    Ok([MAGIC, &nonce, &sealed].concat())
+}
+
+fn unseal(kek: &Kek, name: &str, path: &Path) -> Result<Zeroizing<Vec<u8>>, CaError> {
+    let file = read_private(path)?;
+    let open = || {
+        let (nonce, sealed) = file.strip_prefix(MAGIC)?.split_first_chunk::<NONCE_BYTES>()?;
+        let mut plain = Zeroizing::new(sealed.to_vec());
+        let nonce = Nonce::assume_unique_for_key(*nonce);
+        let length = cipher(kek)?.open_in_place(nonce, Aad::from(name), &mut plain).ok()?.len();
+        plain.truncate(length);
+        Some(plain)
+    };
+    open().ok_or_else(|| CaError::Sealed(path.to_owned()))
+}
+
+fn cipher(kek: &Kek) -> Option<LessSafeKey> {
+    UnboundKey::new(&AES_256_GCM, &kek[..]).ok().map(LessSafeKey::new)
+}
+
+fn io_error(path: &Path) -> impl FnOnce(io::Error) -> CaError {
+    let path = path.to_owned();
+    move |source| CaError::Io { path, source }
+}
+
+fn make_dir(path: &Path) -> Result<(), CaError> {
+    DirBuilder::new().mode(0o700).create(path).map_err(io_error(path))
+}
+
+/// Removes the leftovers of an interrupted bootstrap. No ledger refers to them.
+fn remove_leftover(path: &Path) -> Result<(), CaError> {
+    match fs::remove_dir_all(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error(path)(error)),
+        _ => Ok(()),
+    }
+}
+
+fn write_new(path: &Path, bytes: &[u8]) -> Result<(), CaError> {
+    let write = || {
+        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+        file.write_all(bytes)?;
+        file.sync_all()
+    };
+    write().map_err(io_error(path))
+}
+
+fn sync_dir(path: &Path) -> Result<(), CaError> {
+    File::open(path).and_then(|dir| dir.sync_all()).map_err(io_error(path))
+}
+
+fn sync_parent(path: &Path) -> Result<(), CaError> {
+    match path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
+        Some(parent) => sync_dir(parent),
+        None => sync_dir(Path::new(".")),
+    }
+}
+
+fn check_dir(path: &Path) -> Result<(), CaError> {
+    let metadata = path.symlink_metadata().map_err(io_error(path))?;
+    check_mode(path, &metadata, metadata.is_dir(), "a directory with mode 700")
+}
+
+/// Reads a small file that only its owner can access. Checks the opened file itself, and follows no symbolic link.
+fn read_private(path: &Path) -> Result<Zeroizing<Vec<u8>>, CaError> {
+    const EXPECTED: &str = "a regular file with mode 600";
+    let named = path.symlink_metadata().map_err(io_error(path))?;
+    check_mode(path, &named, named.is_file(), EXPECTED)?;
+    let file = File::open(path).map_err(io_error(path))?;
+    let opened = file.metadata().map_err(io_error(path))?;
+    let same = (opened.dev(), opened.ino()) == (named.dev(), named.ino());
+    check_mode(path, &opened, same && opened.is_file(), EXPECTED)?;
+    let mut bytes = Zeroizing::new(Vec::with_capacity(FILE_BYTES_MAX));
+    file.take(FILE_BYTES_MAX as u64).read_to_end(&mut bytes).map_err(io_error(path))?;
+    Ok(bytes)
+}
+
+fn check_mode(path: &Path, metadata: &fs::Metadata, right_kind: bool, expected: &'static str) -> Result<(), CaError> {
+    let mode = metadata.mode() & 0o777;
+    if !right_kind || mode & 0o077 != 0 {
+        return Err(CaError::Mode { path: path.to_owned(), expected, mode });
+    }
+    Ok(())
+}

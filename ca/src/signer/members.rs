@@ -1,0 +1,173 @@
+//! The CA for the certificates with which the cluster's members identify each other.
+//!
+//! Owns: its issuing key in memory.
+//!
+//! - It has its own root and its own trust domain. So a workload's certificate is never accepted as a member's, nor a
+//!   member's as a workload's.
+//! - Each member signs its own certificate with the issuing key, which it received when it joined. It needs a certificate
+//!   before the log has arrived, and while there is no quorum. The price: a copy of one member's disk can impersonate
+//!   every member.
+
+use std::time::Duration;
+
+use aws_lc_rs::signature::EcdsaKeyPair;
+use bytes::Bytes;
+use tls::{Svid, TrustBundle};
+use types::{SpiffeId, TrustDomain};
+
+use super::{CaError, KeyStore, generate, public_half, random_serial, sign_checked};
+use crate::{
+    ledger::Genesis,
+    profile::{self, Leaf, Tier},
+    time::Time,
+};
+
+/// Certificates are valid from this long before their creation, for members whose clocks are behind.
+const BACKDATE: Duration = Duration::from_mins(5);
+
+/// Lifetime of a [`recovery_credential`].
+const RECOVERY_LIFE: Duration = Duration::from_mins(5);
+
+/// Signs members' certificates.
+pub struct MemberCa {
+    key: EcdsaKeyPair,
+    genesis: Genesis,
+}
+
+impl MemberCa {
+    /// Creates the CA of a cluster, which is named as a trust domain. Opens it if it exists already, as after an
+    /// interrupted bootstrap.
+    ///
+    /// # Errors
+    /// [`CaError::TrustDomain`] if the existing one belongs to another cluster; otherwise the disk's error.
+    pub fn create(keys: &KeyStore, cluster: &TrustDomain, now: Time) -> Result<Self, CaError> {
+        let genesis = keys.create(cluster, now)?;
+        Ok(Self { key: keys.issuing_key()?, genesis })
+    }
+
+    /// Decrypts the CA's key; `None` if this member has none.
+    pub fn open(keys: &KeyStore) -> Result<Option<Self>, CaError> {
+        if !keys.exists() {
+            return Ok(None);
+        }
+        Ok(Some(Self { key: keys.issuing_key()?, genesis: keys.genesis()? }))
+    }
+
+    /// The cluster, as a trust domain.
+    pub fn cluster(&self) -> &TrustDomain {
+        &self.genesis.trust_domain
+    }
+
+    /// A new key with its certificate, and the roots to trust. `id` must be in [`Self::cluster`].
+    ///
+    /// # Errors
+    /// [`CaError::Crypto`] if the cryptographic library fails.
+    pub fn issue(&self, id: &SpiffeId, ttl: Duration, now: Time) -> Result<(TrustBundle, Svid), CaError> {
+        let (key, pkcs8) = generate()?;
+        let leaf = self.sign(id, &key, ttl, now)?;
+        let shown = tls::certificate_pem(&leaf) + &tls::certificate_pem(&self.genesis.issuing);
+        let unusable = |_| CaError::Crypto("use a certificate of our own");
+        let bundle = TrustBundle::from_pem(tls::certificate_pem(&self.genesis.root).as_bytes()).map_err(unusable)?;
+        let key = tls::private_key_pem(pkcs8.as_ref());
+        Ok((bundle, Svid::from_pem(shown.as_bytes(), key.as_bytes()).map_err(unusable)?))
+    }
+
+    fn sign(&self, id: &SpiffeId, key: &EcdsaKeyPair, ttl: Duration, now: Time) -> Result<Bytes, CaError> {
+        let (spki, subject_key) = public_half(key)?;
+        let Genesis { issuer_key, issuer_not_after, .. } = &self.genesis;
+        let tbs = profile::leaf_tbs(&Leaf {
+            serial: &random_serial()?,
+            issuer: &profile::ca_name(Tier::Issuing, issuer_key),
+            issuer_key,
+            not_before: now.minus(BACKDATE),
+            not_after: now.plus(ttl).min(*issuer_not_after),
+            spiffe_id: id,
+            dns: &[],
+            ips: &[],
+            spki: &spki,
+            subject_key: &subject_key,
+        });
+        let signature = sign_checked(&self.key, &tbs).ok_or(CaError::Crypto("sign a member's certificate"))?;
+        Ok(profile::certificate(&tbs, &signature).into())
+    }
+}
+
+/// Makes an administrator's certificate from the keys in a member's data directory. It is valid for some minutes, and only
+/// there to create a new one: for the case that all administrators' certificates have expired. No ledger records it.
+///
+/// # Errors
+/// [`CaError`] if the keys cannot be read.
+pub fn recovery_credential(keys: &KeyStore, now: Time) -> Result<(TrustBundle, Svid), CaError> {
+    let ca = MemberCa { key: keys.issuing_key()?, genesis: keys.genesis()? };
+    ca.issue(&SpiffeId::admin(ca.genesis.trust_domain.clone()), RECOVERY_LIFE, now)
+}
+
+impl std::fmt::Debug for MemberCa {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("MemberAuthority").field("cluster", self.cluster()).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::CaKeys;
+
+    const DAY: Duration = Duration::from_hours(24);
+
+    fn key_store(dir: &Path, name: &str) -> KeyStore {
+        KeyStore::new(dir.join(name), dir.join(format!("{name}.kek")))
+    }
+
+    fn cluster(name: &str) -> TrustDomain {
+        TrustDomain::parse(name).unwrap()
+    }
+
+    fn id(cluster: &TrustDomain, member: &str) -> SpiffeId {
+        SpiffeId::parse(&format!("spiffe://{cluster}/ns/meshstore-system/sa/{member}")).unwrap()
+    }
+
+    #[test]
+    fn what_is_handed_over_signs_for_the_same_roots() {
+        let dir = tempfile::tempdir().unwrap();
+        let here = key_store(dir.path(), "here");
+        let there = key_store(dir.path(), "there");
+        let cluster = cluster("cdf81819.members");
+        let first = MemberCa::create(&here, &cluster, Time::now()).unwrap();
+        assert!(MemberCa::open(&there).unwrap().is_none());
+        there.import(&here.export().unwrap()).unwrap();
+        let second = MemberCa::open(&there).unwrap().unwrap();
+        let (bundle, one) = first.issue(&id(&cluster, "m-1"), DAY, Time::now()).unwrap();
+        let (again, other) = second.issue(&id(&cluster, "m-2"), DAY, Time::now()).unwrap();
+        assert_eq!((bundle.trust_domain(), bundle.roots()), (&cluster, again.roots()));
+        assert_eq!((one.id(), other.id()), (&id(&cluster, "m-1"), &id(&cluster, "m-2")));
+        assert!(second.genesis.issuer_not_after.since(Time::now()) > 3000 * DAY);
+        let files: Vec<_> = std::fs::read_dir(dir.path().join("there")).unwrap().collect();
+        assert_eq!(files.len(), 4, "the root's key stays where it was made");
+    }
+
+    #[test]
+    fn an_authority_is_of_one_cluster() {
+        let dir = tempfile::tempdir().unwrap();
+        let here = key_store(dir.path(), "here");
+        MemberCa::create(&here, &cluster("one.members"), Time::now()).unwrap();
+        MemberCa::create(&here, &cluster("one.members"), Time::now()).unwrap();
+        let other = MemberCa::create(&here, &cluster("other.members"), Time::now());
+        assert!(matches!(other, Err(CaError::TrustDomain { .. })), "{other:?}");
+    }
+
+    #[test]
+    fn a_key_that_is_not_the_certificates_is_not_taken() {
+        let dir = tempfile::tempdir().unwrap();
+        let here = key_store(dir.path(), "here");
+        let other = key_store(dir.path(), "other");
+        let there = key_store(dir.path(), "there");
+        MemberCa::create(&here, &cluster("one.members"), Time::now()).unwrap();
+        MemberCa::create(&other, &cluster("one.members"), Time::now()).unwrap();
+        let mixed = CaKeys { issuing_key: other.export().unwrap().issuing_key, ..here.export().unwrap() };
+        assert!(there.import(&mixed).is_err() && !there.exists());
+        assert_eq!(format!("{mixed:?}"), "AuthorityKeys([redacted])");
+    }
+}

@@ -1,0 +1,151 @@
+use std::{
+    fs,
+    os::unix::fs::{PermissionsExt, symlink},
+    path::Path,
+};
+
+use super::*;
+use crate::{
+    Time,
+    testing::{TestCa, empty_key_store, traces_of, trust_domain},
+};
+
+fn set_mode(path: &Path, mode: u32) {
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+}
+
+#[test]
+fn keys_are_made_once() {
+    let (_dir, keys) = empty_key_store();
+    assert!(!keys.exists());
+    let first = keys.create(&trust_domain(), Time::now()).unwrap();
+    assert!(keys.exists());
+    let again = keys.create(&trust_domain(), Time::now().plus(Duration::from_hours(1))).unwrap();
+    assert_eq!(first, again, "an interrupted bootstrap is taken up");
+    let other = types::TrustDomain::parse("other").unwrap();
+    assert!(matches!(keys.create(&other, Time::now()), Err(CaError::TrustDomain { .. })));
+}
+
+#[test]
+fn what_an_interrupted_bootstrap_left_is_replaced() {
+    let (dir, keys) = empty_key_store();
+    let leftover = dir.path().join("ca.new");
+    fs::create_dir(&leftover).unwrap();
+    fs::write(leftover.join("root.der"), "half").unwrap();
+    keys.create(&trust_domain(), Time::now()).unwrap();
+    assert!(!leftover.exists());
+}
+
+#[test]
+fn files_are_for_the_owner_alone() {
+    let setup = TestCa::new();
+    let modes = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
+    let dir = setup.dir.path().join("ca");
+    assert_eq!(modes(&dir), 0o700);
+    assert_eq!(modes(&setup.dir.path().join("kek")), 0o600);
+    let files: Vec<_> = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path()).collect();
+    assert_eq!(files.len(), 5);
+    for file in files {
+        assert_eq!(modes(&file), 0o600, "{}", file.display());
+    }
+}
+
+#[test]
+fn files_that_others_may_touch_are_refused() {
+    for (name, mode) in [("ca", 0o755), ("ca", 0o710), ("kek", 0o644), ("kek", 0o620), ("ca/issuing.key.sealed", 0o604)]
+    {
+        let setup = TestCa::new();
+        set_mode(&setup.dir.path().join(name), mode);
+        let error = CaSigner::open(&setup.keys, setup.ledger.clone()).unwrap_err();
+        assert!(matches!(&error, CaError::Mode { mode: found, .. } if *found == mode), "{name}: {error}");
+    }
+}
+
+#[test]
+fn links_damage_and_the_wrong_key_are_refused() {
+    type Harm = fn(&Path);
+    let cases: [(&str, Harm); 6] = [
+        ("a link to a key", |dir| {
+            fs::rename(dir.join("ca/issuing.key.sealed"), dir.join("elsewhere")).unwrap();
+            symlink(dir.join("elsewhere"), dir.join("ca/issuing.key.sealed")).unwrap();
+        }),
+        ("a flipped bit", |dir| {
+            let path = dir.join("ca/issuing.key.sealed");
+            let mut bytes = fs::read(&path).unwrap();
+            *bytes.last_mut().unwrap() ^= 1;
+            fs::write(path, bytes).unwrap();
+        }),
+        ("a short file", |dir| fs::write(dir.join("ca/issuing.key.sealed"), "meshstore-sealed-1\n").unwrap()),
+        ("the root's key in its place", |dir| {
+            fs::copy(dir.join("ca/root.key.sealed"), dir.join("ca/issuing.key.sealed")).map(|_| ()).unwrap();
+        }),
+        ("another key-encryption key", |dir| fs::write(dir.join("kek"), [1; 32]).unwrap()),
+        ("a short key-encryption key", |dir| fs::write(dir.join("kek"), [1; 31]).unwrap()),
+    ];
+    for (case, harm) in cases {
+        let setup = TestCa::new();
+        harm(setup.dir.path());
+        let error = CaSigner::open(&setup.keys, setup.ledger.clone());
+        assert!(error.is_err(), "{case}");
+    }
+}
+
+#[test]
+fn a_place_without_a_certificate_is_not_signed() {
+    let setup = TestCa::new();
+    let ca = CaSigner::open(&setup.keys, setup.ledger.clone()).unwrap();
+    for entry_number in [0, 1, u64::MAX] {
+        let entry_number = EntryNumber::new(entry_number);
+        assert!(matches!(ca.sign(entry_number), Err(SignError::NotIssued(_))), "{entry_number}");
+    }
+}
+
+#[tokio::test]
+async fn what_another_key_is_to_sign_is_not_signed() {
+    let setup = TestCa::new();
+    let other = TestCa::new();
+    let admin = types::SpiffeId::admin(trust_domain());
+    let issued = setup.issuer.issue_own(admin, vec![], vec![], Duration::from_hours(1)).await.unwrap();
+    let outsider = CaSigner::open(&other.keys, setup.ledger.clone()).unwrap();
+    assert!(matches!(outsider.sign(issued.certificate().record.entry_number), Err(SignError::NotOurKey)));
+}
+
+#[tokio::test]
+async fn keys_leave_no_trace() {
+    let setup = TestCa::new();
+    let admin = types::SpiffeId::admin(trust_domain());
+    let issued = setup.issuer.issue_own(admin, vec![], vec![], Duration::from_hours(1)).await.unwrap();
+    let ca = CaSigner::open(&setup.keys, setup.ledger.clone()).unwrap();
+    let issuing = setup.keys.issuing_key().unwrap().to_pkcs8v1().unwrap();
+    let ours = rustls::pki_types::pem::PemObject::from_pem_slice(issued.key_pem().as_bytes());
+    let ours: rustls::pki_types::PrivatePkcs8KeyDer<'_> = ours.unwrap();
+
+    let mut seen: Vec<Vec<u8>> = setup.log.rows().into_iter().flat_map(|(key, value)| [key, value]).collect();
+    seen.push(format!("{ca:?} {issued:?} {:?} {:?}", setup.keys, issued.certificate()).into_bytes());
+    for file in fs::read_dir(setup.dir.path().join("ca")).unwrap() {
+        seen.push(fs::read(file.unwrap().path()).unwrap());
+    }
+    for trace in [traces_of(issuing.as_ref()), traces_of(ours.secret_pkcs8_der())].concat() {
+        assert!(!seen.iter().any(|bytes| bytes.windows(trace.len()).any(|window| window == trace)));
+    }
+}
+
+#[test]
+fn confidential_values_are_read_only_under_their_name_and_by_their_authority() {
+    let setup = TestCa::new();
+    let other = TestCa::new();
+    let ca = CaSigner::open(&setup.keys, setup.ledger.clone()).unwrap();
+    let encrypted = ca.encrypt("shop", b"a private key").unwrap();
+    assert!(!encrypted.windows(7).any(|part| part == b"private"));
+    assert_ne!(encrypted, ca.encrypt("shop", b"a private key").unwrap());
+    let again = CaSigner::open(&setup.keys, setup.ledger.clone()).unwrap();
+    assert_eq!(again.decrypt("shop", &encrypted).unwrap()[..], b"a private key"[..]);
+    let other = CaSigner::open(&other.keys, other.ledger.clone()).unwrap();
+    let refused = [
+        again.decrypt("mine", &encrypted),
+        again.decrypt("shop", &encrypted[..encrypted.len() - 1]),
+        again.decrypt("shop", b"short"),
+        other.decrypt("shop", &encrypted),
+    ];
+    assert!(refused.iter().all(Result::is_err));
+}

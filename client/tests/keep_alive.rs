@@ -1,0 +1,79 @@
+//! Renewal of leases, and their loss.
+
+#![expect(clippy::unwrap_used, reason = "a test may panic")]
+
+mod fake;
+
+use fake::{Fake, Node, until};
+use meshstore_client::{Client, Config, LeaseLost};
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+use types::LeaseId;
+
+const TTL: Duration = Duration::from_secs(1);
+
+fn lease() -> LeaseId {
+    LeaseId::new(7).unwrap()
+}
+
+#[tokio::test]
+async fn a_kept_lease_is_renewed_until_it_is_gone() {
+    let fake = Fake::new();
+    let client = Client::in_process(fake.routes());
+    client.lease_grant(TTL, Some(lease())).await.unwrap();
+    let mut keep_alive = client.lease_keep_alive(lease()).await.unwrap();
+    assert_eq!(keep_alive.id(), lease());
+    assert_eq!(keep_alive.renewed().await.unwrap().ttl, TTL);
+    until("three renewals", || fake.state().renewals >= 3).await;
+    client.lease_revoke(lease()).await.unwrap();
+    assert_eq!(timeout(TTL, keep_alive.lost()).await.unwrap(), LeaseLost::Gone);
+    assert_eq!(keep_alive.renewed().await, Err(LeaseLost::Gone));
+}
+
+#[tokio::test]
+async fn a_lease_without_renewals_is_lost_within_its_ttl() {
+    let fake = Fake::new();
+    let mut node = Node::start(&fake);
+    let client = Client::connect(&Config::new([node.endpoint()])).unwrap();
+    client.lease_grant(TTL, Some(lease())).await.unwrap();
+    let mut keep_alive = client.lease_keep_alive(lease()).await.unwrap();
+    keep_alive.renewed().await.unwrap();
+    node.kill();
+    let killed = Instant::now();
+    let lost = timeout(2 * TTL, keep_alive.lost()).await.unwrap();
+    assert!(matches!(lost, LeaseLost::Unconfirmed(_)), "{lost:?}");
+    assert!(killed.elapsed() <= TTL + Duration::from_millis(100), "told after {:?}", killed.elapsed());
+}
+
+#[tokio::test]
+async fn a_keeper_survives_the_loss_of_one_endpoint() {
+    let fake = Fake::new();
+    let mut first = Node::start(&fake);
+    let second = Node::start(&fake);
+    let client = Client::connect(&Config::new([first.endpoint(), second.endpoint()])).unwrap();
+    client.lease_grant(TTL, Some(lease())).await.unwrap();
+    let mut keep_alive = client.lease_keep_alive(lease()).await.unwrap();
+    first.kill();
+    for _ in 0..3 {
+        keep_alive.renewed().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_dropped_keeper_renews_no_more() {
+    let fake = Fake::new();
+    let client = Client::in_process(fake.routes());
+    client.lease_grant(TTL, Some(lease())).await.unwrap();
+    let mut keep_alive = client.lease_keep_alive(lease()).await.unwrap();
+    keep_alive.renewed().await.unwrap();
+    drop(keep_alive);
+    let renewals = fake.state().renewals;
+    tokio::time::sleep(TTL).await;
+    assert_eq!(fake.state().renewals, renewals);
+}
+
+#[tokio::test]
+async fn an_unknown_lease_is_not_kept() {
+    let client = Client::in_process(Fake::new().routes());
+    assert!(client.lease_keep_alive(lease()).await.is_err());
+}

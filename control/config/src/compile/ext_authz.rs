@@ -1,0 +1,249 @@
+//! Compiles policies with the action `CUSTOM` to `ext_authz` filters.
+//!
+//! - As in Istio, RBAC shadow rules set dynamic metadata for what they match, and that enables the `ext_authz` filter.
+//! - If the provider is unavailable, or policies name several, everything that their rules match is denied.
+//! - For a dry-run policy the provider is called too, but its decision is not enforced.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use proto::envoy::{
+    config::{
+        core::v3::{
+            ApiVersion, GrpcService, HeaderValue, HttpUri,
+            grpc_service::{EnvoyGrpc, TargetSpecifier},
+            http_uri::HttpUpstreamType,
+        },
+        rbac::v3::{Policy, Rbac, rbac},
+    },
+    extensions::filters::{
+        http::ext_authz::v3::{
+            AuthorizationRequest, AuthorizationResponse, BufferSettings, ExtAuthz, HttpService, ext_authz::Services,
+        },
+        network::ext_authz::v3::ExtAuthz as NetworkExtAuthz,
+    },
+    r#type::{
+        matcher::v3::{
+            ListStringMatcher, MetadataMatcher, StringMatcher, ValueMatcher,
+            metadata_matcher::{PathSegment, path_segment::Segment},
+            string_matcher::MatchPattern,
+            value_matcher,
+        },
+        v3::HttpStatus,
+    },
+};
+use resources::kinds::config_map::{Authorizer, HttpAuthorizer, RequestBody, Service};
+use types::names::EXT_AUTHZ_PREFIX;
+
+use super::{
+    names::outbound_cluster,
+    wire::{duration, starting_with},
+};
+use crate::mesh::{Catalog, Snapshot, policies::AppliedPolicy, provider_host};
+
+pub(super) const HTTP: &str = "envoy.filters.http.ext_authz";
+pub(super) const NETWORK: &str = "envoy.filters.network.ext_authz";
+/// What precedes the provider in the name of a rule. As in Istio.
+const RULES: &str = "istio-ext-authz-";
+/// The suffix of a rule's name if its provider is unavailable. Source: Istio.
+const DENY_SUFFIX: &str = "-deny-due-to-bad-CUSTOM-action";
+/// As [`EXT_AUTHZ_PREFIX`], for policies in a dry run.
+const DRY_RUN_SHADOW_PREFIX: &str = "istio_ext_authz_dry_run_";
+
+/// The providers that policies name. `None`: the provider or its service does not exist.
+pub(super) struct Providers(BTreeMap<String, Option<Provider>>);
+
+/// A provider's `ext_authz` filters, before they are limited to the matching requests.
+struct Provider {
+    http: ExtAuthz,
+    /// `None` for an HTTP provider, which checks only requests.
+    tcp: Option<NetworkExtAuthz>,
+}
+
+/// The rules of all policies that name one provider.
+pub(super) struct CustomRules<'a> {
+    pub(super) rules: Rbac,
+    /// `None`: what the rules match is denied.
+    pub(super) provider: Option<GatedProvider<'a>>,
+}
+
+/// A provider, with the dynamic metadata that enables its filter.
+pub(super) struct GatedProvider<'a> {
+    provider: &'a Provider,
+    /// Precedes the names of the rules.
+    rules: String,
+    /// The RBAC filter's `shadow_rules_stat_prefix`, which prefixes its key in dynamic metadata.
+    pub(super) shadow_prefix: &'static str,
+}
+
+impl Providers {
+    pub(super) fn new(policies: &[AppliedPolicy], snapshot: &Snapshot, catalog: &Catalog) -> Self {
+        let find = |name: &str| {
+            let known = snapshot.settings.extension_providers.iter().find(|provider| provider.name == name)?;
+            Provider::new(known.authorizer()?, catalog)
+        };
+        let names = policies.iter().filter_map(|applying| applying.policy().provider.as_ref());
+        Self(names.map(|provider| (provider.name.clone(), find(&provider.name))).collect())
+    }
+
+    /// `rules_of`: the rules of a policy, by their names.
+    pub(super) fn custom_rules(
+        &self,
+        policies: &[AppliedPolicy],
+        rules_of: impl Fn(&AppliedPolicy) -> Vec<(String, Policy)>,
+    ) -> Vec<CustomRules<'_>> {
+        let mut groups: BTreeMap<(bool, &str), Vec<&AppliedPolicy>> = BTreeMap::new();
+        for applying in policies {
+            if let Some(provider) = &applying.policy().provider {
+                groups.entry((applying.is_dry_run, &provider.name)).or_default().push(applying);
+            }
+        }
+        let enforced: BTreeSet<_> = groups.keys().filter(|(is_dry_run, _)| !is_dry_run).collect();
+        let is_clear = enforced.len() == 1;
+        let custom_rules = groups.iter().filter_map(|((is_dry_run, name), policies)| {
+            let prefix = format!("{RULES}{name}-");
+            let provider = self.0.get(*name)?.as_ref().filter(|_| is_clear || *is_dry_run);
+            if provider.is_none() && *is_dry_run {
+                return None;
+            }
+            let end = if provider.is_none() { DENY_SUFFIX } else { "" };
+            let rules = policies.iter().flat_map(|applying| rules_of(applying));
+            let policies: HashMap<_, _> =
+                rules.map(|(rule, policy)| (format!("{prefix}{rule}{end}"), policy)).collect();
+            let shadow_prefix = if *is_dry_run { DRY_RUN_SHADOW_PREFIX } else { EXT_AUTHZ_PREFIX };
+            Some(CustomRules {
+                rules: Rbac { action: rbac::Action::Deny.into(), policies, ..Rbac::default() },
+                provider: provider.map(|provider| GatedProvider { provider, rules: prefix, shadow_prefix }),
+            })
+        });
+        custom_rules.collect()
+    }
+}
+
+impl GatedProvider<'_> {
+    /// The filter for requests. `marked_by`: the name of the filter with the rules.
+    pub(super) fn http(&self, rbac_filter: &str) -> ExtAuthz {
+        ExtAuthz {
+            filter_enabled_metadata: Some(self.condition(rbac_filter)),
+            shadow_mode: self.shadow_prefix == DRY_RUN_SHADOW_PREFIX,
+            ..self.provider.http.clone()
+        }
+    }
+
+    /// The filter for connections.
+    pub(super) fn tcp(&self, rbac_filter: &str) -> Option<NetworkExtAuthz> {
+        Some(NetworkExtAuthz {
+            filter_enabled_metadata: Some(self.condition(rbac_filter)),
+            shadow_mode: self.is_dry_run(),
+            ..self.provider.tcp.clone()?
+        })
+    }
+
+    /// Whether its decisions are only recorded.
+    pub(super) fn is_dry_run(&self) -> bool {
+        self.shadow_prefix == DRY_RUN_SHADOW_PREFIX
+    }
+
+    fn condition(&self, rbac_filter: &str) -> MetadataMatcher {
+        let key = Segment::Key(format!("{}shadow_effective_policy_id", self.shadow_prefix));
+        let rule = value_matcher::MatchPattern::StringMatch(starting_with(&*self.rules));
+        MetadataMatcher {
+            filter: rbac_filter.to_owned(),
+            path: vec![PathSegment { segment: Some(key) }],
+            value: Some(ValueMatcher { match_pattern: Some(rule) }),
+            invert: false,
+        }
+    }
+}
+
+impl Provider {
+    /// `None` if the mesh does not have its service.
+    fn new(authorizer: Authorizer<'_>, catalog: &Catalog) -> Option<Self> {
+        let service = authorizer.service();
+        let host = provider_host(service.name, catalog)?;
+        let port = host.ports.iter().find(|port| u32::from(port.number) == service.port)?;
+        let cluster = outbound_cluster(port.number, "", &host.name);
+        let (fail_open, routes_again, body) = match authorizer {
+            Authorizer::Http(http) => (http.fail_open, http.clear_route_cache, &http.include_request_body_in_check),
+            Authorizer::Grpc(grpc) => (grpc.fail_open, grpc.clear_route_cache, &grpc.include_request_body_in_check),
+        };
+        let common = ExtAuthz {
+            transport_api_version: ApiVersion::V3.into(),
+            failure_mode_allow: fail_open,
+            clear_route_cache: routes_again,
+            status_on_error: Some(HttpStatus { code: service.status_on_error().into() }),
+            with_request_body: body.as_ref().map(buffer),
+            ..ExtAuthz::default()
+        };
+        Some(match authorizer {
+            Authorizer::Http(http) => {
+                let upstream = Services::HttpService(http_service(http, &service, &host.name, cluster));
+                let allowed_headers = headers(http.request_headers());
+                Self { http: ExtAuthz { services: Some(upstream), allowed_headers, ..common }, tcp: None }
+            }
+            Authorizer::Grpc(_) => {
+                let target = EnvoyGrpc { cluster_name: cluster, authority: host.name.clone(), ..EnvoyGrpc::default() };
+                let upstream = GrpcService {
+                    target_specifier: Some(TargetSpecifier::EnvoyGrpc(target)),
+                    timeout: Some(duration(service.timeout())),
+                    ..GrpcService::default()
+                };
+                let tcp = NetworkExtAuthz {
+                    stat_prefix: "tcp.".to_owned(),
+                    transport_api_version: ApiVersion::V3.into(),
+                    failure_mode_allow: fail_open,
+                    grpc_service: Some(upstream.clone()),
+                    ..NetworkExtAuthz::default()
+                };
+                Self { http: ExtAuthz { services: Some(Services::GrpcService(upstream)), ..common }, tcp: Some(tcp) }
+            }
+        })
+    }
+}
+
+fn http_service(http: &HttpAuthorizer, service: &Service<'_>, host: &str, cluster: String) -> HttpService {
+    // Envoy reads the values as format strings, in which a percent sign is escaped by doubling.
+    let added = http.include_additional_headers_in_check.iter().map(|(name, value)| HeaderValue {
+        key: name.clone(),
+        value: value.replace('%', "%%"),
+        ..HeaderValue::default()
+    });
+    let request = AuthorizationRequest { headers_to_add: added.collect(), ..AuthorizationRequest::default() };
+    let response = AuthorizationResponse {
+        allowed_upstream_headers: headers(&http.headers_to_upstream_on_allow),
+        allowed_client_headers: headers(&http.headers_to_downstream_on_deny),
+        allowed_client_headers_on_success: headers(&http.headers_to_downstream_on_allow),
+        ..AuthorizationResponse::default()
+    };
+    HttpService {
+        server_uri: Some(HttpUri {
+            uri: format!("http://{host}"),
+            timeout: Some(duration(service.timeout())),
+            http_upstream_type: Some(HttpUpstreamType::Cluster(cluster)),
+        }),
+        path_prefix: http.path_prefix.clone(),
+        authorization_request: (!request.headers_to_add.is_empty()).then_some(request),
+        authorization_response: (response != AuthorizationResponse::default()).then_some(response),
+        ..HttpService::default()
+    }
+}
+
+fn buffer(body: &RequestBody) -> BufferSettings {
+    BufferSettings {
+        max_request_bytes: body.max_request_bytes,
+        allow_partial_message: body.allow_partial_message,
+        pack_as_bytes: body.pack_as_bytes,
+    }
+}
+
+/// Matches the names of headers: `NAME`, `PREFIX*` or `*SUFFIX`. `None` without any.
+fn headers(names: &[String]) -> Option<ListStringMatcher> {
+    let matcher = |name: &String| {
+        let pattern = match (name.strip_prefix('*'), name.strip_suffix('*')) {
+            (Some(suffix), _) => MatchPattern::Suffix(suffix.to_owned()),
+            (None, Some(prefix)) => MatchPattern::Prefix(prefix.to_owned()),
+            (None, None) => MatchPattern::Exact(name.clone()),
+        };
+        StringMatcher { match_pattern: Some(pattern), ignore_case: true }
+    };
+    (!names.is_empty()).then(|| ListStringMatcher { patterns: names.iter().map(matcher).collect() })
+}

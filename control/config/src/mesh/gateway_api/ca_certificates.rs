@@ -1,0 +1,62 @@
+//! References to CA certificates, in a `ConfigMap` or a `Secret`.
+
+use resources::{
+    Id, Kind,
+    kinds::{
+        config_map::{CA_CERTIFICATES, ConfigMap},
+        gateway_api::{ConditionError, ObjectRef},
+        secret::Secret,
+    },
+};
+
+use super::{existing, permit};
+use crate::mesh::Snapshot;
+
+const INVALID_CA: &str = "InvalidCACertificateRef";
+
+/// The resolved `caCertificateRefs`.
+#[derive(Default)]
+pub(super) struct CaCertificates {
+    /// The certificates of the valid references, PEM.
+    pub(super) pem: Vec<u8>,
+    /// The error of the first invalid reference.
+    pub(super) fault: Option<ConditionError>,
+}
+
+impl CaCertificates {
+    /// The error if all references are invalid.
+    pub(super) fn none_valid(&self) -> Option<ConditionError> {
+        let fault = self.fault.as_ref().filter(|_| self.pem.is_empty())?;
+        Some(ConditionError::new("NoValidCACertificate", &fault.message))
+    }
+
+    /// Collects the CA certificates that `user` refers to. `invalid_kind` is the reason for a reference of another
+    /// kind.
+    pub(super) fn of(snapshot: &Snapshot, user: &Id, references: &[ObjectRef], invalid_kind: &'static str) -> Self {
+        let mut all = Self::default();
+        for reference in references {
+            match authority(snapshot, user, reference, invalid_kind) {
+                Ok(pem) => all.pem.extend(pem.into_iter().chain([b'\n'])),
+                Err(fault) => all.fault = all.fault.or(Some(fault)),
+            }
+        }
+        all
+    }
+}
+
+fn authority(
+    snapshot: &Snapshot,
+    user: &Id,
+    reference: &ObjectRef,
+    invalid_kind: &'static str,
+) -> Result<Vec<u8>, ConditionError> {
+    let id = reference.target(&user.namespace).of_kinds(&[Kind::ConfigMap, Kind::Secret], invalid_kind)?;
+    permit(snapshot, user, &id)?;
+    let stored = existing(snapshot, &id, INVALID_CA)?;
+    let pem =
+        stored.spec().and_then(ConfigMap::ca_certificates).or_else(|| stored.spec().and_then(Secret::ca_certificates));
+    let pem = pem.filter(|pem| tls::web::authorities(pem).is_ok());
+    pem.ok_or_else(|| {
+        ConditionError::new(INVALID_CA, format!("{id} has no {CA_CERTIFICATES} with certificates in PEM"))
+    })
+}

@@ -1,0 +1,127 @@
+//! Fetches the JWKS of the issuers that `RequestAuthentication` policies name by URL.
+//!
+//! Owns: the keys in the store under [`KEY_PREFIX`], each named by its URL.
+//! In:   the configuration, and the issuers' HTTP responses.
+//! Out:  the JWKS of each issuer, which all members read together with the configuration.
+//!
+//! - Only one member fetches, once for the whole mesh. Its writes are fenced.
+//! - A URL cannot reach the server's own host, or the service by which a cloud gives credentials to its machines.
+//! - If a fetch fails, the issuer's last JWKS stays in use.
+
+mod fetch;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use client::{Client, ClientError, Comparison, Op};
+use config::{Compiled, Snapshot, jwks_urls};
+use futures_util::{StreamExt, stream};
+use tasks::Backoff;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
+use tracing::{info, warn};
+
+use crate::Limits;
+use fetch::Fetcher;
+
+/// The prefix of all fetched keys in the store. It begins as that of the configuration, so that one watch has both.
+const KEY_PREFIX: &str = "/mesh/config-issuer-keys/";
+
+/// How often new URLs are looked for.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The first step of the backoff for an issuer that fails.
+const RETRY: Duration = Duration::from_secs(4);
+/// The lock of the member that fetches, and the time after which another member takes over.
+const LOCK: &str = "/mesh/jwks-member";
+const LOCK_TTL: Duration = Duration::from_secs(3);
+/// The most concurrent fetches.
+const PARALLEL: usize = 8;
+
+/// When a JWKS is fetched next, and the backoff since the last success.
+#[derive(Debug)]
+struct FetchSchedule {
+    at: Instant,
+    backoff: Backoff,
+}
+
+/// The URL in the key of an entry.
+pub(crate) fn url_of_key(key: &[u8]) -> Option<&str> {
+    std::str::from_utf8(key).ok()?.strip_prefix(KEY_PREFIX)
+}
+
+/// Keeps the JWKS of all issuers in the store up to date.
+pub(crate) async fn follow(client: Client, compiled: watch::Receiver<Option<Arc<Compiled>>>, limits: Limits) {
+    let needed = || async {
+        while snapshot_with_issuers(&compiled).is_none() {
+            sleep(INTERVAL).await;
+        }
+    };
+    let work = |fence| refresh(&client, fence, &compiled, &limits);
+    client.run_as_leader(LOCK, LOCK_TTL, needed, work).await;
+}
+
+/// The configuration, if it names an issuer or has a stored JWKS.
+fn snapshot_with_issuers(compiled: &watch::Receiver<Option<Arc<Compiled>>>) -> Option<Snapshot> {
+    let snapshot = compiled.borrow().as_ref()?.snapshot.clone();
+    (snapshot.jwks.keys().next().is_some() || !jwks_urls(&snapshot).is_empty()).then_some(snapshot)
+}
+
+/// Fetches, stores and removes key sets until there are no issuers.
+async fn refresh(
+    client: &Client,
+    fence: Comparison,
+    compiled: &watch::Receiver<Option<Arc<Compiled>>>,
+    limits: &Limits,
+) -> Result<(), ClientError> {
+    let fetcher = &Fetcher::new(limits);
+    let first_backoff = Backoff::new(RETRY, limits.jwks_refresh_interval);
+    let mut known: BTreeMap<String, FetchSchedule> = BTreeMap::new();
+    while let Some(snapshot) = snapshot_with_issuers(compiled) {
+        let urls = jwks_urls(&snapshot);
+        known.retain(|url, _| urls.contains(url));
+        let unused: Vec<_> = snapshot.jwks.keys().filter(|url| !urls.contains(*url)).collect();
+        for url in unused {
+            client.write_fenced(&fence, vec![Op::delete(format!("{KEY_PREFIX}{url}"))]).await?;
+        }
+        let now = Instant::now();
+        let due: Vec<_> = urls.iter().filter(|url| known.get(*url).is_none_or(|due| due.at <= now)).cloned().collect();
+        let fetch = |url: String| async move { (fetcher.keys(&url).await, url) };
+        let mut results = stream::iter(due).map(fetch).buffer_unordered(PARALLEL);
+        while let Some((fetched, url)) = results.next().await {
+            let mut backoff = known.remove(&url).map_or_else(|| first_backoff.clone(), |due| due.backoff);
+            let pause = match fetched {
+                Ok(keys) => {
+                    store(client, &fence, &snapshot, &url, keys).await?;
+                    backoff.reset();
+                    limits.jwks_refresh_interval
+                }
+                Err(error) => {
+                    let has_keys = snapshot.jwks.contains_key(&url);
+                    let effect = if has_keys { "its last JWKS stays in use" } else { "its JWTs are rejected" };
+                    warn!(%url, %error, "cannot fetch the JWKS of an issuer, {effect}");
+                    backoff.next_delay()
+                }
+            };
+            known.insert(url, FetchSchedule { at: Instant::now() + pause, backoff });
+        }
+        sleep(INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Writes keys to the store if they are new.
+async fn store(
+    client: &Client,
+    fence: &Comparison,
+    snapshot: &Snapshot,
+    url: &str,
+    keys: String,
+) -> Result<(), ClientError> {
+    if snapshot.jwks.get(url).is_some_and(|stored| **stored == *keys) {
+        return Ok(());
+    }
+    client.write_fenced(fence, vec![Op::put(format!("{KEY_PREFIX}{url}"), keys)]).await?;
+    info!(%url, "fetched a new JWKS");
+    Ok(())
+}

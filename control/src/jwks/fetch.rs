@@ -1,0 +1,109 @@
+//! Fetches one JWKS over HTTP, with OIDC discovery.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, Uri, header};
+use net::{AddressFilter, Connector, HttpClient, HttpError};
+use resources::kinds::request_authentication::{JwksError, public_keys};
+use serde::Deserialize;
+use tokio::time::timeout;
+
+use crate::Limits;
+
+/// Why a JWKS could not be fetched.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FetchError {
+    #[error("{0:?} is not an http or https URL")]
+    Url(String),
+    #[error("{0}. The server needs --limit jwks-local-addresses=true to fetch it")]
+    Forbidden(HttpError),
+    #[error("the issuer uses https, but names {0:?} as its jwks_uri")]
+    Downgrade(String),
+    #[error("no response within {0:?}")]
+    Timeout(Duration),
+    #[error(transparent)]
+    Http(HttpError),
+    #[error(transparent)]
+    Tls(#[from] tls::CredentialsError),
+    #[error(transparent)]
+    Jwks(#[from] JwksError),
+}
+
+/// An issuer's discovery document. Source: OIDC Discovery 1.0.
+#[derive(Deserialize)]
+struct Discovery {
+    jwks_uri: String,
+}
+
+impl Discovery {
+    /// The URL of the keys. `source`: that of this document. Keys in plaintext would let the network forge JWTs.
+    fn jwks_url(self, source: &str) -> Result<String, FetchError> {
+        let is_https = |url: &str| url.parse::<Uri>().is_ok_and(|url| url.scheme_str() == Some("https"));
+        if is_https(source) && !is_https(&self.jwks_uri) {
+            return Err(FetchError::Downgrade(self.jwks_uri));
+        }
+        Ok(self.jwks_uri)
+    }
+}
+
+pub(super) struct Fetcher {
+    timeout: Duration,
+    bytes_max: usize,
+    filter: AddressFilter,
+}
+
+impl Fetcher {
+    pub(super) fn new(limits: &Limits) -> Self {
+        Self {
+            timeout: limits.jwks_fetch_timeout,
+            bytes_max: limits.jwks_bytes_max,
+            filter: if limits.jwks_local_addresses { AddressFilter::Any } else { AddressFilter::OtherHosts },
+        }
+    }
+
+    /// The JWKS at a URL, or the one that the discovery document at this URL names. Private keys are removed.
+    pub(super) async fn keys(&self, url: &str) -> Result<String, FetchError> {
+        let found = async {
+            let mut text = self.get(url).await?;
+            if let Ok(discovery) = serde_json::from_slice::<Discovery>(&text) {
+                text = self.get(&discovery.jwks_url(url)?).await?;
+            }
+            let keys = public_keys(&String::from_utf8_lossy(&text))?;
+            serde_json::to_string(&keys).map_err(|error| FetchError::Jwks(error.into()))
+        };
+        timeout(self.timeout, found).await.map_err(|_| FetchError::Timeout(self.timeout))?
+    }
+
+    async fn get(&self, url: &str) -> Result<Bytes, FetchError> {
+        let malformed = || FetchError::Url(url.to_owned());
+        let request = Request::get(url).header(header::ACCEPT, "application/json");
+        let request = request.body(Bytes::new()).map_err(|_| malformed())?;
+        if !matches!(request.uri().scheme_str(), Some("http" | "https")) {
+            return Err(malformed());
+        }
+        let connector = Connector::for_url(request.uri(), &[b"http/1.1"])?.filtered(self.filter);
+        let fetched = HttpClient::new(connector).fetch(request, self.bytes_max).await;
+        fetched.map_err(|error| {
+            if error.is_forbidden_address() { FetchError::Forbidden(error) } else { FetchError::Http(error) }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_https_issuer_cannot_lead_to_http_keys() {
+        for (issuer, keys, is_allowed) in [
+            ("https://a.example", "https://b.example/keys", true),
+            ("https://a.example", "http://a.example/keys", false),
+            ("HTTPS://a.example", "HTTP://a.example/keys", false),
+            ("http://a.example", "http://a.example/keys", true),
+        ] {
+            let url = Discovery { jwks_uri: keys.to_owned() }.jwks_url(issuer);
+            assert_eq!(url.is_ok(), is_allowed, "{issuer} to {keys}");
+        }
+    }
+}

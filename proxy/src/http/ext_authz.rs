@@ -1,0 +1,45 @@
+//! Calls external authorization services (Envoy's `ext_authz`) through their clusters.
+
+use bytes::Bytes;
+use http::{Request, StatusCode};
+use http_body_util::{BodyExt, Limited};
+use tokio::time::Instant;
+use xds::{AuthzCluster, AuthzError, AuthzResponse};
+
+use super::{
+    exchange::Exchange,
+    layers::{self, Handle},
+    reply::Failure,
+};
+use crate::{body::RequestBody, worker::ProxyShared};
+
+/// Sends a check request and reads the whole response. A check has no side effects, so it is retried if its connection
+/// fails.
+pub(crate) async fn check_authorization(
+    shared: &ProxyShared,
+    worker: usize,
+    cluster: &AuthzCluster,
+    query: Request<Bytes>,
+) -> Result<AuthzResponse, AuthzError> {
+    let deadline = cluster.timeout.map(|timeout| Instant::now() + timeout);
+    let cluster = shared.snapshot.load().clusters.get(&cluster.name).cloned();
+    let mut is_repeated = false;
+    loop {
+        let timeout = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+        let cluster = cluster.clone().ok_or(StatusCode::SERVICE_UNAVAILABLE);
+        let mut exchange = Exchange::once(query.clone().map(RequestBody::Full), worker, cluster, timeout);
+        let response = match layers::stack().handle(&mut exchange).await {
+            Ok(response) => response,
+            Err(Failure::Connect(_) | Failure::Unsent | Failure::RefusedStream | Failure::Reset) if !is_repeated => {
+                is_repeated = true;
+                continue;
+            }
+            Err(failure) => return Err(AuthzError::Unavailable(failure.reason())),
+        };
+        let (head, body) = response.into_parts();
+        let body = Limited::new(body, shared.limits.ext_authz_response_bytes_max).collect().await;
+        let body = body.map_err(|error| AuthzError::Unavailable(error.to_string()))?;
+        let trailers = body.trailers().cloned().unwrap_or_default();
+        return Ok(AuthzResponse { status: head.status, headers: head.headers, trailers, body: body.to_bytes() });
+    }
+}
