@@ -1,4 +1,5 @@
-//! Links and paths in ARCHITECTURE.md, README.md and `docs/` lead to something that exists.
+//! Links and paths in ARCHITECTURE.md, README.md and `docs/` lead to something that exists, and the book lists all
+//! its pages.
 
 use std::{
     ffi::OsStr,
@@ -21,6 +22,26 @@ fn every_link_leads_to_a_file_and_a_heading() {
             let exists = || fs::read_to_string(&target).expect("readable").lines().any(|line| anchor(line) == heading);
             assert!(heading.is_empty() || exists(), "{}: {link} has no such heading", file.display());
         }
+    }
+}
+
+#[test]
+fn the_summary_lists_every_page() {
+    let book = Path::new(ROOT).join("docs");
+    let (summary_path, summary) = document("docs/SUMMARY.md");
+    for (file, _) in documents("docs").into_iter().filter(|(file, _)| *file != summary_path) {
+        let page = file.strip_prefix(&book).expect("a page of the book").display();
+        assert!(summary.contains(&format!("]({page})")), "docs/SUMMARY.md does not list {page}");
+    }
+}
+
+/// The built book has no other files of the repository.
+#[test]
+fn no_link_leaves_the_book() {
+    let book = Path::new(ROOT).join("docs");
+    for (file, text) in documents("docs") {
+        let depth = file.strip_prefix(&book).expect("a page of the book").components().count();
+        assert!(!text.contains(&format!("]({}", "../".repeat(depth))), "{} links out of docs/", file.display());
     }
 }
 

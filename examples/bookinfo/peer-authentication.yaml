@@ -1,5 +1,5 @@
-# Every workload of the namespace takes mutual TLS only: a caller without a certificate of this mesh is cut off
-# before it can say anything.
+# Every workload of the namespace accepts only mTLS: the connection of a caller without a certificate of this mesh
+# is closed.
 apiVersion: security.istio.io/v1
 kind: PeerAuthentication
 metadata:

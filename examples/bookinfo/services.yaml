@@ -1,8 +1,8 @@
 # The four services of Bookinfo.
 #
 # A Service names a group of workloads by their labels; each sidecar registers its workload with the labels it was
-# started with. The port's name says what is spoken on it (http...), and targetPort says, by name, which port of a
-# workload it leads to.
+# started with. The port's name declares its protocol (http...), and targetPort says, by name, which port of a
+# workload it maps to.
 apiVersion: v1
 kind: Service
 metadata:

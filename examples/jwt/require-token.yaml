@@ -1,5 +1,5 @@
-# httpbin needs a token. Every user may read, and the group `editors` may also write. The first resource alone would
-# only refuse wrong tokens, not missing ones.
+# httpbin requires a JWT. Every user may read, and the group `editors` may also write. The first resource alone would
+# only reject invalid tokens, not missing ones.
 apiVersion: security.istio.io/v1
 kind: RequestAuthentication
 metadata:

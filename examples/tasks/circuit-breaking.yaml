@@ -1,5 +1,5 @@
-# Each caller has one request under way and one waiting; more get status 503. A workload that fails is avoided for a
-# minute.
+# Each caller has one request in flight and one pending; more get status 503. Outlier detection ejects a failing
+# workload for a minute.
 apiVersion: networking.istio.io/v1
 kind: DestinationRule
 metadata:

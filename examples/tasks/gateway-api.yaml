@@ -1,4 +1,4 @@
-# An ingress gateway in the words of Kubernetes' Gateway API.
+# An ingress gateway in Kubernetes' Gateway API.
 apiVersion: gateway.networking.k8s.io/v1
 kind: Gateway
 metadata:

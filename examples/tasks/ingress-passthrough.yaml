@@ -1,4 +1,4 @@
-# The gateway routes by the server name, and the workload ends TLS with its own certificate.
+# The gateway routes by SNI, and the workload terminates TLS with its own certificate.
 apiVersion: v1
 kind: Service
 metadata:

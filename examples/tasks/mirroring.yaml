@@ -1,4 +1,4 @@
-# v1 answers, and v2 gets a copy of each request. Its answers are discarded.
+# v1 responds, and each request is mirrored to v2. Its responses are discarded.
 apiVersion: networking.istio.io/v1
 kind: VirtualService
 metadata:

@@ -3,7 +3,7 @@
 //! - A seed always gives the same sequence of requests. A failure prints the seed, the operation, both answers, the
 //!   shortest failing sequence that was found, and the command that repeats it.
 //! - Answers are compared field by field, except for IDs, terms and remaining seconds; errors by code and text.
-//! - Deliberate differences are in `docs/etcd-differences.md`. This test knows them by name and counts them.
+//! - Deliberate differences are in `docs/migration/etcd-differences.md`. This test knows them by name and counts them.
 //!
 //! Variables:
 //! - `MESHSTORE_TEST_LONG=1` sends twenty times as many requests.
@@ -82,7 +82,7 @@ async fn random_requests_get_the_same_answers_from_etcd() {
 
 #[test]
 fn every_deliberate_difference_is_documented() {
-    let document = include_str!("../../docs/etcd-differences.md");
+    let document = include_str!("../../docs/migration/etcd-differences.md");
     let headings: Vec<_> = document.lines().filter_map(|line| line.strip_prefix("### ")).collect();
     for difference in Difference::ALL {
         assert!(headings.contains(&difference.heading()), "{}", difference.heading());

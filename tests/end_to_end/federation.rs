@@ -8,7 +8,7 @@ mod site;
 
 use crate::run::host::{Host, User};
 
-const GUIDE: &str = include_str!("../../docs/federation.md");
+const GUIDE: &str = include_str!("../../docs/tasks/multi-cluster.md");
 
 /// The code blocks of the guide in one language.
 fn blocks(language: &str) -> Vec<&'static str> {

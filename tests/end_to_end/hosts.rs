@@ -1,4 +1,4 @@
-//! Hosts with addresses of their own, each in a network namespace: the guide of docs/mesh.md, and a mesh that loses
+//! Hosts with addresses of their own, each in a network namespace: the book's manual sidecars, and a mesh that loses
 //! processes and hosts under load.
 
 mod guide;

@@ -1,6 +1,4 @@
-//! All commands of `docs/identities.md` work, in their order.
-
-use std::path::Path;
+//! All commands of `docs/tasks/certificates.md` work, in their order.
 
 use harness::{Mesh, meshstore};
 use tokio::process::Command;
@@ -9,7 +7,7 @@ use tokio::process::Command;
 async fn the_commands_for_identities_work_as_documented() {
     let mut mesh = Mesh::start(&["reviews"]).await;
     mesh.start_pod("reviews", "reviews").await;
-    let guide = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/identities.md")).unwrap();
+    let guide = crate::book::page("tasks/certificates.md");
     let commands: Vec<_> = guide.split("```sh\n").skip(1).map(|block| block.split("```").next().unwrap()).collect();
     assert!(commands.len() > 5, "{commands:?}");
     for command in commands {

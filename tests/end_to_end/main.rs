@@ -13,6 +13,7 @@
 mod any_order;
 mod attacks;
 mod beside_envoy;
+mod book;
 mod bootstrap;
 mod certificates;
 mod cli;

@@ -12,9 +12,9 @@ mod stopped;
 use harness::eventually;
 use host::{Host, USERS};
 
-/// The first commands of `docs/run.md`, in their order: server, `reviews`, `shop`.
+/// The first commands of `docs/start/quickstart.md`, in their order: server, `reviews`, `shop`.
 fn guide() -> [String; 3] {
-    let text = std::fs::read_to_string(std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/run.md")).unwrap();
+    let text = crate::book::page("start/quickstart.md");
     let blocks = text.split("```sh\n").skip(1).map(|block| block.split("```").next().unwrap().trim().to_owned());
     blocks.take(3).collect::<Vec<_>>().try_into().unwrap()
 }

@@ -1,4 +1,4 @@
-# Two clusters, east.example and west.example, stand in for each other's reviews. Apply this in both.
+# Two clusters, east.example and west.example, fail over to each other's reviews. Apply this in both.
 apiVersion: meshstore.io/v1
 kind: ServiceExport
 metadata:
@@ -6,7 +6,7 @@ metadata:
 spec:
   merge: true
 ---
-# The policy for the own product page does not cover that of another cluster.
+# The policy for the local product page does not cover that of another cluster.
 apiVersion: security.istio.io/v1
 kind: AuthorizationPolicy
 metadata:

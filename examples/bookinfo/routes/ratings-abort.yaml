@@ -1,4 +1,4 @@
-# Step 4 of the tour: a fault on purpose. Ratings refuse jason with status 500; his page shows the reviews and says that
+# Step 4 of the tour: fault injection. Ratings fail for jason with status 500; his page shows the reviews and says that
 # the stars are missing.
 apiVersion: networking.istio.io/v1
 kind: VirtualService

@@ -1,5 +1,5 @@
-# Step 5 of the tour: slowness on purpose. Ratings answer jason two seconds late, and nobody else. His page, which
-# gives reviews three seconds, gets slow and stays whole; with fixedDelay 7s it would give up and show none.
+# Step 5 of the tour: delay injection. Ratings respond two seconds late, only to jason. His page, which
+# gives reviews three seconds, is slow but complete; with fixedDelay 7s it would time out and show no reviews.
 apiVersion: networking.istio.io/v1
 kind: VirtualService
 metadata:

@@ -131,7 +131,9 @@ pub(super) async fn run(context: &Context) -> Result<(), Failure> {
         return Ok(());
     }
     let failure = Failure::new(Exit::Error, "the cluster has no quorum, and cannot write");
-    Err(failure.hint("start the members that are down; if they are lost permanently, see docs/operations.md"))
+    Err(failure.hint(
+        "start the members that are down; if they are lost permanently, see docs/operations/disaster-recovery.md",
+    ))
 }
 
 async fn ask(context: &Context) -> Result<Cluster, Failure> {

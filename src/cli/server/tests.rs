@@ -287,7 +287,7 @@ fn a_former_experimental_flag_has_two_variables() {
 
 #[test]
 fn unsupported_flags_are_documented() {
-    let document = include_str!("../../../docs/etcd-differences.md");
+    let document = include_str!("../../../docs/migration/etcd-differences.md");
     let section = document.split("\n## ").find(|section| section.starts_with("Some of etcd's flags")).unwrap();
     let rows = section.lines().filter_map(|line| line.strip_prefix("| `")?.strip_suffix(" |")?.split_once("` | "));
     let rows = rows.flat_map(|(names, why)| names.split("`, `").map(move |name| (name.to_owned(), why)));
@@ -331,7 +331,7 @@ fn unsupported_keys_of_a_file_are_errors() {
 
 #[test]
 fn all_flags_are_documented() {
-    let manual = include_str!("../../../docs/operations.md");
+    let manual = include_str!("../../../docs/reference/server-flags.md");
     let table = manual.split("\n## ").find(|section| section.starts_with("Flags")).unwrap();
     let rows = table.lines().filter_map(|line| line.strip_prefix("| `--"));
     let mut documented: Vec<_> = rows

@@ -28,7 +28,7 @@ async fn hash(cluster: &Cluster, at: usize) -> Option<(u32, i64)> {
     Some((hash.hash, hash.revision.get()))
 }
 
-/// Damages the file and offset that `choose` returns, and rebuilds the member as `docs/operations.md` says.
+/// Damages the file and offset that `choose` returns, and rebuilds the member as `docs/operations/members.md` says.
 async fn damage_and_rebuild(cluster: &mut Cluster, at: usize, choose: impl FnOnce(&Path) -> (PathBuf, u64)) -> usize {
     let (file, place) = choose(&cluster.member(at).data);
     flip(&file, place);

@@ -1,4 +1,4 @@
-//! Runs every command in the `sh` blocks of docs/operations.md and README.md, in order.
+//! Runs every command in the `sh` blocks of the book's pages about servers and the store, and of README.md.
 //!
 //! - All hosts are this machine. So addresses in the commands become loopback addresses, and environment variables set
 //!   the default ports. Nothing else in a command is changed.
@@ -10,26 +10,35 @@ mod commands;
 mod member;
 mod readme;
 mod site;
+mod store;
 
 use self::commands::Commands;
+use crate::book::page;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_command_of_part_one_works() {
-    let [mut manual, _] = Commands::of_the_manual();
+async fn every_command_of_a_single_server_works() {
+    let mut manual = Commands::of_a_single_server();
     member::follow(&mut manual).await;
     manual.end();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_command_of_part_two_works() {
-    let [_, mut manual] = Commands::of_the_manual();
+async fn every_command_of_a_cluster_works() {
+    let mut manual = Commands::of_a_cluster();
     cluster::follow(&mut manual).await;
     manual.end();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_command_of_the_readme_works() {
-    let mut readme = Commands::of_the_readme();
-    readme::follow(&mut readme).await;
+async fn every_command_of_the_store_works() {
+    let mut manual = Commands::of(&[page("start/store.md")]);
+    store::follow(&mut manual).await;
+    manual.end();
+}
+
+#[test]
+fn every_command_of_the_readme_exists() {
+    let mut readme = Commands::of(&[include_str!("../../../README.md").to_owned(), page("start/install.md")]);
+    readme::follow(&mut readme);
     readme.end();
 }

@@ -48,7 +48,7 @@ async fn a_cluster_is_upgraded_member_by_member_under_load() {
     cluster.wait_for_voters(3).await;
     let load = Load::start(&cluster);
 
-    // The leader is last, as `docs/operations.md` says.
+    // The leader is last, as `docs/operations/upgrade.md` says.
     let leader = cluster.leader().await;
     let order: Vec<_> = (0..3).filter(|at| *at != leader).chain([leader]).collect();
     for (done, at) in order.iter().copied().enumerate() {

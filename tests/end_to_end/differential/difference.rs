@@ -1,4 +1,4 @@
-//! Deliberate differences from etcd. `docs/etcd-differences.md` has the reasons.
+//! Deliberate differences from etcd. `docs/migration/etcd-differences.md` has the reasons.
 
 use std::collections::BTreeSet;
 

@@ -21,7 +21,7 @@ pub(crate) struct StoreState {
     pub(crate) compacted: i64,
     /// The IDs of open watches.
     pub(crate) watches: Vec<i64>,
-    /// The alarm that is raised, at most one: see `docs/etcd-differences.md`.
+    /// The alarm that is raised, at most one: see `docs/migration/etcd-differences.md`.
     pub(crate) alarm: Option<i32>,
     /// Requests are made by users with roles.
     pub(crate) users: bool,

@@ -1,15 +1,13 @@
-//! Follows the guide "Two services on two machines" in docs/mesh.md: all its commands, as they are written, on hosts
-//! with the addresses that it names.
-//!
-//! - A block `sh 10.0.0.1` has commands for that host, one `yaml NAME` a file for the host of the next commands.
-//! - A block `text` is the output of the command before it. `…` stands for any text within a word.
+//! Follows the tasks with manual sidecars: all their commands, as they are written, on hosts with the addresses that
+//! they name. `book.rs` says what the code blocks mean.
 
 use std::net::Ipv4Addr;
 
 use super::site::Site;
+use crate::book::{blocks, has_form, page};
 
-const DOCUMENT: &str = include_str!("../../../docs/mesh.md");
-const CHAPTER: &str = "\n## Two services on two machines\n";
+/// The later pages build on the first.
+const PAGES: [&str; 3] = ["tasks/manual-sidecar.md", "tasks/envoy.md", "tasks/workload-api.md"];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_command_of_the_guide_works() {
@@ -73,12 +71,8 @@ impl Step {
 
 /// The steps of the guide, in order.
 fn steps() -> Vec<Step> {
-    let chapter = DOCUMENT.split_once(CHAPTER).expect("docs/mesh.md has the guide").1;
-    let chapter = chapter.split("\n## ").next().expect("a first part");
-    // Every second piece is a code block.
-    let blocks = chapter.split("\n```").skip(1).step_by(2);
-    let steps = blocks.flat_map(|block| {
-        let (info, text) = block.split_once('\n').expect("a line with the language");
+    let pages = PAGES.map(page).concat();
+    let steps = blocks(&pages).flat_map(|(info, text)| {
         match info.split_once(' ').unwrap_or((info, "")) {
             ("sh", host) => {
                 let host = host.parse().unwrap_or_else(|_| panic!("`sh {host}` names no host"));
@@ -97,21 +91,4 @@ fn steps() -> Vec<Step> {
         }
     });
     steps.collect()
-}
-
-/// Whether an output has the words of the text. In those, `…` stands for anything.
-fn has_form(printed: &str, text: &str) -> bool {
-    let fits = |(printed, text): (&str, &str)| match text.split_once('…') {
-        Some((start, end)) => printed.starts_with(start) && printed.ends_with(end),
-        None => printed == text,
-    };
-    let (printed, text): (Vec<_>, Vec<_>) = (printed.split_whitespace().collect(), text.split_whitespace().collect());
-    printed.len() == text.len() && printed.into_iter().zip(text).all(fits)
-}
-
-#[test]
-fn an_output_may_have_other_secrets() {
-    assert!(has_form("shop  SYNCED\n23h ok", "shop SYNCED …h ok"));
-    assert!(!has_form("shop SYNCED 23h", "shop SYNCED …m"));
-    assert!(!has_form("shop SYNCED 23h", "shop SYNCED"));
 }

@@ -1,4 +1,4 @@
-//! Part two of docs/operations.md: a cluster on up to four hosts.
+//! The book's commands for a cluster on up to four hosts.
 
 use harness::{Process, eventually};
 use types::Release;
@@ -60,8 +60,8 @@ pub(super) async fn follow(manual: &mut Commands) {
     voters(&site, 3).await;
 
     upgraded(manual, &mut hosts).await;
-    site.run_ok(1, &manual.next("meshstore snapshot save backup.db")).await;
-    assert!(!site.run_ok(1, &manual.next("meshstore snapshot status backup.db")).await.is_empty());
+    site.run_ok(1, &manual.next("meshstore store snapshot save backup.db")).await;
+    assert!(!site.run_ok(1, &manual.next("meshstore store snapshot status backup.db")).await.is_empty());
     forced(manual, &mut hosts).await;
     restored(manual, &mut hosts).await;
     drop(hosts);
@@ -176,7 +176,7 @@ async fn compared(manual: &mut Commands, hosts: &mut Hosts<'_>) {
     hosts.lose(3);
     let printed = site.retry(1, &manual.next("meshstore cluster replace c")).await;
     hosts.join(3, &printed).await;
-    site.retry(1, &manual.next("meshstore alarm disarm")).await;
+    site.retry(1, &manual.next("meshstore store alarm disarm")).await;
     voters(site, 4).await;
     assert_eq!(got(site, 3, "kept").await.0, "as it was written");
 }
@@ -206,7 +206,7 @@ async fn forced(manual: &mut Commands, hosts: &mut Hosts<'_>) {
     let (_, before) = got(site, 1, "late").await;
     hosts.lose(2);
     hosts.lose(3);
-    site.run_ok(1, &manual.next("meshstore snapshot save rescue.db")).await;
+    site.run_ok(1, &manual.next("meshstore store snapshot save rescue.db")).await;
     stop(hosts.server(1)).await;
     hosts.serve(1, &manual.next("meshstore server")).await;
     site.retry_until(1, &manual.next(REPORT), "1 of 1 voter is healthy").await;
@@ -224,7 +224,7 @@ async fn restored(manual: &mut Commands, hosts: &mut Hosts<'_>) {
     let (_, before) = got(site, 1, "late").await;
     hosts.lose(3);
     drop(hosts.server(1));
-    site.run_ok(1, &manual.next("meshstore snapshot restore rescue.db")).await;
+    site.run_ok(1, &manual.next("meshstore store snapshot restore rescue.db")).await;
     site.run_ok(1, &manual.next("cp -R")).await;
     let printed = site.run_ok(1, &manual.next("meshstore cluster bootstrap")).await;
     hosts.serve(1, &manual.next("meshstore server")).await;
@@ -248,7 +248,7 @@ async fn etcds_way(manual: &mut Commands, prepared: &Prepared) {
         servers.push(site.serve(host, &own).await);
     }
     voters(&site, 3).await;
-    let printed = site.retry(1, &manual.next("meshstore member add d")).await;
+    let printed = site.retry(1, &manual.next("meshstore store member add d")).await;
     for variable in printed.lines().filter(|line| line.starts_with("ETCD_")) {
         site.export(4, &format!("export {variable}"));
     }

@@ -1,24 +1,63 @@
-//! The commands in docs/operations.md and README.md.
+//! The commands in pages of the book, in the order in which a test runs them.
 
 use std::vec;
 
-const MANUAL: &str = include_str!("../../../../docs/operations.md");
-const README: &str = include_str!("../../../../README.md");
+use crate::book::page;
 
-/// The commands of one part that the test has not run yet.
+/// The commands that the test has not run yet.
 pub(super) struct Commands(vec::IntoIter<String>);
 
-impl Commands {
-    /// The commands of both parts.
-    pub(super) fn of_the_manual() -> [Self; 2] {
-        let parts: Vec<_> = MANUAL.split("\n# Part ").map(of_a_part).collect();
-        let [before, parts @ ..] = <[_; 3]>::try_from(parts).unwrap();
-        assert_eq!(before, [""; 0], "a command is before part one");
-        parts.map(|commands| Self(commands.into_iter()))
+/// What a page says about a single server, and what it says about a cluster.
+struct Halves {
+    single: String,
+    cluster: String,
+}
+
+impl Halves {
+    /// `heading` starts the half about a cluster.
+    fn of(name: &str, heading: &str) -> Self {
+        let page = page(name);
+        let (single, cluster) = page.split_once(heading).unwrap_or_else(|| panic!("{name} has no {heading:?}"));
+        Self { single: single.to_owned(), cluster: cluster.to_owned() }
     }
 
-    pub(super) fn of_the_readme() -> Self {
-        Self(of_a_part(README).into_iter())
+    fn backup() -> Self {
+        Self::of("operations/backup.md", "## Back up a cluster")
+    }
+
+    fn upgrade() -> Self {
+        Self::of("operations/upgrade.md", "## Upgrade a cluster")
+    }
+
+    fn migration() -> Self {
+        Self::of("migration/etcd.md", "## Form a cluster")
+    }
+}
+
+impl Commands {
+    pub(super) fn of(texts: &[String]) -> Self {
+        Self(of_a_part(&texts.concat()).into_iter())
+    }
+
+    pub(super) fn of_a_single_server() -> Self {
+        Self::of(&[
+            page("operations/server.md"),
+            Halves::backup().single,
+            Halves::migration().single,
+            Halves::upgrade().single,
+            page("operations/storage.md"),
+        ])
+    }
+
+    pub(super) fn of_a_cluster() -> Self {
+        Self::of(&[
+            page("operations/cluster.md"),
+            page("operations/members.md"),
+            Halves::upgrade().cluster,
+            Halves::backup().cluster,
+            page("operations/disaster-recovery.md"),
+            Halves::migration().cluster,
+        ])
     }
 
     /// The next command. It must start with `begins`.

@@ -1,4 +1,4 @@
-//! Part one of docs/operations.md: a single member.
+//! The book's commands for a single server.
 
 use client::{Client, Config, Put};
 use harness::Process;
@@ -32,7 +32,7 @@ async fn greeting(site: &Site) -> String {
 }
 
 async fn revision(site: &Site) -> i64 {
-    let status: Value = serde_json::from_str(&site.retry(1, "meshstore endpoint status -w json").await).unwrap();
+    let status: Value = serde_json::from_str(&site.retry(1, "meshstore store endpoint status -w json").await).unwrap();
     status[0]["Status"]["header"]["revision"].as_i64().unwrap()
 }
 
@@ -40,7 +40,7 @@ async fn started(manual: &mut Commands, site: &Site) -> Process {
     let server = site.serve(1, &manual.next("meshstore server")).await;
     site.retry(1, &manual.next("meshstore put greeting")).await;
     assert_eq!(site.run_ok(1, &manual.next("etcdctl get greeting")).await, "greeting\nhello\n");
-    site.run_ok(1, &manual.next("meshstore endpoint health")).await;
+    site.run_ok(1, &manual.next("meshstore store endpoint health")).await;
     let health = site.run_ok(1, &manual.next("curl")).await;
     assert!(health.contains(r#""health":"true""#), "{health}");
     stop(server).await;
@@ -58,22 +58,24 @@ async fn started(manual: &mut Commands, site: &Site) -> Process {
 async fn backed_up(manual: &mut Commands, site: &Site, server: Process) {
     let revision = revision(site).await.to_string();
     let of_the_file = |status: &str| status.split(", ").nth(1).unwrap().to_owned();
-    for [save, status] in
-        [["meshstore snapshot save", "meshstore snapshot status"], ["etcdctl snapshot save", "etcdutl snapshot status"]]
-    {
-        site.run_ok(1, &manual.next(save)).await;
-        assert_eq!(of_the_file(&site.run_ok(1, &manual.next(status)).await), revision);
-    }
+    site.run_ok(1, &manual.next("meshstore store snapshot save")).await;
+    assert_eq!(of_the_file(&site.run_ok(1, &manual.next("meshstore store snapshot status")).await), revision);
+    site.run_ok(1, &manual.next("tar -cf")).await;
+    site.run_ok(1, &manual.next("etcdctl snapshot save")).await;
+    assert_eq!(of_the_file(&site.run_ok(1, &manual.next("etcdutl snapshot status")).await), revision);
     stop(server).await;
-    site.run_ok(1, &manual.next("meshstore snapshot export")).await;
+    site.run_ok(1, &manual.next("meshstore store snapshot export")).await;
 }
 
 async fn restored(manual: &mut Commands, site: &Site) {
     for above in [0, 1_000_000_000] {
-        site.run_ok(1, &manual.next("meshstore snapshot restore backup.db")).await;
+        site.run_ok(1, &manual.next("meshstore store snapshot restore backup.db")).await;
+        site.run_ok(1, &manual.next("tar -xf")).await;
         let server = site.serve(1, &manual.next("meshstore server")).await;
         assert_eq!(greeting(site).await, "hello");
         assert!(revision(site).await >= above);
+        // The credentials from before the backup work.
+        site.retry(1, "meshstore mesh status").await;
         stop(server).await;
     }
 }
@@ -100,16 +102,16 @@ async fn moved_from_etcd(manual: &mut Commands, site: &Site) -> Process {
     let hash = site.run_ok(1, &manual.next("etcdctl endpoint hashkv")).await;
     site.run_ok(1, &manual.next("etcdctl snapshot save")).await;
     stop_etcd(etcd).await;
-    site.run_ok(1, &manual.next("meshstore snapshot import")).await;
+    site.run_ok(1, &manual.next("meshstore store snapshot import")).await;
     let server = site.serve(1, &manual.next("meshstore server")).await;
-    assert_eq!(site.retry(1, &manual.next("meshstore endpoint hashkv")).await, hash);
+    assert_eq!(site.retry(1, &manual.next("meshstore store endpoint hashkv")).await, hash);
     assert_eq!(greeting(site).await, "hello");
     server
 }
 
 async fn moved_to_etcd(manual: &mut Commands, site: &Site, server: Process) {
-    let hash = site.run_ok(1, &manual.next("meshstore endpoint hashkv")).await;
-    site.run_ok(1, &manual.next("meshstore snapshot export")).await;
+    let hash = site.run_ok(1, &manual.next("meshstore store endpoint hashkv")).await;
+    site.run_ok(1, &manual.next("meshstore store snapshot export")).await;
     stop(server).await;
     site.run_ok(1, &manual.next("etcdutl snapshot restore")).await;
     let etcd = etcd(site, &manual.next("etcd --data-dir")).await;
@@ -124,7 +126,7 @@ async fn upgraded(manual: &mut Commands, site: &Site) {
     site.set("ETCD_AS_RELEASE", Release::THIS.before().to_string());
     let server = site.serve(1, "meshstore server --data-dir data").await;
     site.retry(1, "meshstore put greeting hello").await;
-    site.run_ok(1, &manual.next("meshstore snapshot save")).await;
+    site.run_ok(1, &manual.next("meshstore store snapshot save")).await;
     stop(server).await;
     site.unset("ETCD_AS_RELEASE");
 
@@ -151,9 +153,9 @@ async fn out_of_space(manual: &mut Commands, site: &Site) {
     site.retry(1, "meshstore put greeting hello").await;
 
     fill(site).await;
-    let alarms = site.run_ok(1, &manual.next("meshstore alarm list")).await;
+    let alarms = site.run_ok(1, &manual.next("meshstore store alarm list")).await;
     assert!(alarms.contains("alarm:NOSPACE"), "{alarms}");
-    for command in ["meshstore del logs/", "meshstore compaction", "meshstore alarm disarm"] {
+    for command in ["meshstore del logs/", "meshstore store compaction", "meshstore store alarm disarm"] {
         site.run_ok(1, &manual.next(command)).await;
     }
     site.run_ok(1, "meshstore put greeting again").await;
@@ -161,7 +163,7 @@ async fn out_of_space(manual: &mut Commands, site: &Site) {
     fill(site).await;
     stop(server).await;
     let _server = site.serve(1, &manual.next("meshstore server")).await;
-    site.retry(1, &manual.next("meshstore alarm disarm")).await;
+    site.retry(1, &manual.next("meshstore store alarm disarm")).await;
     site.run_ok(1, "meshstore put greeting hello").await;
     assert_eq!(greeting(site).await, "hello");
 }

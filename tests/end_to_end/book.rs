@@ -1,0 +1,49 @@
+//! The pages of the book work as they are written.
+//!
+//! A page's code blocks say what a test does with them:
+//! - `sh` has commands, and `sh 10.0.0.1` commands for that host.
+//! - `yaml NAME` is a file that the reader saves.
+//! - `text` is output. `…` stands for any text within a word.
+//! - All others, such as `console`, are only shown.
+//!
+//! The pages about operations are followed in `cluster/manual.rs`, and those with manual sidecars in `hosts/guide.rs`.
+
+mod metrics;
+mod tasks;
+mod two_hosts;
+
+use std::path::{Path, PathBuf};
+
+/// The path of a file or directory of the book.
+fn path(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(name)
+}
+
+/// The text of a page, such as `tasks/canary.md`.
+pub(crate) fn page(name: &str) -> String {
+    std::fs::read_to_string(path(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
+}
+
+/// The code blocks of a page: the info string of each, and its text without the last line break.
+pub(crate) fn blocks(page: &str) -> impl Iterator<Item = (&str, &str)> {
+    // Every second piece is a code block.
+    page.split("\n```").skip(1).step_by(2).map(|block| block.split_once('\n').expect("a line with the language"))
+}
+
+/// Whether an output has the words of the text. In those, `…` stands for anything.
+pub(crate) fn has_form(printed: &str, text: &str) -> bool {
+    let fits = |(printed, text): (&str, &str)| match text.split_once('…') {
+        Some((start, end)) => printed.starts_with(start) && printed.ends_with(end),
+        None => printed == text,
+    };
+    let printed: Vec<_> = printed.split_whitespace().collect();
+    let text: Vec<_> = text.split_whitespace().collect();
+    printed.len() == text.len() && printed.into_iter().zip(text).all(fits)
+}
+
+#[test]
+fn an_output_may_have_other_secrets() {
+    assert!(has_form("shop  SYNCED\n23h ok", "shop SYNCED …h ok"));
+    assert!(!has_form("shop SYNCED 23h", "shop SYNCED …m"));
+    assert!(!has_form("shop SYNCED 23h", "shop SYNCED"));
+}

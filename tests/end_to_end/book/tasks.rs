@@ -1,0 +1,67 @@
+//! Each task that builds on the sample application runs as one shell script, on its own host.
+
+use super::{blocks, has_form, page, path};
+use crate::run::host::{Host, User};
+
+/// The link by which a task asks for the sample application.
+const NEEDS_SAMPLE: &str = "[sample application](setup.md)";
+
+/// Declares a test for each page of `docs/tasks/`, with `_` for `-` in its name.
+macro_rules! tasks {
+    ($($name:ident)*) => {
+        const TESTED: &[&str] = &[$(stringify!($name)),*];
+        $(
+            #[tokio::test(flavor = "multi_thread")]
+            async fn $name() {
+                follow(&page(&format!("tasks/{}.md", stringify!($name).replace('_', "-")))).await;
+            }
+        )*
+    };
+}
+
+tasks! {
+    access_logs authorization canary circuit_breaking cors dashboard egress egress_gateway
+    external_authorization fault_injection gateway_api gitops health_checks ingress ingress_tls jwt
+    load_balancing locality mesh_config metrics mirroring mtls request_routing retries
+    rollback sidecar_scope slos timeouts tracing
+}
+
+#[test]
+fn every_task_with_the_sample_application_has_a_test() {
+    for file in std::fs::read_dir(path("tasks")).unwrap() {
+        let file = file.unwrap().path();
+        let name = file.file_stem().unwrap().to_str().unwrap().replace('-', "_");
+        // `identities_guide.rs` follows that page, and checks more.
+        if name != "certificates" && std::fs::read_to_string(&file).unwrap().contains(NEEDS_SAMPLE) {
+            assert!(TESTED.contains(&name.as_str()), "add {name} to the list of tasks");
+        }
+    }
+}
+
+async fn follow(task: &str) {
+    let Some(host) = Host::new(User::Nobody) else { return };
+    for (info, text) in blocks(task) {
+        if let Some(name) = info.strip_prefix("yaml ") {
+            host.write(name, &format!("{text}\n"));
+        }
+    }
+    let output = run_with_sample(&host, &text_of(task, "sh")).await;
+    let mut printed = output.lines();
+    for line in text_of(task, "text").lines() {
+        assert!(printed.any(|printed| has_form(printed, line)), "{line:?} is missing or out of order in:\n{output}");
+    }
+}
+
+/// Starts the sample application, and runs `commands` in the same shell. Returns their output.
+pub(super) async fn run_with_sample(host: &Host, commands: &str) -> String {
+    let sample = text_of(&page("tasks/setup.md"), "sh");
+    host.write("task.sh", &format!("{{\n{sample}}} > /dev/null\n{commands}"));
+    // The programs in the background would keep a pipe open.
+    let run = "timeout 240 sh -ex task.sh > output 2> errors && cat output || ! tail -n 30 output errors *.log >&2";
+    host.run(run).await.unwrap_or_else(|logs| panic!("{logs}"))
+}
+
+/// All code blocks of a page in one language.
+fn text_of(page: &str, language: &str) -> String {
+    blocks(page).filter(|(info, _)| *info == language).flat_map(|(_, text)| [text, "\n"]).collect()
+}
