@@ -1,6 +1,9 @@
 //! The examples in `docs/` are valid, and those that are refused show the real message.
 
-use std::path::PathBuf;
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use resources::{Problem, SourceText, parse};
 use types::Revision;
@@ -12,7 +15,8 @@ use crate::{
 
 /// A code block: its info string, and its text.
 fn blocks(document: &str) -> Vec<(&str, String)> {
-    let (mut blocks, mut open) = (Vec::new(), None);
+    let mut blocks = Vec::new();
+    let mut open = None;
     for line in document.lines() {
         match (line.strip_prefix("```"), &mut open) {
             (Some(info), None) => open = Some((info, String::new())),
@@ -24,61 +28,73 @@ fn blocks(document: &str) -> Vec<(&str, String)> {
     blocks
 }
 
-/// `yaml`, or `yaml` and the name of a file.
+/// `yaml`, or `yaml` and the name of a file. Prometheus' configuration is no resource.
 fn is_example(info: &str) -> bool {
-    info == "yaml" || info.strip_prefix("yaml ").is_some_and(|rest| rest != "refused")
+    info == "yaml" || info.strip_prefix("yaml ").is_some_and(|rest| !["refused", "prometheus.yml"].contains(&rest))
 }
 
-/// Applies the examples one after another, as a reader would.
-#[test]
-fn examples_are_valid() {
+fn in_repository(path: &str) -> PathBuf {
+    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../..")).join(path)
+}
+
+fn read(path: &Path) -> String {
+    fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+}
+
+/// The files of a directory and its subdirectories.
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(directory).expect("a directory").map(|entry| entry.expect("readable").path());
+    paths.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
+}
+
+fn pages() -> Vec<PathBuf> {
+    let mut pages = files(&in_repository("docs"));
+    pages.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
+    pages
+}
+
+fn examples(page: &Path) -> Vec<String> {
+    blocks(&read(page)).into_iter().filter(|(info, _)| is_example(info)).map(|(_, example)| example).collect()
+}
+
+/// Applies a page's examples to Bookinfo one after another, as a reader would. `check` must find nothing.
+fn apply_examples(page: &Path, check: fn(&Snapshot, &str) -> Vec<Problem>) {
     let mut mesh = Snapshot::empty(Revision::FIRST);
-    let document =
-        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/mesh.md")).expect("readable");
-    let examples: Vec<_> = blocks(&document).into_iter().filter(|(info, _)| is_example(info)).collect();
-    assert!(examples.len() > 5, "docs/mesh.md has its examples");
-    for (_, example) in examples {
-        assert_eq!(problems(&mesh, &example), [], "{example}");
+    for file in ["services.yaml", "destination-rules.yaml"] {
+        mesh = with(&mesh, &read(&in_repository("examples/bookinfo").join(file)));
+    }
+    for example in examples(page) {
+        assert_eq!(check(&mesh, &example), [], "{}:\n{example}", page.display());
         mesh = with(&mesh, &example);
     }
 }
 
 #[test]
-fn examples_of_telemetry_are_valid() {
-    apply_examples("telemetry", problems);
+fn examples_are_valid() {
+    for page in pages() {
+        apply_examples(&page, problems);
+    }
 }
 
 /// A resource that is not accepted gets only a warning.
 #[test]
 fn examples_of_the_gateway_api_are_accepted() {
-    apply_examples("gateway-api", warnings);
+    apply_examples(&in_repository("docs/tasks/gateway-api.md"), warnings);
 }
 
-/// The examples of `docs/TOPIC.md` are the files of `examples/TOPIC`, and fit Bookinfo.
-fn apply_examples(topic: &str, problems: fn(&Snapshot, &str) -> Vec<Problem>) {
-    let root = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
-    let read = |path: &str| std::fs::read_to_string(root.join(path)).unwrap_or_else(|error| panic!("{path}: {error}"));
-    let mut mesh = Snapshot::empty(Revision::FIRST);
-    for file in ["services.yaml", "destination-rules.yaml"] {
-        mesh = with(&mesh, &read(&format!("examples/bookinfo/{file}")));
-    }
-    let document = read(&format!("docs/{topic}.md"));
-    let named = |(info, example): (&str, String)| Some((info.strip_prefix("yaml ")?.to_owned(), example));
-    let shown: Vec<_> = blocks(&document).into_iter().filter_map(named).collect();
-    let files = std::fs::read_dir(root.join("examples").join(topic)).expect("a folder").count();
-    assert_eq!(shown.len(), files, "the page shows every example");
-    for (name, example) in shown {
-        assert_eq!(example, read(&format!("examples/{topic}/{name}")), "the page shows {name} as it is");
-        assert_eq!(problems(&mesh, &example), [], "{name}");
-        mesh = with(&mesh, &example);
+#[test]
+fn the_book_shows_the_example_files_as_they_are() {
+    let shown: Vec<_> = pages().iter().flat_map(|page| examples(page)).collect();
+    for file in ["examples/telemetry", "examples/gateway-api"].into_iter().flat_map(|name| files(&in_repository(name)))
+    {
+        assert!(shown.contains(&read(&file)), "no page shows {}", file.display());
     }
 }
 
 /// A block `yaml refused` is followed by the output of `meshstore mesh apply`.
 #[test]
 fn refused_examples_show_the_real_message() {
-    let document =
-        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/mesh.md")).expect("readable");
+    let document = read(&in_repository("docs/concepts/configuration.md"));
     let blocks = blocks(&document);
     let refused = blocks.windows(2).filter(|pair| pair[0].0 == "yaml refused");
     let mut count = 0;
@@ -89,7 +105,7 @@ fn refused_examples_show_the_real_message() {
         assert!(!lines.is_empty() && pair[1].1.contains(&lines), "{}is shown, but the output is\n{lines}", pair[1].1);
         count += 1;
     }
-    assert!(count > 0, "docs/mesh.md shows how a field is refused");
+    assert!(count > 0, "the page shows how a field is refused");
 }
 
 /// A problem as the command line prints it.
