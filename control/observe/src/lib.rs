@@ -160,7 +160,7 @@ struct ObserveState {
     clients: Clients,
     history: Mutex<History>,
     sessions: Mutex<Sessions>,
-    responses: ResponseCaches,
+    response_cache: ResponseCaches,
 }
 
 /// The service `Observe` of a member.
@@ -172,7 +172,7 @@ pub fn service(config: Config) -> ObserveService {
         Capacity { edges: limits.edges_max, account_edges: limits.account_edges_max, bytes: limits.history_bytes_max };
     let backends = backends::Settings {
         member: own_server.server.name.clone(),
-        folder: telemetry_folder,
+        directory: telemetry_folder,
         pause_max: limits.backend_backoff_max,
     };
     ObserveService(Arc::new(ObserveState {
@@ -195,6 +195,6 @@ pub fn service(config: Config) -> ObserveService {
         reports: Mutex::new(Reports::new(limits.proxies_max, limits.account_proxies_max)),
         history: Mutex::new(History::new(capacity)),
         sessions: Mutex::new(Sessions::new(limits.sessions_max)),
-        responses: ResponseCaches::new(limits.dashboard_queries_max),
+        response_cache: ResponseCaches::new(limits.dashboard_queries_max),
     }))
 }

@@ -23,7 +23,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use types::{ClusterDomain, Namespace};
 
-use super::{holder, processes};
+use super::{namespace_holder, processes};
 use crate::fd_passing::{FILES_MAX, receive, send};
 
 /// Timeout for creating a network namespace.
