@@ -134,7 +134,7 @@ impl Args {
         // Without a network of its own, the program itself takes its port.
         let is_apart = network.is_some();
         let temporary = if is_apart || self.state_dir.is_some() { None } else { Some(tempfile::tempdir()?) };
-        let in_memory = network.as_ref().map(Network::folder);
+        let in_memory = network.as_ref().map(Network::directory);
         let folder = self.state_dir.clone().or(in_memory).or(temporary.as_ref().map(|folder| folder.path().to_owned()));
         let servers = if self.server.is_empty() { admission.servers.clone() } else { self.server.clone() };
         let bind = if self.address.is_none() && servers.iter().all(ServerAddress::is_loopback) {

@@ -2,7 +2,7 @@
 // UPDATE_API_TYPES=1 cargo test -p meshstore-observe the_dashboards_types
 
 /**
- * What was counted in a time, between two parties or of one.
+ * The traffic in a time range, of one edge or one node.
  */
 export type Numbers = { requestsPerSecond: number,
 /**
@@ -23,13 +23,13 @@ p50Ms: number | null, p99Ms: number | null,
 connectionsPerSecond: number, requestBytesPerSecond: number, responseBytesPerSecond: number, };
 
 /**
- * In order: the worse comes later. "idle": no requests in the time. "down": no endpoint answers.
+ * In order: the worse comes later. "idle": no requests in the time. "down": no healthy endpoint.
  */
 export type Health = "idle" | "healthy" | "degraded" | "failing" | "down";
 
 export type MemberProblem = { name: string,
 /**
- * Why the answer of this member is missing or out of date.
+ * Why the response of this member is missing or out of date.
  */
 problem: string, };
 
@@ -49,7 +49,7 @@ seconds: number,
  */
 total: Numbers, nodes: Array<GraphNode>, edges: Array<GraphEdge>,
 /**
- * Proxies that are behind, refuse configuration, or are gone.
+ * Proxies that are behind, reject configuration, or are disconnected.
  */
 proxiesWithProblems: number, proxies: number, problems: Array<MemberProblem>, };
 
@@ -65,7 +65,7 @@ export type GraphNode = {
  */
 id: string, kind: NodeKind,
 /**
- * For people: "reviews", "v2", "api.example.com".
+ * The display name: "reviews", "v2", "api.example.com".
  */
 name: string, namespace: string,
 /**
@@ -125,7 +125,7 @@ export type Neighbour = { namespace: string, name: string,
 isService: boolean, mutualTls: boolean | null, health: Health, numbers: Numbers, };
 
 /**
- * One route that forwards requests to this service: what was asked for, beside what is seen.
+ * One route that forwards requests to this service: the configured weights, beside the observed shares.
  */
 export type Split = {
 /**
@@ -206,7 +206,7 @@ revision: number,
 certificateEnds: number | null, };
 
 /**
- * A back end for telemetry, at one member.
+ * A telemetry backend, at one member.
  */
 export type Backend = { name: string, member: string, state: "working" | "failing" | "paused", error?: string,
 /**
@@ -214,7 +214,7 @@ export type Backend = { name: string, member: string, state: "working" | "failin
  */
 queued: number,
 /**
- * The most bytes that may wait.
+ * Maximum number of bytes that may wait.
  */
 queueMax: number, sent: number, dropped: number, };
 
@@ -240,7 +240,7 @@ export type TappedRequest = { time: number, source: string, destination: string,
  */
 responseCode: number, grpcStatus?: number, responseFlags: string,
 /**
- * Why a proxy refused it, for example the policy.
+ * Why a proxy rejected it, for example the policy.
  */
 details?: string, durationMs: number, route: string, upstream?: string, requestId: string, traceId?: string, };
 

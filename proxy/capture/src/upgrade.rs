@@ -79,7 +79,7 @@ impl Upgrades {
                     return self.handover.replaced.cancel();
                 }
                 Err(error) => {
-                    tracing::error!(error = format!("{error:#}"), "upgrade failed, this process keeps serving")
+                    tracing::error!(error = format!("{error:#}"), "upgrade failed, this process keeps serving");
                 }
             }
         }
