@@ -94,7 +94,9 @@ async fn voters(site: &Site, count: usize) {
     let well = || async {
         let report = site.run(1, REPORT).await.ok()?;
         let whole = report.contains(&format!("{count} of {count} voter"));
-        (whole && report.matches("healthy").count() == count).then_some(())
+        // The first line is the summary.
+        let healthy = report.lines().skip(1).filter(|member| member.contains("healthy")).count();
+        (whole && healthy == count).then_some(())
     };
     eventually(&format!("{count} voters"), well).await;
 }

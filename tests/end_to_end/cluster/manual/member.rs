@@ -37,6 +37,8 @@ async fn revision(site: &Site) -> i64 {
 }
 
 async fn started(manual: &mut Commands, site: &Site) -> Process {
+    // A server creates its mesh only on the default ports, which a test cannot use.
+    site.run_ok(1, "meshstore cluster bootstrap --data-dir data").await;
     let server = site.serve(1, &manual.next("meshstore server")).await;
     site.retry(1, &manual.next("meshstore put greeting")).await;
     assert_eq!(site.run_ok(1, &manual.next("etcdctl get greeting")).await, "greeting\nhello\n");
@@ -56,13 +58,14 @@ async fn started(manual: &mut Commands, site: &Site) -> Process {
 }
 
 async fn backed_up(manual: &mut Commands, site: &Site, server: Process) {
-    let revision = revision(site).await.to_string();
-    let of_the_file = |status: &str| status.split(", ").nth(1).unwrap().to_owned();
+    let revision = revision(site).await;
+    let of_the_file = |status: &str| status.split(", ").nth(1).unwrap().parse::<i64>().unwrap();
+    // The control plane may write in between.
     site.run_ok(1, &manual.next("meshstore store snapshot save")).await;
-    assert_eq!(of_the_file(&site.run_ok(1, &manual.next("meshstore store snapshot status")).await), revision);
+    assert!(of_the_file(&site.run_ok(1, &manual.next("meshstore store snapshot status")).await) >= revision);
     site.run_ok(1, &manual.next("tar -cf")).await;
     site.run_ok(1, &manual.next("etcdctl snapshot save")).await;
-    assert_eq!(of_the_file(&site.run_ok(1, &manual.next("etcdutl snapshot status")).await), revision);
+    assert!(of_the_file(&site.run_ok(1, &manual.next("etcdutl snapshot status")).await) >= revision);
     stop(server).await;
     site.run_ok(1, &manual.next("meshstore store snapshot export")).await;
 }
