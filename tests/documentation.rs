@@ -13,7 +13,10 @@ const ELSEWHERE: [&str; 2] = ["DATA_DIR/", "state/"];
 
 #[test]
 fn every_link_leads_to_a_file_and_a_heading() {
-    for (file, text) in documents("docs").into_iter().chain(["ARCHITECTURE.md", "README.md"].map(document)) {
+    for (file, text) in documents("docs")
+        .into_iter()
+        .chain(["ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "README.md", "SECURITY.md"].map(document))
+    {
         let links = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
         for link in links.filter(|link| !link.starts_with("http")) {
             let (target, heading) = link.split_once('#').unwrap_or((link, ""));

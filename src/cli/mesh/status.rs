@@ -60,7 +60,7 @@ fn print(status: &ProxiesResponse, output: Output, now: Time, out: &mut dyn Writ
     })
 }
 
-/// Formats `Member mesh-2 does not answer within 1s`.
+/// Formats `Member mesh-2 does not respond within 1s`.
 pub(super) fn member_problem(member: &ObservedMember) -> String {
     types::printable(&format!("Member {} {}", member.name, member.problem)).into_owned()
 }
@@ -199,7 +199,7 @@ mod tests {
         let refused = proxy("sidecar~1~b.default~x", vec![one("Cluster", 42, 0), one("RouteConfiguration", 40, 42)]);
         let gone = ObservedProxy { disconnected_seconds: 12, ..proxy("sidecar~1~c.default~x", vec![]) };
         let lost =
-            ObservedMember { name: "b".into(), problem: "does not answer within 1s".into(), ..Default::default() };
+            ObservedMember { name: "b".into(), problem: "does not respond within 1s".into(), ..Default::default() };
         let members = vec![ObservedMember { name: "a".into(), ..Default::default() }, lost];
         let proxies = vec![gateway, behind, refused, gone];
         ProxiesResponse { revisions: vec![39, 40, 41, 42], members, proxies, ..Default::default() }
@@ -222,9 +222,9 @@ mod tests {
 NAME              KIND      MEMBER   CONFIG     CERTIFICATE   PROBLEM
 default/ingress   gateway   a        synced     23 h left     cannot listen on 0.0.0.0:80: in use by another process
 prod/v1.web       sidecar   a        2 behind   -             -
-default/b         sidecar   a        refused    -             refused routes of revision 42: VirtualService default/a: no
-default/c         sidecar   a        gone       -             no connection since 12 s
-Member b does not answer within 1s
+default/b         sidecar   a        refused    -             rejected routes of revision 42: VirtualService default/a: no
+default/c         sidecar   a        gone       -             disconnected for 12 s
+Member b does not respond within 1s
 ";
         assert_eq!(printed(&status(), Output::Table), expected);
     }
