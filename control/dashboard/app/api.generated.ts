@@ -263,11 +263,11 @@ name: string,
  */
 trustDomain: string,
 /**
- * `connected`, `unreachable`, or `connecting` if it has never answered.
+ * `connected`, `unreachable`, or `connecting` if it has never responded.
  */
 state: "connected" | "connecting" | "unreachable",
 /**
- * The age of what this cluster knows of it; null if it has never answered.
+ * The age of what this cluster knows of it; null if it has never responded.
  */
 lagSeconds: number | null,
 /**

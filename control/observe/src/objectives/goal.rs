@@ -94,7 +94,7 @@ mod tests {
     fn goals_are_sentences() {
         assert_eq!(text(&objective(Goal::Availability)), "99.9 % of requests succeed in 30 days");
         let latency = objective(Goal::Latency(Duration::from_millis(300)));
-        assert_eq!(text(&latency), "99.9 % of requests are answered within 300ms in 30 days");
+        assert_eq!(text(&latency), "99.9 % of requests complete within 300ms in 30 days");
     }
 
     #[test]
@@ -109,7 +109,7 @@ mod tests {
         };
         assert_eq!(counts(&traffic, Goal::Availability), Counts { good: 6, all: 10 });
         let latency = |ms| counts(&traffic, Goal::Latency(Duration::from_millis(ms))).good;
-        assert_eq!([latency(1), latency(3), latency(5)], [4, 7, 8], "two got no answer");
+        assert_eq!([latency(1), latency(3), latency(5)], [4, 7, 8], "two got no response");
     }
 
     #[test]
