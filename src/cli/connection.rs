@@ -19,7 +19,7 @@ const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Connection and output")]
 pub(crate) struct Flags {
-    /// Address or client URL of one or more servers [env: `MESHSTORE_SERVER`, for its hosts] [default: 127.0.0.1:2379]
+    /// Address or client URL of one or more servers [env: `MESHSTORE_SERVER`] [default: 127.0.0.1:2379]
     #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',')]
     pub(crate) server: Option<Vec<String>>,
     /// etcdctl's name for --server [env: `ETCDCTL_ENDPOINTS`]
@@ -143,8 +143,11 @@ impl Flags {
         let listed = env.get("ENDPOINTS").map(|list| list.split(',').map(str::to_owned).collect());
         let of_flag = self.server.map(|list| list.iter().map(|server| server_flag::store_endpoint(server)).collect());
         let mesh_ports = self.mesh_ports.or_else(|| (env.0)(server_flag::VARIABLE)).filter(|list| !list.is_empty());
-        let beside = mesh_ports.map(|list| list.split(',').map(server_flag::client_port_beside).collect());
-        let endpoints: Vec<String> = self.endpoints.or(of_flag).or(listed).or(beside).unwrap_or(default.endpoints);
+        let endpoints: Vec<String> = match (self.endpoints.or(of_flag).or(listed), mesh_ports) {
+            (Some(endpoints), _) => endpoints,
+            (None, Some(list)) => list.split(',').map(server_flag::store_beside).collect::<Result<_, _>>()?,
+            (None, None) => default.endpoints,
+        };
         let endpoints: Vec<_> = endpoints.iter().map(|endpoint| endpoint.trim().to_owned()).collect();
         let secure = endpoints.iter().any(|endpoint| endpoint.starts_with("https://"))
             || identity.is_some()

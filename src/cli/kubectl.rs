@@ -4,6 +4,8 @@
 
 use resources::KindFilter;
 
+/// Shorter words are the keys of examples, as in `del foo zoo`.
+const NOUN_LETTERS_MIN: usize = 4;
 /// Kinds of Kubernetes that a mesh does not have, each with its plural and its short name.
 const OTHER_KINDS: &str = "clusterrole clusterroles clusterrolebinding clusterrolebindings cronjob cronjobs cj \
     customresourcedefinition customresourcedefinitions crd crds daemonset daemonsets ds deployment deployments deploy \
@@ -21,6 +23,14 @@ pub(crate) fn names_kind(word: &[u8]) -> bool {
     !kind.is_empty()
         && !word.ends_with('/')
         && (KindFilter::parse(kind).is_ok() || OTHER_KINDS.split(' ').any(|other| other == kind))
+}
+
+/// Whether two arguments read as a noun and a name, such as `host web`. The ends of a real range mostly begin alike.
+pub(crate) fn is_noun_and_name(first: &[u8], second: &[u8]) -> bool {
+    first.len() >= NOUN_LETTERS_MIN
+        && first.iter().all(u8::is_ascii_alphabetic)
+        && second.first().is_some_and(u8::is_ascii_alphanumeric)
+        && !second.starts_with(&first[..NOUN_LETTERS_MIN - 1])
 }
 
 /// What to run instead. `verb`: that of `meshstore mesh`. `words`: the arguments that were read as keys.

@@ -288,9 +288,9 @@ pub(crate) struct DeleteArgs {
     /// Succeed also if a resource does not exist
     #[arg(long)]
     ignore_not_found: bool,
-    /// Namespace
-    #[arg(short, long, default_value = "default")]
-    namespace: String,
+    /// Namespace; files must not name another one [default: default]
+    #[arg(short, long)]
+    namespace: Option<String>,
     #[command(flatten)]
     administration: Administration,
 }
@@ -356,8 +356,12 @@ impl ApplyArgs {
 impl DeleteArgs {
     async fn run(self) -> Result<(), Failure> {
         let sources = files::collect(&self.filenames, self.recursive)?;
-        let names = named_resources(&self.names, &self.namespace)?;
-        let (default_namespace, dry_run) = (self.namespace.clone(), self.dry_run);
+        if let Some(namespace) = &self.namespace {
+            require_namespace(&sources, namespace)?;
+        }
+        let default_namespace = self.namespace.unwrap_or_else(|| "default".to_owned());
+        let names = named_resources(&self.names, &default_namespace)?;
+        let dry_run = self.dry_run;
         let client = self.administration.sending(&sources).client().await?;
         let request = DeleteRequest {
             names,
@@ -374,6 +378,19 @@ impl DeleteArgs {
             Outcome { verb, changes, problems, warnings, revision, dry_run, may_be_empty: self.ignore_not_found };
         outcome.print(self.output)
     }
+}
+
+/// As kubectl does. Else `delete -f policy.yaml -n staging` could delete the policy of the whole mesh.
+fn require_namespace(sources: &[Source], namespace: &str) -> Result<(), Failure> {
+    let declared = config::declared_resources(sources.to_vec(), namespace);
+    let other = declared.iter().find(|resource| is_namespaced(resource) && resource.namespace != namespace);
+    let Some(Resource { kind, namespace: own, name, .. }) = other else { return Ok(()) };
+    let text = format!("-n {namespace}: the files put {kind} {name} into the namespace {own}; nothing was deleted");
+    Err(Failure::bad_args(text).hint("leave out -n to delete the resources where the files put them"))
+}
+
+fn is_namespaced(resource: &Resource) -> bool {
+    !["Namespace", "GatewayClass"].contains(&&*resource.kind)
 }
 
 impl GetArgs {
@@ -435,7 +452,7 @@ pub(super) async fn delete_one(
     namespace: &str,
     name: &str,
 ) -> Result<(), Failure> {
-    let (names, namespace) = (vec![kind.to_owned(), name.to_owned()], namespace.to_owned());
+    let (names, namespace) = (vec![kind.to_owned(), name.to_owned()], Some(namespace.to_owned()));
     DeleteArgs {
         names,
         filenames: Vec::new(),

@@ -4,7 +4,7 @@
 
 use proxy::ServerAddress;
 
-use super::failure::Failure;
+use super::{failure::Failure, mesh::default_mesh_address};
 
 /// The variable that stands in for the flag. A port in it is a mesh port.
 pub(crate) const VARIABLE: &str = "MESHSTORE_SERVER";
@@ -42,18 +42,25 @@ fn parse<'a>(source: &str, list: impl Iterator<Item = &'a str>) -> Result<Vec<Se
     addresses.map_err(|error| Failure::bad_args(format!("{source}: {error}")))
 }
 
-/// The endpoint of the store that `--server` means: a URL or `HOST:PORT` as it is, else the host's client port.
+/// The endpoint of the store that `--server` means. A host, or its default mesh port, means its default client port.
 pub(crate) fn store_endpoint(server: &str) -> String {
-    let is_ipv6 = server.parse::<std::net::Ipv6Addr>().is_ok();
-    if server.contains(':') && !is_ipv6 { server.to_owned() } else { client_port_beside(server) }
+    default_client_port(server).unwrap_or_else(|| server.to_owned())
 }
 
-/// The default client port on the host of a mesh port.
-pub(crate) fn client_port_beside(mesh_port: &str) -> String {
-    let address = mesh_port.trim().parse::<ServerAddress>().map(|address| address.to_string());
-    // The client reports a malformed address.
-    let host = address.as_deref().ok().and_then(|address| address.rsplit_once(':')).map_or(mesh_port, |(host, _)| host);
-    format!("{host}:{CLIENT_PORT}")
+/// The same for an address that also commands of the mesh read. Any other port is ambiguous, and a guess could reach the store of
+/// another server on that host.
+pub(crate) fn store_beside(server: &str) -> Result<String, Failure> {
+    let url = server.contains("://").then(|| server.to_owned());
+    url.or_else(|| default_client_port(server)).ok_or_else(|| {
+        let text = format!("{server} is taken for a mesh port, and the client port of that server is unknown");
+        Failure::bad_args(text).hint("give the client port by --endpoints or ETCDCTL_ENDPOINTS")
+    })
+}
+
+fn default_client_port(server: &str) -> Option<String> {
+    let address = server.trim().parse::<ServerAddress>().ok()?.to_string();
+    let host = address.strip_suffix(&format!(":{}", default_mesh_address().port()))?;
+    Some(format!("{host}:{CLIENT_PORT}"))
 }
 
 #[cfg(test)]
@@ -61,15 +68,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_store_is_at_its_own_port_unless_the_flag_names_one() {
-        for (server, of_flag, of_variable) in [
-            ("10.0.0.1", "10.0.0.1:2379", "10.0.0.1:2379"),
-            ("mesh.example:7", "mesh.example:7", "mesh.example:2379"),
-            ("::1", "[::1]:2379", "[::1]:2379"),
-            ("[::1]:7", "[::1]:7", "[::1]:2379"),
+    fn the_client_port_is_never_guessed_from_another_port() {
+        for (server, expected) in [
+            ("10.0.0.1", "10.0.0.1:2379"),
+            ("mesh.example:15012", "mesh.example:2379"),
+            ("::1", "[::1]:2379"),
+            ("https://a:1", "https://a:1"),
         ] {
-            assert_eq!([store_endpoint(server), client_port_beside(server)], [of_flag, of_variable]);
+            assert_eq!([store_endpoint(server), store_beside(server).unwrap()], [expected; 2]);
         }
-        assert_eq!(store_endpoint("https://a:1"), "https://a:1");
+        assert_eq!(store_endpoint("a:22379"), "a:22379");
+        assert!(store_beside("a:22379").is_err());
     }
 }

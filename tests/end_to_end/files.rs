@@ -52,6 +52,9 @@ async fn pruning_deletes_what_left_the_files_in_the_same_change() {
         "{apiVersion: meshstore.io/v1, kind: HostGrant, metadata: {name: vm-1}, spec: {serviceAccounts: [web]}}";
     mesh.apply_text("invited.yaml", grant).await;
     let output = mesh.mesh(&["apply", "-R", "-f", &folder, "--prune", "--all"]).await.unwrap();
+    let elsewhere = mesh.path("before.yaml");
+    let refused = mesh.mesh(&["delete", "-f", &elsewhere, "-n", "staging"]).await.unwrap_err();
+    assert!(refused.contains("put Service far into the namespace other"), "{refused}");
     assert!(output.contains("service/web deleted") && !output.contains("vm-1"), "{output}");
 }
 

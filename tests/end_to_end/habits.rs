@@ -15,7 +15,14 @@ async fn a_kind_and_a_name_are_not_a_range_of_keys() {
         (output.status.success(), out, error)
     };
     assert!(run("put session/42 kept").0);
-    for words in ["del service web", "del pod web", "del deploy/a vs/b", "del service web api"] {
+    for words in [
+        "del service web",
+        "del pod web",
+        "del host web",
+        "del certificate web",
+        "del deploy/a vs/b",
+        "del service web api",
+    ] {
         let (succeeded, _, error) = run(words);
         assert!(!succeeded && error.contains("'meshstore mesh delete "), "{words}: {error}");
     }

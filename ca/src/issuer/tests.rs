@@ -281,7 +281,10 @@ async fn a_workload_has_the_labels_that_its_token_binds() {
     for certificate in [&gold, &renewed] {
         assert_eq!(check(certificate, &[("app", "orders"), ("tier", "gold"), ("version", "v2")]).await, Ok(()));
         let refused = check(certificate, &[("app", "orders"), ("tier", "silver")]).await.unwrap_err();
-        assert!(refused.contains("allows only the label tier=gold, but the workload registered with tier=silver"), "{refused}");
+        assert!(
+            refused.contains("allows only the label tier=gold, but the workload registered with tier=silver"),
+            "{refused}"
+        );
         assert!(check(certificate, &[("tier", "gold")]).await.is_err(), "a bound label cannot be left out");
     }
 }

@@ -12,7 +12,7 @@ use client::{
 use resources::Owner;
 use serde_json::{Value, json};
 
-use super::failed;
+use super::{failed, is_namespaced};
 use crate::cli::failure::Failure;
 
 /// Kinds that invitations create. They are pruned only by files that manage the kind themselves.
@@ -50,7 +50,7 @@ impl PruneArgs {
         let kept: BTreeSet<_> = declared.iter().map(name).collect();
         let mut documents = Vec::new();
         // The other resources without a namespace belong to other people.
-        let namespaced = declared.iter().filter(|resource| !["Namespace", "GatewayClass"].contains(&&*resource.kind));
+        let namespaced = declared.iter().filter(|resource| is_namespaced(resource));
         for namespace in namespaced.map(|resource| &resource.namespace).collect::<BTreeSet<_>>() {
             let request = GetRequest { namespace: namespace.clone(), ..GetRequest::default() };
             let stored = client.mesh_get(request).await.map_err(failed)?.resources;

@@ -40,7 +40,7 @@ pub(super) fn start(
     };
     starter.args(["internal", "program"]);
     if let Ok(directory) = std::env::current_dir() {
-        starter.arg("--folder").arg(directory);
+        starter.arg("--directory").arg(directory);
     }
     if let Some(files) = open_files::initial() {
         starter.arg("--open-files").arg(files.to_string());
