@@ -169,11 +169,14 @@ fn with_suggestion(mut error: clap::Error, name: &str) -> clap::Error {
 /// Adds a hint to the error for `get services -n shop`, or for `del service web api`.
 fn with_kubectl_hint(mut error: clap::Error, words: &[OsString]) -> clap::Error {
     let words: Vec<_> = words.iter().map(|word| word.as_encoded_bytes()).collect();
-    if let [_, verb @ (b"get" | b"del"), kind, ..] = words[..]
+    // Flags may come before the command, but not another command such as `mesh`.
+    let is_value = |at: usize| at > 1 && words[at - 1].starts_with(b"-") && !words[at - 1].contains(&b'=');
+    let command = (1..words.len()).find(|at| !words[*at].starts_with(b"-") && !is_value(*at)).unwrap_or(words.len());
+    if let [verb @ (b"get" | b"del"), kind, ..] = words[command..]
         && error.kind() == ErrorKind::UnknownArgument
         && kubectl::names_kind(kind)
     {
-        let hint = kubectl::hint(if verb == b"get" { "get" } else { "delete" }, words[2..].iter().copied());
+        let hint = kubectl::hint(if verb == b"get" { "get" } else { "delete" }, words[command + 1..].iter().copied());
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![hint.into()]));
     }
     error

@@ -9,10 +9,13 @@ mod site;
 use crate::run::host::{Host, User};
 
 const GUIDE: &str = include_str!("../../docs/tasks/multi-cluster.md");
+/// Has the YAML for policies and routes.
+const CONCEPTS: &str = include_str!("../../docs/concepts/federation.md");
 
-/// The code blocks of the guide in one language.
+/// The code blocks of the book in one language.
 fn blocks(language: &str) -> Vec<&'static str> {
-    GUIDE.split(&format!("```{language}\n")).skip(1).map(|block| block.split("```").next().unwrap()).collect()
+    let page = if language == "yaml" { CONCEPTS } else { GUIDE };
+    page.split(&format!("```{language}\n")).skip(1).map(|block| block.split("```").next().unwrap()).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
