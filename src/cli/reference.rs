@@ -52,8 +52,8 @@ fn section(command: &Command, path: &str) -> String {
         flag.hide(is_hidden).hide_env_values(takes_value)
     });
     let help = command.render_long_help().to_string();
-    let lines: Vec<_> = help.lines().map(str::trim_end).collect();
-    format!("{heading}```text\n{}\n```\n{}", lines.join("\n"), links.concat())
+    let trimmed: Vec<_> = help.lines().map(str::trim_end).collect();
+    format!("{heading}```text\n{}\n```\n{}", trimmed.join("\n"), links.concat())
 }
 
 #[test]

@@ -158,7 +158,7 @@ impl GetArgs {
         context.print(&Response::Get(&response, shown))?;
         let keys = &self.request.keys;
         let is_surprise = response.count == 0 || keys.range_end.is_some();
-        print_hint(keys.kubectl_hint("get").filter(|_| context.is_top_level && is_surprise))
+        print_hint(keys.kubectl_hint("get").filter(|_| context.is_top_level && is_surprise).as_deref())
     }
 }
 
@@ -284,12 +284,14 @@ impl DelArgs {
         }
         let response = context.client()?.delete(self.request.read()?).await?;
         context.print(&Response::Delete(&response))?;
-        print_hint(hint.filter(|_| response.deleted == 0))
+        print_hint(hint.filter(|_| response.deleted == 0).as_deref())
     }
 }
 
-fn print_hint(hint: Option<String>) -> Result<(), Failure> {
-    Ok(hint.iter().try_for_each(|hint| writeln!(std::io::stderr(), "This command is for keys of the store; {hint}"))?)
+fn print_hint(hint: Option<&str>) -> Result<(), Failure> {
+    Ok(hint
+        .into_iter()
+        .try_for_each(|hint| writeln!(std::io::stderr(), "This command is for keys of the store; {hint}"))?)
 }
 
 /// Compacts the history before a revision
