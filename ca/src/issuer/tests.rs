@@ -400,14 +400,14 @@ async fn an_authority_is_replaced_by_itself() {
             Box::pin(async { Ok(lagging) })
         }
     });
-    let keeper = tokio::spawn(run_rotation(Arc::clone(&setup.issuer), setup.keys.clone(), proxies));
+    let rotation = tokio::spawn(run_rotation(Arc::clone(&setup.issuer), setup.keys.clone(), proxies));
     let wait = async {
         while setup.ledger.genesis().unwrap().unwrap() == first {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
     tokio::time::timeout(Duration::from_mins(1), wait).await.expect("replaced");
-    keeper.abort();
+    rotation.abort();
     assert!(*asked.lock() > 3, "not before all proxies knew it");
 }
 

@@ -63,8 +63,8 @@ impl Tee {
             (None, trailers) => (Frame::trailers(trailers.cloned().unwrap_or_default()), 0),
         };
         let bytes = u32::try_from(bytes.max(FRAME_BYTES_MIN)).unwrap_or(u32::MAX);
-        let room = self.bytes.clone().try_acquire_many_owned(bytes);
-        room.is_ok_and(|room| self.parts.send(MirroredFrame::Frame(copy, room)).is_ok())
+        let permit = self.bytes.clone().try_acquire_many_owned(bytes);
+        permit.is_ok_and(|permit| self.parts.send(MirroredFrame::Frame(copy, permit)).is_ok())
     }
 
     /// Says that the body is complete.
@@ -109,17 +109,17 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_copy_is_whole_or_broken_off_and_gives_its_room_back() {
-        let room = Arc::new(Semaphore::new(2 * FRAME_BYTES_MIN));
+    async fn a_copy_is_whole_or_broken_off_and_releases_its_permits() {
+        let budget = Arc::new(Semaphore::new(2 * FRAME_BYTES_MIN));
         for (frames, expected) in [(2, Some(Bytes::from("abab"))), (3, None)] {
-            let (tee, body) = tee(room.clone(), None);
+            let (tee, body) = tee(budget.clone(), None);
             if (0..frames).all(|_| tee.pass(&Frame::data("ab".into()))) {
                 tee.finish();
             } else {
                 drop(tee);
             }
             assert_eq!(body.collect().await.ok().map(http_body_util::Collected::to_bytes), expected);
-            assert_eq!(room.available_permits(), 2 * FRAME_BYTES_MIN);
+            assert_eq!(budget.available_permits(), 2 * FRAME_BYTES_MIN);
         }
     }
 }

@@ -229,7 +229,7 @@ thread_local!(static DATE_LINE: RefCell<DateLine> = const { RefCell::new(DateLin
 impl DateLine {
     fn now(&mut self) -> &[u8] {
         let now = SystemTime::now();
-        // Also when the clock was set back.
+        // Also when the clock jumped backward.
         if self.until.duration_since(now).is_ok_and(|left| left <= Duration::from_secs(1)) {
             return &self.line;
         }

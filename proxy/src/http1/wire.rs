@@ -43,9 +43,9 @@ impl Wire {
         if self.input.capacity() - self.input.len() < self.read_bytes / 2 {
             self.input.reserve(self.read_bytes);
         }
-        let room = self.input.capacity() - self.input.len();
+        let spare = self.input.capacity() - self.input.len();
         let read = ready!(poll_read_buf(Pin::new(&mut self.io), cx, &mut self.input))?;
-        self.read_bytes = if read == room { (self.read_bytes * 2).min(READ_MAX) } else { self.read_bytes };
+        self.read_bytes = if read == spare { (self.read_bytes * 2).min(READ_MAX) } else { self.read_bytes };
         Poll::Ready(Ok(read))
     }
 

@@ -59,12 +59,12 @@ async fn an_old_connection_gets_no_more_requests() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_wait_for_a_free_stream() {
-    let room = Arc::new(Semaphore::new(WORKERS));
+    let slots = Arc::new(Semaphore::new(WORKERS));
     let app = App::start(move |_, _| {
-        let place = room.clone().try_acquire_owned();
+        let slot = slots.clone().try_acquire_owned();
         Box::pin(async move {
             sleep(Duration::from_millis(20)).await;
-            Response::builder().status(if place.is_ok() { 200 } else { 429 }).body(full("c")).unwrap()
+            Response::builder().status(if slot.is_ok() { 200 } else { 429 }).body(full("c")).unwrap()
         })
     })
     .await;

@@ -79,12 +79,12 @@ impl Lease {
 async fn keep_alive(context: &Context, id: LeaseId) -> Result<(), Failure> {
     let failed = |error: client::ClientError| Failure::new(Exit::BadConnection, error.to_string());
     let gone = || Ok(writeln!(std::io::stdout(), "lease {id} expired or revoked.")?);
-    let mut keeper = match context.client()?.lease_keep_alive(id).await {
+    let mut keep_alive = match context.client()?.lease_keep_alive(id).await {
         Err(error) if error.code() == Some(Code::NotFound) => return gone(),
-        keeper => keeper.map_err(failed)?,
+        keep_alive => keep_alive.map_err(failed)?,
     };
     loop {
-        match keeper.renewed().await {
+        match keep_alive.renewed().await {
             Ok(kept) => context.print(&Response::KeepAlive(&kept))?,
             Err(LeaseLost::Gone) => return gone(),
             Err(lost) => return Err(Failure::new(Exit::BadConnection, lost.to_string())),

@@ -334,7 +334,7 @@ mod tests {
         let refused = receive(&mut unfinished[0], &[0]).expect_err("more than half");
         assert!(refused.contains("too many incomplete requests"), "{refused}");
         let mut small = request(BodyKind::One, &other);
-        receive(&mut small, &[0; 100]).expect("others have room");
+        receive(&mut small, &[0; 100]).expect("others are within the limit");
         drop((unfinished, small));
         assert_eq!(port.held.load(Relaxed), 0);
     }

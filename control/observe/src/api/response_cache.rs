@@ -77,6 +77,6 @@ mod tests {
             })
         };
         assert!(join_all((0..100).map(|_| ask())).await.iter().all(|answer| *answer == Some(0)));
-        assert_eq!(response_cache.get("another", async { 5 }).await, None, "there is no room for another question");
+        assert_eq!(response_cache.get("another", async { 5 }).await, None, "the cache is full");
     }
 }

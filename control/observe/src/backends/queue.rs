@@ -212,7 +212,7 @@ mod tests {
         let batches: Vec<_> = std::iter::from_fn(|| queue.take(100)).collect();
         assert_eq!(batches.iter().map(Batch::body).collect::<Vec<_>>(), ["bbdd", "cc"]);
         queue.push(Signal::Logs, 1, Bytes::from_static(b"e"));
-        assert_eq!(queue.counted().dropped, 2, "all room is taken by what is being sent");
+        assert_eq!(queue.counted().dropped, 2, "the batch in flight fills the queue");
     }
 
     #[test]

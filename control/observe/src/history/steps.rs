@@ -48,7 +48,7 @@ impl Steps {
         merge(self.present.entry(edge).or_default(), traffic);
     }
 
-    /// Ends the steps before `now`. If the clock was set back, the present step continues.
+    /// Ends the steps before `now`. If the clock jumped backward, the present step continues.
     pub(super) fn advance(&mut self, now: u64) {
         let start = now - now % SHORT;
         if start <= self.start {

@@ -95,9 +95,9 @@ impl Pacer {
 
     /// Starts up to `count` writes. Returns how many, which is less if the clients are busy.
     pub(super) fn start(&self, count: usize) -> usize {
-        let room = self.waiting_max.saturating_sub(self.permits.available_permits()).min(count);
-        self.permits.add_permits(room);
-        room
+        let started = self.waiting_max.saturating_sub(self.permits.available_permits()).min(count);
+        self.permits.add_permits(started);
+        started
     }
 
     /// Each client stops after its current write.

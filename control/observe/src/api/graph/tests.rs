@@ -115,7 +115,7 @@ fn a_large_mesh_is_joined_until_it_can_be_read() {
     let expand = BTreeSet::from(["team-3".to_owned()]);
     let (nodes, _) = drawn(services.clone(), &edges, &Selection { expand, service: None });
     let services_of_3 = nodes.iter().filter(|node| node.namespace == "team-3" && node.kind == NodeKind::Service);
-    assert_eq!((nodes.len(), services_of_3.count()), (119, 100), "there is no room for the versions");
+    assert_eq!((nodes.len(), services_of_3.count()), (119, 100), "the versions exceed the limit");
 
     let expand = (0..20).map(|index| format!("team-{index}")).collect();
     let (nodes, _) = drawn(services, &edges, &Selection { expand, service: None });
