@@ -32,7 +32,7 @@ spec:
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rollout_that_burns_the_budget_is_set_back() {
+async fn each_rollout_that_burns_the_budget_is_rolled_back() {
     let (mut mesh, details) = two_services().await;
     mesh.apply_text("route.yaml", &route(0)).await;
     mesh.apply_text("objective.yaml", OBJECTIVE).await;
@@ -54,9 +54,31 @@ async fn a_rollout_that_burns_the_budget_is_set_back() {
     assert_eq!(burned["state"], "fast burn", "{burned}");
     ratings_answers(details, 200).await;
 
+    // The SLO is still in its fast burn.
+    mesh.apply_text("route.yaml", &route(100)).await;
+    eventually("the second rollback", || async {
+        get(details, "ratings:9080", "/ratings/0").await?;
+        (objective(&mesh).await?["rollout"] != burned["rollout"]).then_some(())
+    })
+    .await;
+    ratings_answers(details, 200).await;
+
     mesh.restart_server().await;
     let after = eventually("the objective after a restart", || objective(&mesh)).await;
     assert!(after["rollout"].as_str().unwrap().contains("was rolled back"), "{after}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_that_is_applied_with_its_slo_is_rolled_back() {
+    let (mesh, details) = two_services().await;
+    mesh.apply_text("route.yaml", &route(0)).await;
+    mesh.apply_text("rollout.yaml", &format!("{}---{OBJECTIVE}", route(100))).await;
+    eventually("the rollback", || async {
+        get(details, "ratings:9080", "/ratings/0").await?;
+        objective(&mesh).await?["rollout"].as_str()?.contains("was rolled back").then_some(())
+    })
+    .await;
+    ratings_answers(details, 200).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,7 +1,7 @@
 //! Burn rates: how fast an SLO's error budget is spent.
 //!
 //! - The windows and limits are those of Google's SRE workbook, "Alerting on SLOs": a budget burns only if it does so over a long
-//!   and over a short window. So a short outage does not count, and an outage that is over does not either.
+//!   and over a short window. So neither a short outage counts, nor one that is over.
 
 use std::time::Duration;
 
@@ -40,9 +40,7 @@ const PAIRS: [BurnWindows; 3] = [
 /// The state of an SLO at a minute of Unix time.
 pub(super) fn state(name: &(String, String), settings: &ObjectiveSettings, sums: &Sums, minute: u64) -> ObjectiveState {
     let whole = sums.within(minute, settings.window);
-    // A target of 100 % leaves no budget. One failed request spends it.
-    let budget = (1.0 - settings.target).max(f64::EPSILON);
-    let rate = |counts: Counts| share(counts.bad(), counts.all) / budget;
+    let rate = |counts| rate(settings, counts);
     let pairs = || PAIRS.iter().filter(|pair| pair.long <= settings.window.max(HOUR));
     let burns = pairs().find(|pair| {
         let long = sums.within(minute, pair.long);
@@ -63,7 +61,7 @@ pub(super) fn state(name: &(String, String), settings: &ObjectiveSettings, sums:
         goal: goal::text(settings),
         // Without the error of the division by a hundred.
         target: (settings.target * 1e9).round() / 1e9,
-        seen: if whole.all == 0 { 0.0 } else { share(whole.good, whole.all) },
+        seen: number(whole.good) / number(whole.all.max(1)),
         budget_left: 1.0 - rate(whole),
         requests: whole.all,
         burn_rates: burn_rates.collect(),
@@ -72,12 +70,20 @@ pub(super) fn state(name: &(String, String), settings: &ObjectiveSettings, sums:
     }
 }
 
-fn share(part: u64, all: u64) -> f64 {
-    number(part) / number(all.max(1))
+/// The burn rate of these requests. At 1, the error budget lasts exactly for the SLO's window.
+fn rate(settings: &ObjectiveSettings, counts: Counts) -> f64 {
+    // A target of 100 % leaves no budget. One failed request spends it.
+    counts.error_rate() / (1.0 - settings.target).max(f64::EPSILON)
+}
+
+/// Whether these requests by themselves are a fast burn.
+pub(super) fn is_fast(settings: &ObjectiveSettings, counts: Counts) -> bool {
+    let is_reached = |pair: &BurnWindows| pair.state == FAST && rate(settings, counts) >= pair.limit;
+    counts.bad() >= BAD_MIN && PAIRS.iter().any(is_reached)
 }
 
 /// For example `5m`, `1h` or `3d`.
-pub(super) fn span_text(seconds: u64) -> String {
+pub(super) fn window_label(seconds: u64) -> String {
     match seconds {
         0..3600 => format!("{}m", seconds / 60),
         3600..86_400 => format!("{}h", seconds / 3600),
@@ -86,7 +92,7 @@ pub(super) fn span_text(seconds: u64) -> String {
 }
 
 /// For example `30 days` or `12 hours`.
-pub(super) fn span_words(span: Duration) -> String {
+pub(super) fn window_text(span: Duration) -> String {
     let hours = span.as_secs() / 3600;
     match (hours, hours.is_multiple_of(24)) {
         (0, _) => format!("{} minutes", span.as_secs() / 60),
@@ -149,7 +155,7 @@ mod tests {
         let state = with_bad([1, 1, 1]);
         assert!(state.budget_left.abs() < 1e-9, "{}", state.budget_left);
         assert!((state.seen - 0.99).abs() < 1e-9 && state.requests == 36_000);
-        let rates: Vec<_> = state.burn_rates.iter().map(|burn| span_text(burn.window_seconds.into())).collect();
+        let rates: Vec<_> = state.burn_rates.iter().map(|burn| window_label(burn.window_seconds.into())).collect();
         assert_eq!(rates, ["5m", "30m", "1h", "6h", "3d"]);
     }
 }

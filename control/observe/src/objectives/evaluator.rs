@@ -9,7 +9,7 @@ use std::{
 
 use client::{ClientError, Comparison};
 use config::TelemetrySettings;
-use proto::mesh::{ObjectiveState, ObserveRequest};
+use proto::mesh::ObjectiveState;
 use resources::kinds::objective::ObjectiveSettings;
 use tokio::time::timeout;
 use tracing::{info, warn};
@@ -39,30 +39,31 @@ const RECOUNTED: u64 = 3;
 type Id = (String, String);
 
 /// Computes the SLOs while there are any and this member is their leader. Runs until dropped.
-pub(crate) async fn run(shared: Arc<ObserveState>) {
+pub(crate) async fn run(observe: Arc<ObserveState>) {
     let needed = || async {
         let is_stopping =
-            shared.settings.clone().wait_for(|settings| !settings.stored_objectives.is_empty()).await.is_err();
+            observe.settings.clone().wait_for(|settings| !settings.stored_objectives.is_empty()).await.is_err();
         if is_stopping {
             pending::<()>().await;
         }
     };
-    let work = |fence| SloEvaluator { shared: &shared, clients: &shared.clients, fence, kept: BTreeMap::new() }.run();
-    shared.clients.store.run_as_leader(LOCK, LOCK_TTL, needed, work).await;
+    let work =
+        |fence| SloEvaluator { observe: &observe, clients: &observe.clients, fence, slos: BTreeMap::new() }.run();
+    observe.clients.store.run_as_leader(LOCK, LOCK_TTL, needed, work).await;
 }
 
 struct SloEvaluator<'a> {
-    shared: &'a ObserveState,
+    observe: &'a ObserveState,
     clients: &'a Clients,
     /// The condition of all writes.
     fence: Comparison,
-    kept: BTreeMap<Id, TrackedSlo>,
+    slos: BTreeMap<Id, TrackedSlo>,
 }
 
 impl Drop for SloEvaluator<'_> {
     /// A deposed or failed evaluator must not continue showing its last states.
     fn drop(&mut self) {
-        self.shared.objectives.set(None);
+        self.observe.objectives.set(None);
     }
 }
 
@@ -78,7 +79,7 @@ struct TrackedSlo {
 impl SloEvaluator<'_> {
     /// Computes the SLOs until there are none, or the store does not respond.
     async fn run(mut self) -> Result<(), ClientError> {
-        let mut settings = self.shared.settings.clone();
+        let mut settings = self.observe.settings.clone();
         let mut known = None;
         loop {
             let wanted = Arc::clone(&settings.borrow_and_update());
@@ -99,66 +100,56 @@ impl SloEvaluator<'_> {
     }
 
     async fn compute(&mut self, settings: &TelemetrySettings) -> Result<(), ClientError> {
-        self.kept.retain(|id, kept| {
-            settings.objectives.get(id).is_some_and(|settings| kept.record.counted == counted(settings))
+        self.slos.retain(|id, slo| {
+            settings.objectives.get(id).is_some_and(|settings| slo.record.counted == counted(settings))
         });
         let mut states = Vec::new();
         for (id, settings) in &settings.objectives {
             states.push(self.compute_one(id, settings).await?);
         }
-        self.shared.objectives.set(Some(states));
+        self.observe.objectives.set(Some(states));
         Ok(())
     }
 
     async fn compute_one(&mut self, id: &Id, settings: &ObjectiveSettings) -> Result<ObjectiveState, ClientError> {
         let now = seconds_now();
-        let mut kept = if let Some(kept) = self.kept.remove(id) {
-            kept
+        let mut slo = if let Some(slo) = self.slos.remove(id) {
+            slo
         } else {
             let (record, sums) = record::read(&self.clients.store, &self.fence, id, settings).await?;
             TrackedSlo { record, sums, saved: Instant::now(), from: (now / 60).saturating_sub(MINUTES) }
         };
-        self.count(&mut kept, settings, now).await;
-        let mut state = burn::state(id, settings, &kept.sums, now / 60);
-        let mut changed = note_state(id, &state, &mut kept.record, now);
-        if let Some(route) = &settings.rollback {
-            changed |= rollback::follow(&self.clients.editor, id, route, &mut kept.record, now).await;
+        self.count(&mut slo, settings, now).await;
+        let mut state = burn::state(id, settings, &slo.sums, now / 60);
+        let mut changed = record_state(id, &state, &mut slo.record);
+        changed |= rollback::evaluate(self.observe, id, settings, &mut slo.record, now).await;
+        if changed || slo.saved.elapsed() >= SAVE_INTERVAL {
+            record::write(&self.clients.store, &self.fence, id, &slo.record, &mut slo.sums).await?;
+            slo.saved = Instant::now();
         }
-        if changed || kept.saved.elapsed() >= SAVE_INTERVAL {
-            record::write(&self.clients.store, &self.fence, id, &kept.record, &mut kept.sums).await?;
-            kept.saved = Instant::now();
-        }
-        state.rollout.clone_from(&kept.record.rollout);
-        self.kept.insert(id.clone(), kept);
+        state.rollout.clone_from(&slo.record.rollout);
+        self.slos.insert(id.clone(), slo);
         Ok(state)
     }
 
     /// Counts the last minutes of the whole mesh.
-    async fn count(&self, kept: &mut TrackedSlo, settings: &ObjectiveSettings, now: u64) {
-        let seconds = u32::try_from(now.saturating_sub(kept.from * 60)).unwrap_or(u32::MAX);
-        // Steps of five seconds are added up to whole minutes.
-        let request =
-            ObserveRequest { service: settings.host.clone(), seconds, step_seconds: 5, ..ObserveRequest::default() };
-        match self.shared.all_traffic(request).await {
-            Ok(traffic) => {
-                kept.sums.set(kept.from, goal::by_minute(&traffic, settings));
-                kept.sums.close(now.saturating_sub(LATE) / 60, settings.window);
-                kept.from = (now / 60).saturating_sub(RECOUNTED - 1);
-            }
-            Err(status) => warn!(error = status.message(), "cannot count the requests of an SLO"),
+    async fn count(&self, slo: &mut TrackedSlo, settings: &ObjectiveSettings, now: u64) {
+        if let Some(minutes) = goal::query(self.observe, settings, now.saturating_sub(slo.from * 60), 60).await {
+            slo.sums.set(slo.from, minutes);
+            slo.sums.close(now.saturating_sub(LATE) / 60, settings.window);
+            slo.from = (now / 60).saturating_sub(RECOUNTED - 1);
         }
     }
 }
 
-/// Logs and notes a new state. Returns whether it is new.
-fn note_state((namespace, name): &Id, state: &ObjectiveState, record: &mut Record, now: u64) -> bool {
+/// Logs and records a new state. Returns whether it is new.
+fn record_state((namespace, name): &Id, state: &ObjectiveState, record: &mut Record) -> bool {
     if record.state == state.state {
         return false;
     }
     let is_new = record.state.is_empty();
     let before = std::mem::replace(&mut record.state, state.state.clone());
     let after = &state.state;
-    record.since = now;
     let budget_left = format!("{:.1} %", state.budget_left * 100.0);
     if after.ends_with("burn") {
         warn!(%namespace, %name, service = %state.service, %before, %after, %budget_left, "SLO state changed");

@@ -2,13 +2,14 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use proto::mesh::{Traffic, TrafficResponse};
+use proto::mesh::{ObserveRequest, Traffic, TrafficResponse};
 use resources::kinds::objective::{Goal, ObjectiveSettings};
 use serde::{Deserialize, Serialize};
+use tracing::warn;
 use types::Durations;
 
-use super::burn::span_words;
-use crate::{counts::requests, series::number};
+use super::burn::window_text;
+use crate::{ObserveState, counts::requests, series::number};
 
 /// Requests of a time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,22 +27,42 @@ impl Counts {
     pub(super) fn bad(self) -> u64 {
         self.all.saturating_sub(self.good)
     }
+
+    /// The share of bad requests, from 0 to 1; 0 without requests.
+    pub(super) fn error_rate(self) -> f64 {
+        number(self.bad()) / number(self.all.max(1))
+    }
 }
 
-/// The requests to a service in each minute of Unix time, from the steps of its traffic.
-pub(super) fn by_minute(traffic: &TrafficResponse, settings: &ObjectiveSettings) -> BTreeMap<u64, Counts> {
+/// Queries all members for the SLO's requests in the last `seconds`, and sums them as [`by_time`] does. Logs a failure.
+pub(super) async fn query(
+    observe: &ObserveState,
+    settings: &ObjectiveSettings,
+    seconds: u64,
+    span: u64,
+) -> Option<BTreeMap<u64, Counts>> {
+    let seconds = u32::try_from(seconds).unwrap_or(u32::MAX);
+    let request =
+        ObserveRequest { service: settings.host.clone(), seconds, step_seconds: 5, ..ObserveRequest::default() };
+    let traffic = observe.all_traffic(request).await;
+    let traffic = traffic.inspect_err(|status| warn!(error = status.message(), "cannot count the requests of an SLO"));
+    Some(by_time(&traffic.ok()?, settings, span))
+}
+
+/// The requests to a service in each `span` of seconds, by Unix time divided by `span`.
+fn by_time(traffic: &TrafficResponse, settings: &ObjectiveSettings, span: u64) -> BTreeMap<u64, Counts> {
     let calls = traffic
         .edges
         .iter()
         .filter(|edge| edge.destination.as_ref().is_some_and(|destination| destination.service == settings.host));
-    let mut minutes = BTreeMap::<_, Counts>::new();
+    let mut sums = BTreeMap::<_, Counts>::new();
     for step in calls.flat_map(|edge| &edge.steps) {
-        let minute = u64::try_from(step.start).unwrap_or(0) / 60;
+        let time = u64::try_from(step.start).unwrap_or(0) / span;
         if let Some(traffic) = &step.traffic {
-            minutes.entry(minute).or_default().add(counts(traffic, settings.goal));
+            sums.entry(time).or_default().add(counts(traffic, settings.goal));
         }
     }
-    minutes
+    sums
 }
 
 fn counts(traffic: &Traffic, goal: Goal) -> Counts {
@@ -76,7 +97,7 @@ pub(super) fn text(settings: &ObjectiveSettings) -> String {
         Goal::Availability => "succeed".to_owned(),
         Goal::Latency(limit) => format!("complete within {limit:?}"),
     };
-    format!("{percent} % of requests {good} in {}", span_words(settings.window))
+    format!("{percent} % of requests {good} in {}", window_text(settings.window))
 }
 
 #[cfg(test)]
@@ -91,14 +112,14 @@ mod tests {
     }
 
     #[test]
-    fn goals_are_sentences() {
+    fn an_slo_is_described_by_a_sentence() {
         assert_eq!(text(&objective(Goal::Availability)), "99.9 % of requests succeed in 30 days");
         let latency = objective(Goal::Latency(Duration::from_millis(300)));
         assert_eq!(text(&latency), "99.9 % of requests complete within 300ms in 30 days");
     }
 
     #[test]
-    fn good_requests_are_counted_by_goal() {
+    fn good_requests_are_counted_by_sli() {
         let traffic = Traffic {
             succeeded: 5,
             client_errors: 1,
@@ -120,7 +141,7 @@ mod tests {
             Edge { destination, steps: vec![Step { start, traffic }], ..Edge::default() }
         };
         let edges = vec![edge("orders", 60), edge("orders", 115), edge("orders", 120), edge("ratings", 60)];
-        let minutes = by_minute(&TrafficResponse { edges, ..Default::default() }, &objective(Goal::Availability));
+        let minutes = by_time(&TrafficResponse { edges, ..Default::default() }, &objective(Goal::Availability), 60);
         let expected = [(1, Counts { good: 2, all: 2 }), (2, Counts { good: 1, all: 1 })];
         assert_eq!(minutes, expected.into());
     }

@@ -94,7 +94,7 @@ fn state_series(state: &ObjectiveState) -> Vec<Series> {
     let target = "The SLO's target: the required fraction of good requests.";
     let rate = "Burn rate of the error budget; at 1 the budget lasts exactly for the SLO's window.";
     let rates = state.burn_rates.iter().map(|burn| {
-        gauge("meshstore_objective_burn_rate", rate, Some(burn::span_text(burn.window_seconds.into())), burn.rate)
+        gauge("meshstore_objective_burn_rate", rate, Some(burn::window_label(burn.window_seconds.into())), burn.rate)
     });
     [
         gauge("meshstore_objective_budget_left", left, None, state.budget_left),

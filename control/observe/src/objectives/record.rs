@@ -23,11 +23,12 @@ pub(super) struct Record {
     /// The service and the goal that the counts are of.
     pub(super) counted: String,
     pub(super) state: String,
-    /// When the state began, in seconds of Unix time.
-    pub(super) since: u64,
-    /// The revision of the `VirtualService` that may be rolled back, and when it was first seen.
+    /// The revision of the `VirtualService` that may be rolled back.
     pub(super) route_revision: i64,
+    /// When that revision was first seen, in seconds of Unix time; 0 if it is older than the SLO.
     pub(super) route_changed: u64,
+    /// The same for the revision before it.
+    pub(super) previous_route_changed: u64,
     /// The last revision for which a rollback was decided.
     pub(super) decided: i64,
     /// What the last rollback did, as a message.
@@ -97,7 +98,7 @@ pub(super) async fn write(
     record: &Record,
     sums: &mut Sums,
 ) -> Result<(), ClientError> {
-    let text = |value: serde_json::Result<Vec<u8>>| value.expect("numbers and texts are written as JSON");
+    let text = |value: serde_json::Result<Vec<u8>>| value.expect("numbers and strings are written as JSON");
     let mut ops = vec![Op::put(format!("{}state", prefix(id)), text(serde_json::to_vec(record)))];
     for (hour, counts) in sums.unsaved() {
         ops.push(Op::put(hour_key(id, hour), text(serde_json::to_vec(&Hour { counts, until: sums.open_from() }))));

@@ -1,19 +1,32 @@
 //! Rolls back a `VirtualService` if a change to it burns the error budget of an SLO.
 //!
-//! - A change counts if the fast burn began after it, within an hour.
-//! - A rollback that fails is tried again at each evaluation, as long as the change is to blame.
-//! - It happens once for each change. A rollback does not count as a change.
+//! - A change is judged for an hour, while the SLO is in a fast burn, by the requests since the change. The SLO's state alone
+//!   says nothing about it: the state outlasts the failures of an earlier change by up to half an hour.
+//! - A change during an outage may be the fix. It is rolled back only if it doubles the error rate.
+//! - A rollback that fails is tried again at each evaluation.
+//! - Each change is rolled back at most once. A rollback does not count as a change.
+
+use std::{collections::BTreeMap, ops::RangeBounds};
 
 use client::ClientError;
 use control::{Change, Editor, Mode};
-use resources::{Author, Id, Kind, Version};
+use resources::{Author, Id, Kind, Version, kinds::objective::ObjectiveSettings};
 use tracing::{debug, error, warn};
 use types::Revision;
 
-use super::{burn::FAST, record::Record};
+use super::{
+    burn::{self, FAST},
+    goal::{self, Counts},
+    record::Record,
+};
+use crate::ObserveState;
 
-/// Seconds after a change in which a fast burn is blamed on it.
-const BLAMED: u64 = 3600;
+/// Seconds after a change in which it may be rolled back.
+const ROLLBACK_WINDOW: u64 = 3600;
+/// Seconds before a change whose error rate is its baseline.
+const BASELINE_WINDOW: u64 = 300;
+/// The evaluator sees a change up to this many seconds late. Their requests may be of either version.
+const DETECTION_DELAY: u64 = 15;
 
 /// A resource's namespace and name.
 type Name = (String, String);
@@ -27,46 +40,80 @@ enum RollbackError {
     Refused(String),
 }
 
-/// Notes changes of the resource, and rolls it back if necessary. Returns whether the record has changed.
-pub(super) async fn follow(editor: &Editor, objective: &Name, route: &Name, record: &mut Record, now: u64) -> bool {
-    let route = Id::new(Kind::VirtualService, &route.0, &route.1);
-    let current = match editor.get(&route, None).await {
-        Ok(Some(current)) => current.version,
-        Ok(None) => return false,
-        Err(error) => {
-            debug!(%error, "cannot read the VirtualService of an SLO, will try again");
-            return false;
-        }
-    };
+/// Records changes of the SLO's `VirtualService`, and rolls it back if necessary. Returns whether the record has changed.
+pub(super) async fn evaluate(
+    observe: &ObserveState,
+    slo: &Name,
+    settings: &ObjectiveSettings,
+    record: &mut Record,
+    now: u64,
+) -> bool {
+    let Some((namespace, name)) = &settings.rollback else { return false };
+    let editor = &observe.clients.editor;
+    let route = Id::new(Kind::VirtualService, namespace, name);
+    let Some(current) = stored_version(editor, &route).await else { return false };
     let before = record.clone();
-    note_change(record, current.modified.get(), now);
-    if is_to_blame(record, now) {
-        roll_back(editor, Author::Rollback(format!("{}/{}", objective.0, objective.1)), &route, current, record).await;
+    if record.route_revision == 0 {
+        let Some(objective) = stored_version(editor, &Id::new(Kind::Objective, &slo.0, &slo.1)).await else {
+            return false;
+        };
+        // The SLO guards a change that was applied together with it, but no earlier one.
+        if current.modified < objective.modified {
+            record.route_revision = current.modified.get();
+        }
+    }
+    record_change(record, current.modified.get(), now);
+    if is_candidate(record, now)
+        && let Some(requests) = goal::query(observe, settings, now.saturating_sub(baseline_start(record)), 1).await
+        && is_regression(settings, record, &requests)
+    {
+        roll_back(editor, Author::Rollback(format!("{}/{}", slo.0, slo.1)), &route, current, record, now).await;
     }
     *record != before
 }
 
-fn note_change(record: &mut Record, revision: i64, now: u64) {
+async fn stored_version(editor: &Editor, id: &Id) -> Option<Version> {
+    let found = editor.get(id, None).await;
+    let found = found.inspect_err(|error| debug!(%error, resource = %id, "cannot read a resource, will try again"));
+    Some(found.ok()??.version)
+}
+
+fn record_change(record: &mut Record, revision: i64, now: u64) {
     if record.route_revision != revision {
-        // When the first known revision was written is unknown.
-        record.route_changed = if record.route_revision == 0 { 0 } else { now };
+        record.previous_route_changed = std::mem::replace(&mut record.route_changed, now);
         record.route_revision = revision;
     }
 }
 
-fn is_to_blame(record: &Record, now: u64) -> bool {
-    record.state == FAST
-        && record.route_changed > 0
-        && record.since >= record.route_changed
-        && now < record.route_changed + BLAMED
-        && record.decided != record.route_revision
+fn is_candidate(record: &Record, now: u64) -> bool {
+    record.state == FAST && now < record.route_changed + ROLLBACK_WINDOW && record.decided != record.route_revision
 }
 
-async fn roll_back(editor: &Editor, author: Author, route: &Id, current: Version, record: &mut Record) {
+/// The first second of the requests that the previous version served, as far as they are the baseline.
+fn baseline_start(record: &Record) -> u64 {
+    (record.previous_route_changed + 1).max(record.route_changed.saturating_sub(BASELINE_WINDOW))
+}
+
+/// Whether the last change burns the budget. `requests`: by second of Unix time.
+fn is_regression(settings: &ObjectiveSettings, record: &Record, requests: &BTreeMap<u64, Counts>) -> bool {
+    let baseline = sum(requests, &(baseline_start(record)..record.route_changed.saturating_sub(DETECTION_DELAY)));
+    let since = sum(requests, &(record.route_changed + 1..));
+    let is_outage = burn::is_fast(settings, baseline) && since.error_rate() < 2.0 * baseline.error_rate();
+    burn::is_fast(settings, since) && !is_outage
+}
+
+fn sum(requests: &BTreeMap<u64, Counts>, seconds: &impl RangeBounds<u64>) -> Counts {
+    let mut total = Counts::default();
+    requests.iter().filter(|(second, _)| seconds.contains(second)).for_each(|(_, counts)| total.add(*counts));
+    total
+}
+
+async fn roll_back(editor: &Editor, author: Author, route: &Id, current: Version, record: &mut Record, now: u64) {
     let changed = current.modified.get();
     record.rollout = match apply_earlier(editor, author, route, current).await {
         Ok(Some(revision)) => {
-            (record.route_revision, record.decided) = (revision, revision);
+            record_change(record, revision, now);
+            record.decided = revision;
             let text = format!(
                 "{route} was rolled back at revision {revision}: its change at revision {changed} burned the error budget"
             );
@@ -107,35 +154,73 @@ async fn apply_earlier(
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use resources::kinds::objective::Goal;
+
     use super::*;
 
-    #[test]
-    fn a_change_before_the_burn_is_to_blame_once() {
-        let mut record = Record::default();
-        note_change(&mut record, 10, 1000);
-        (record.state, record.since) = (FAST.to_owned(), 1500);
-        assert!(!is_to_blame(&record, 1500), "nobody knows when it was written");
+    /// Whether a change at second 2000 is rolled back, if these percentages of the requests fail before and after it. The
+    /// change before it was at `previous`, and everything failed until then.
+    fn is_rolled_back(previous: u64, before: u64, after: u64) -> bool {
+        let settings = ObjectiveSettings {
+            host: "orders".into(),
+            goal: Goal::Availability,
+            target: 0.99,
+            window: Duration::from_hours(720),
+            rollback: None,
+        };
+        let mut record = Record { state: FAST.to_owned(), ..Record::default() };
+        record_change(&mut record, 10, previous);
+        record_change(&mut record, 12, 2000);
+        let failed = |second| match second {
+            _ if second <= previous => 100,
+            ..=2000 => before,
+            _ => after,
+        };
+        let requests = (1000..2020).map(|second| (second, Counts { good: 100 - failed(second), all: 100 })).collect();
+        is_candidate(&record, 2020) && is_regression(&settings, &record, &requests)
+    }
 
-        note_change(&mut record, 12, 2000);
-        assert!(!is_to_blame(&record, 2100), "it burned before");
-        record.since = 2060;
-        assert!(is_to_blame(&record, 2100) && !is_to_blame(&record, 2000 + BLAMED));
+    #[test]
+    fn a_change_is_judged_by_the_requests_since_it() {
+        let cases = [
+            (0, 0, 50, true),
+            (1970, 0, 50, true), // The second bad change, soon after the first was rolled back.
+            (1995, 0, 50, true), // So soon that there is no baseline.
+            (1970, 0, 0, false), // A good change, while the SLO still burns from an earlier one.
+            (0, 50, 0, false),   // A fix.
+            (0, 50, 50, false),  // An attempted fix.
+            (0, 20, 100, true),  // It makes an outage worse.
+            (1970, 0, 2, false), // A slow burn.
+        ];
+        for (previous, before, after, expected) in cases {
+            assert_eq!(is_rolled_back(previous, before, after), expected, "{previous} {before} {after}");
+        }
+    }
+
+    #[test]
+    fn a_change_is_a_candidate_once_and_for_an_hour() {
+        let mut record = Record { state: FAST.to_owned(), route_revision: 10, ..Record::default() };
+        assert!(!is_candidate(&record, 10_000), "it is older than the SLO");
+        record_change(&mut record, 12, 10_000);
+        assert!(is_candidate(&record, 10_100) && !is_candidate(&record, 10_000 + ROLLBACK_WINDOW));
         record.decided = 12;
-        assert!(!is_to_blame(&record, 2100));
+        assert!(!is_candidate(&record, 10_100));
     }
 
     #[tokio::test]
     async fn a_failed_rollback_is_tried_again() {
-        let mut record = Record { state: FAST.to_owned(), since: 2060, route_revision: 10, ..Record::default() };
-        note_change(&mut record, 12, 2000);
+        let mut record = Record { state: FAST.to_owned(), route_revision: 10, ..Record::default() };
+        record_change(&mut record, 12, 2000);
         let failing = client::Client::in_process(tonic::service::Routes::default());
         let config = control::Config::new(types::TrustDomain::parse("cluster.local").unwrap());
         let editor = control::Control::start(failing, config, &tasks::Supervisor::default()).editor();
         let [created, modified] = [10, 12].map(|revision| Revision::new(revision).unwrap());
         let current = Version { created, modified, generation: 2, lease: None };
         let route = Id::new(Kind::VirtualService, "default", "reviews");
-        roll_back(&editor, Author::Rollback("default/slo".to_owned()), &route, current, &mut record).await;
+        roll_back(&editor, Author::Rollback("default/slo".to_owned()), &route, current, &mut record, 2100).await;
         assert!(record.rollout.contains("could not be"), "{}", record.rollout);
-        assert!(is_to_blame(&record, 2100));
+        assert!(is_candidate(&record, 2100));
     }
 }
