@@ -91,9 +91,9 @@ pub(crate) async fn run(config: Config, program: &Path, stop: CancellationToken)
 
 fn start(program: &Path, bootstrap: &Path) -> Result<Child, ProxyError> {
     let mut command = Command::new(program);
-    // Hot restart would allow only one Envoy on a host. Older Envoys do not know every field. As in Istio. By default,
-    // callers would continue using connections of a replaced listener, with its old policies, for minutes.
+    // By default, callers would continue using connections of a replaced listener, with its old policies, for minutes.
     command.args(["--drain-strategy", "immediate"]);
+    // Hot restart would allow only one Envoy on a host. Older Envoys do not know every field. Istio sets both, too.
     command.args(["--disable-hot-restart", "--allow-unknown-static-fields", "--config-path"]).arg(bootstrap);
     let started = command.kill_on_drop(true).spawn();
     started.map_err(|error| {

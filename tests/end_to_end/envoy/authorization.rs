@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use harness::{Mesh, eventually, free_port};
 use http::Method;
-use http_body_util::Empty;
+use http_body_util::{BodyExt, Empty};
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 
 use super::{
@@ -208,6 +208,32 @@ async fn our_proxy_and_envoy_give_the_same_verdict() {
             .await;
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pooled_connection_to_envoy_does_not_keep_the_old_policy() {
+    let mut mesh = Mesh::start(&[]).await;
+    let app = start_echo().await;
+    let envoy = Callee { name: "envoy", inbound: free_port() };
+    let flags = [format!("--inbound=http={}:{}", envoy.inbound, app.port())];
+    start_proxy(&mut mesh, "sidecar", envoy.name, Some(&program()), &flags).await;
+    let on_new_connection = || verdict(envoy.inbound, &envoy, "plain GET /");
+    eventually("Envoy", || async { on_new_connection().await?.then_some(()) }).await;
+    let pool = Client::builder(TokioExecutor::new()).build_http::<Empty<Bytes>>();
+    let on_pooled_connection = || async {
+        let response = pool.get(format!("http://{}/", envoy.inbound).parse().unwrap()).await.ok()?;
+        let status = response.status().as_u16();
+        response.into_body().collect().await.ok()?;
+        Some(status)
+    };
+    assert_eq!(on_pooled_connection().await, Some(200));
+
+    let deny_all = "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: none}, spec: {}}";
+    mesh.apply_text("policy.yaml", deny_all).await;
+    eventually("the policy", || async { (!on_new_connection().await?).then_some(()) }).await;
+    // Envoy closes a draining connection by its next response.
+    on_pooled_connection().await;
+    assert_eq!(on_pooled_connection().await, Some(403));
 }
 
 /// What `mesh check` says of a request to our proxy.
